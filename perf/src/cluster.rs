@@ -295,7 +295,8 @@ impl Trial<'_> {
         let disk = disk.write_limit(self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
-        let (usage, mut samples) = (self.nodes.usage(), [None, None]);
+        let usage = self.nodes.usage();
+        let mut samples = [None, None];
         let seconds = Duration::from_secs(self.options.seconds.into());
         let outcome = self.load("throughput", self.options.seconds, seconds, &mut |progress| {
             samples[usize::from(progress.is_measured)] = usage().ok();
@@ -304,7 +305,8 @@ impl Trial<'_> {
         let [Some(before), Some(after)] = samples else {
             return Err(Error::Process("cannot read the brokers' CPU time".to_owned()));
         };
-        let (cpu, written) = (after.cpu - before.cpu, after.written.saturating_sub(before.written));
+        let cpu = after.cpu - before.cpu;
+        let written = after.written.saturating_sub(before.written);
         let per_second = |amount: u64| amount as f64 / outcome.seconds;
         let p99 = Run::new(outcome.clone())?.latency(ACK).map_or(f64::NAN, |times| percentiles_ms(times)[1]);
         for (name, value) in [
@@ -323,7 +325,8 @@ impl Trial<'_> {
     }
 
     fn idle(&mut self, partitions: i32) -> Result<()> {
-        let (usage, seconds) = (self.nodes.usage(), Duration::from_secs(self.options.seconds.into()));
+        let usage = self.nodes.usage();
+        let seconds = Duration::from_secs(self.options.seconds.into());
         self.nodes.pause(seconds)?;
         let before = usage()?.cpu;
         self.nodes.pause(seconds)?;
@@ -356,8 +359,11 @@ impl Trial<'_> {
     fn stability(&mut self) -> Result<()> {
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         let before = self.nodes.wait_for("the epochs", epochs)?;
-        let (duration, start_time) = (self.options.load_duration()?, Instant::now());
-        let (mut errors, mut bytes, mut gap) = (0, 0, 0.0);
+        let duration = self.options.load_duration()?;
+        let start_time = Instant::now();
+        let mut errors = 0;
+        let mut bytes = 0;
+        let mut gap = 0.0;
         // The load generator does not retry, so it is restarted after an error.
         while let Some(left) = duration.checked_sub(start_time.elapsed()) {
             let outcome = self.load(&format!("stability {}", errors + 1), 0, left, &mut |_| {});

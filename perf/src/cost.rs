@@ -102,7 +102,8 @@ mod tests {
         let echo = "while read -r line; do echo \"$line\"; done";
         let mut child =
             Command::new("sh").args(["-c", echo]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (mut to, from) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let mut to = child.stdin.take().unwrap();
+        let from = child.stdout.take().unwrap();
         let mut from = BufReader::new(from).lines();
         let mut ask = || {
             to.write_all(b"again\n").unwrap();

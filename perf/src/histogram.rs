@@ -41,7 +41,8 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
     let mut total = 0;
     for step in histogram.iter_quantiles(LINES_PER_HALVING) {
         total += step.count_since_last_iteration();
-        let (value, quantile) = (ms(step.value_iterated_to() as f64), step.quantile_iterated_to());
+        let value = ms(step.value_iterated_to() as f64);
+        let quantile = step.quantile_iterated_to();
         let _ = write!(text, "{value:>12.digits$} {quantile:.12} {total:>10}");
         // 1/(1-p) is undefined on the last line.
         if quantile < 1.0 {
@@ -49,8 +50,10 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
         }
         text.push('\n');
     }
-    let (mean, deviation) = (ms(histogram.mean()), ms(histogram.stdev()));
-    let (longest, count) = (ms(histogram.max() as f64), histogram.len());
+    let mean = ms(histogram.mean());
+    let deviation = ms(histogram.stdev());
+    let longest = ms(histogram.max() as f64);
+    let count = histogram.len();
     let sub_buckets = (2 * 10_u32.pow(u32::from(histogram.sigfig()))).next_power_of_two();
     let _ = writeln!(text, "#[Mean    = {mean:>12.digits$}, StdDeviation   = {deviation:>12.digits$}]");
     let _ = writeln!(text, "#[Max     = {longest:>12.digits$}, Total count    = {count:>12}]");
@@ -83,7 +86,8 @@ impl<W: Write> IntervalLog<W> {
         histogram: &Histogram<u64>,
     ) -> io::Result<()> {
         let tag = name.replace(|ch: char| ch == ',' || ch.is_whitespace() || ch.is_control(), "-");
-        let (from, length) = (from.as_secs_f64(), length.as_secs_f64());
+        let from = from.as_secs_f64();
+        let length = length.as_secs_f64();
         let longest = histogram.max() as f64 / NANOSECONDS_PER_MS;
         writeln!(self.out, "Tag={tag},{from:.3},{length:.3},{longest:.3},{}", encode(histogram))
     }
@@ -140,7 +144,8 @@ mod tests {
     #[test]
     fn log_has_one_tagged_line_per_interval() {
         let mut log = IntervalLog::begin(Vec::new(), UNIX_EPOCH + Duration::from_millis(1_700_000_000_250)).unwrap();
-        let (second, written) = (Duration::from_secs(1), histogram([5_000_000]));
+        let second = Duration::from_secs(1);
+        let written = histogram([5_000_000]);
         log.interval("end to end", second, second, &written).unwrap();
         log.interval("ack", 2 * second, second, &written).unwrap();
         let text = log.into_inner();

@@ -121,7 +121,8 @@ struct CpuMeter {
 
 impl CpuMeter {
     fn begin() -> Result<Self> {
-        let (sample, context_switches) = (Sample::take(std::process::id())?, own_context_switches()?);
+        let sample = Sample::take(std::process::id())?;
+        let context_switches = own_context_switches()?;
         Ok(Self { sample, thread_us: thread_cpu_us(), context_switches })
     }
 
@@ -160,7 +161,8 @@ mod tests {
     fn every_loop_moves_bytes_and_leaves_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let limits = MachineLimits { dir: dir.path().to_owned(), duration: Duration::from_millis(50), pin: 0 };
-        let (mut started, mut outcomes) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
+        let mut outcomes = Vec::new();
         limits.run(&AtomicBool::new(false), |name| started.push(name.to_owned()), &mut outcomes).unwrap();
         assert_eq!(outcomes.iter().map(|outcome| outcome.name.clone()).collect::<Vec<_>>(), started);
         for outcome in outcomes {
@@ -175,7 +177,8 @@ mod tests {
     fn stops_on_interrupt() {
         let dir = tempfile::tempdir().unwrap();
         let limits = MachineLimits { dir: dir.path().to_owned(), duration: Duration::from_secs(3600), pin: 0 };
-        let (stop, mut outcomes) = (AtomicBool::new(false), Vec::new());
+        let stop = AtomicBool::new(false);
+        let mut outcomes = Vec::new();
         limits.run(&stop, |_| stop.store(true, Ordering::Relaxed), &mut outcomes).unwrap();
         assert!(matches!(&outcomes[..], [only] if only.interrupted.is_some()), "{outcomes:?}");
     }

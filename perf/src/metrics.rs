@@ -35,7 +35,10 @@ pub fn percentiles_ms(histogram: &Histogram<u64>) -> [f64; 4] {
 
 /// Returns CPU seconds per gigabyte, for the broker process and for the machine.
 pub fn cpu_per_gigabyte(outcome: &Outcome) -> Option<(f64, f64)> {
-    let cost = outcome.cost.filter(|_| outcome.traffic().bytes > 0)?;
+    let cost = outcome.cost?;
+    if outcome.traffic().bytes == 0 {
+        return None;
+    }
     let gigabytes = outcome.traffic().bytes as f64 / 1e9;
     Some((cost.cpu_process / gigabytes, cost.cpu_machine / gigabytes))
 }
@@ -106,7 +109,8 @@ pub fn utilization(run: &Run, runs: &[Run]) -> Vec<Metric> {
         ("received / raw send", outcome.output, "send"),
     ];
     let percent = |(name, traffic, bare_loop)| {
-        let ((_, bytes), limit) = (rates(traffic, outcome.seconds)?, best(bare_loop)?);
+        let (_, bytes) = rates(traffic, outcome.seconds)?;
+        let limit = best(bare_loop)?;
         Some(Metric::new("Throughput relative to machine limit, %", name, 100.0 * bytes / limit))
     };
     directions.into_iter().filter_map(percent).collect()
@@ -124,9 +128,12 @@ mod tests {
     #[test]
     fn normalizes_by_time_bytes_and_records() {
         let mut outcome = outcome("a", 1.0);
-        (outcome.seconds, outcome.input) = (10.0, Traffic { records: 5_000_000, bytes: 1_000_000_000 });
+        outcome.seconds = 10.0;
+        outcome.input = Traffic { records: 5_000_000, bytes: 1_000_000_000 };
         let cost = outcome.cost.as_mut().unwrap();
-        (cost.cpu_process, cost.cpu_machine, cost.context_switches) = (0.5, 0.75, 100);
+        cost.cpu_process = 0.5;
+        cost.cpu_machine = 0.75;
+        cost.context_switches = 100;
         let metrics = metrics(&Run::new(outcome).unwrap());
         assert_eq!(value(&metrics, "Acknowledged", "records/s"), Some(500_000.0));
         assert_eq!(value(&metrics, "Acknowledged", "MB/s"), Some(100.0));

@@ -105,7 +105,8 @@ mod tests {
     /// Asserts that the document is well-formed and returns its element names.
     fn elements(document: &str) -> Vec<String> {
         let mut rest = document.strip_prefix("<!DOCTYPE html>").expect("a document type");
-        let (mut open, mut seen) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut seen = Vec::new();
         while let Some((text, after)) = rest.split_once('<') {
             assert!(!text.contains('>') || open.last() == Some(&"style") || open.last() == Some(&"script"), "{text}");
             for entity in text.split('&').skip(1) {

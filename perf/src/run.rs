@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn parses_runs_in_order() {
-        let (a, b) = (outcome("a", 1.0), outcome("b", 2.0));
+        let a = outcome("a", 1.0);
+        let b = outcome("b", 2.0);
         let text = format!("{}\n{}\n", serde_json::to_string(&a).unwrap(), serde_json::to_string_pretty(&b).unwrap());
         let runs = parse(&text).unwrap();
         assert!(runs[0].outcome == a && runs[1].outcome == b);

@@ -35,7 +35,8 @@ pub fn progress(progress: &Progress) -> String {
 pub fn rows(runs: &[Run], human_readable: bool) -> Vec<[String; 4]> {
     let mut rows = Vec::new();
     for run in runs {
-        let (mut name, mut group) = (run.outcome.name.clone(), String::new());
+        let mut name = run.outcome.name.clone();
+        let mut group = String::new();
         for metric in metrics(run) {
             if human_readable {
                 let label = if metric.group == group { String::new() } else { metric.group.clone() };
@@ -72,7 +73,8 @@ mod tests {
     #[test]
     fn only_human_output_omits_repeated_labels() {
         let runs = ["a", "b"].map(|name| Run::new(outcome(name, 1.0)).unwrap());
-        let (people, programs) = (rows(&runs, true), rows(&runs, false));
+        let people = rows(&runs, true);
+        let programs = rows(&runs, false);
         assert_eq!((programs.len(), people.len()), (2 * metrics(&runs[0]).len(), programs.len() + 2));
         assert_eq!(people[people.len() - 1][2..], ["I/O backend", "io_uring"]);
         assert_eq!(people.iter().filter(|row| row[0] == "b").count(), 1);

@@ -17,7 +17,8 @@ use corelog_tests::sim::world::World;
 /// Runs the simulator and returns its summary line.
 fn simulate(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
     println!("{out}");
     out.lines().last().unwrap().to_owned()

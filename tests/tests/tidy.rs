@@ -355,10 +355,12 @@ fn manifests() {
         Some(Path::new(path.as_str()?).strip_prefix(root()).unwrap().to_str()?.trim_end_matches("/Cargo.toml"))
     }
     let packages = packages(&["--no-deps", "--offline"]);
-    let (mut violations, mut third_party) = (Vec::new(), BTreeSet::new());
+    let mut violations = Vec::new();
+    let mut third_party = BTreeSet::new();
     for package in &packages {
         for dependency in package["dependencies"].as_array().unwrap() {
-            let (name, local) = (dependency["name"].as_str().unwrap(), dir(&dependency["path"]));
+            let name = dependency["name"].as_str().unwrap();
+            let local = dir(&dependency["path"]);
             violations.extend(check_dependency(dir(&package["manifest_path"]).unwrap(), local.unwrap_or(name)));
             if local.is_none() {
                 assert_ne!(dependency["req"], "*", "{name} needs a version");

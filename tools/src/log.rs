@@ -52,7 +52,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
 pub(crate) fn use_json() {
     IS_JSON.store(true, Ordering::Relaxed);
     std::panic::set_hook(Box::new(|panic| {
-        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let thread = std::thread::current();
+        let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
         write_fatal(&format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>")));
     }));

@@ -46,7 +46,8 @@ impl StallMonitor {
     /// Records whether the operation is stalled and returns the action to take.
     pub(crate) fn check(&mut self, is_stalled: bool) -> StallAction {
         if !is_stalled {
-            (self.waited, self.warned) = (None, false);
+            self.waited = None;
+            self.warned = false;
             return StallAction::Continue;
         }
         let waited = *self.waited.get_or_insert(Duration::ZERO);

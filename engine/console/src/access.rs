@@ -173,7 +173,8 @@ impl Gate {
         let Some(login) = Login::parse(headers) else { return Err(error) };
         let remembered = || self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         let methods = listeners.iter().flat_map(|(listener, all)| all.iter().map(move |it| (listener, *it)));
-        let (mut methods, last): (Vec<_>, _) = (methods.enumerate().collect(), remembered().get(login.user()).copied());
+        let mut methods: Vec<_> = methods.enumerate().collect();
+        let last = remembered().get(login.user()).copied();
         methods.sort_by_key(|(index, _)| Some(*index) != last);
         for (index, (listener, mechanism)) in methods {
             let Some(credential) = login.credential(mechanism) else { continue };
@@ -185,7 +186,8 @@ impl Gate {
                         remembered.clear();
                     }
                     remembered.insert(login.user().to_owned(), index);
-                    (session.user, session.may_show_records) = (Some(login.user().to_owned()), true);
+                    session.user = Some(login.user().to_owned());
+                    session.may_show_records = true;
                     return Ok(session);
                 }
                 Err(Refusal::Credentials) => {}

@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn history_is_bounded_and_gaps_interrupt_lines() {
-        let (history, mut now) = (History::default(), Instant::now());
+        let history = History::default();
+        let mut now = Instant::now();
         assert_eq!(history.draw(now, 5).0[0].legend[0].1, format::NONE);
         for index in (0..2 * SAMPLES_MAX).rev() {
             now += SAMPLE_INTERVAL;

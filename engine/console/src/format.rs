@@ -39,8 +39,11 @@ pub(crate) fn timestamp(ms: i64) -> String {
 
 /// Parses a UTC time such as `2026-01-31T12:00`, with optional seconds, into Unix milliseconds.
 pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
+    if text.contains('+') {
+        return None;
+    }
     let seconds = if text.len() == "2026-01-31T12:00".len() { ":00" } else { "" };
-    let time = humantime::parse_rfc3339_weak(&format!("{text}{seconds}")).ok().filter(|_| !text.contains('+'))?;
+    let time = humantime::parse_rfc3339_weak(&format!("{text}{seconds}")).ok()?;
     time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 

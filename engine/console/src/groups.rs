@@ -71,7 +71,8 @@ impl Group {
     }
 
     fn describe(&self, session: &mut Session) -> Option<GroupDescription> {
-        let (broker, id) = (self.coordinator, self.listed.id.as_str().into());
+        let broker = self.coordinator;
+        let id = self.listed.id.as_str().into();
         match &*self.kind() {
             "consumer" => {
                 session.call(groups::describe_consumer_group(broker, id), groups::decode_describe_modern_group)
@@ -86,7 +87,8 @@ impl Group {
 
     /// Loads the offsets. The lag of a share group comes with them, because it excludes finished records (KIP-1226).
     fn load_positions(&mut self, session: &mut Session) -> Option<()> {
-        let (broker, id) = (self.coordinator, self.listed.id.as_str().into());
+        let broker = self.coordinator;
+        let id = self.listed.id.as_str().into();
         let mut positions = ByPartition::new();
         let mut add = |topic, partition, offset: i64, lag: i64| {
             let position = Position { offset: Some(offset), end: None, lag: (lag >= 0).then_some(lag) };
@@ -205,7 +207,8 @@ struct GroupPage<'a> {
 }
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
-    let (id, resource) = (query.text("id"), format!("group {}", query.text("id")));
+    let id = query.text("id");
+    let resource = format!("group {id}");
     let Some(mut group) = list_groups(session, |group| group.id == id).pop() else {
         return Err(PageError::new(http::StatusCode::NOT_FOUND, format!("No broker lists {resource} for this user.")));
     };
@@ -234,6 +237,8 @@ pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
         PartitionRow { topic, index, offset, end, lag, owner }
     });
     let (members, member_pager) = query.paginate("members", ROWS, description.members.iter())?;
-    let (group, description, rows) = (&group, &description, rows.collect());
+    let group = &group;
+    let description = &description;
+    let rows = rows.collect();
     Ok(Markup::of(&GroupPage { query, group, description, rows, pager, members, member_pager }))
 }

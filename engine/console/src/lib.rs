@@ -71,7 +71,8 @@ impl Console {
                 _ => overview::show(&mut session, &query, self.node_id, &self.history),
             };
             let Session { user, warnings, .. } = session;
-            (layout.user, layout.warnings) = (user, warnings);
+            layout.user = user;
+            layout.warnings = warnings;
             body
         });
         html(layout.finish(body))

@@ -73,7 +73,8 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
             (false, false) => Badge::bad("Unreachable"),
             (false, true) => Badge::good("Up"),
         };
-        let (address, rack) = (broker.address.to_string(), broker.rack.clone().unwrap_or_default());
+        let address = broker.address.to_string();
+        let rack = broker.rack.clone().unwrap_or_default();
         nodes.insert(broker.id, Node { address, rack, state: Some(state), ..Node::default() });
     }
     // A replaced disk can appear as both an observer and a voter.

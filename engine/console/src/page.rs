@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn layout_escapes_users_warnings_and_errors() {
-        let (query, attack) = (query("/?a=%22%3E%3Cb%3E"), "\"><b>".to_owned());
+        let query = query("/?a=%22%3E%3Cb%3E");
+        let attack = "\"><b>".to_owned();
         let layout = Layout { user: Some(attack.clone()), warnings: vec![attack.clone()], ..Layout::new(1, &query) };
         let (_, html) = layout.finish(Err(PageError::invalid(attack)));
         assert_eq!((html.matches("&#34;&#62;&#60;b&#62;").count(), html.contains("<b>")), (3, false), "{html}");

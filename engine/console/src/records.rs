@@ -89,8 +89,9 @@ impl Source<'_> {
     }
 
     fn fetch(&self, session: &mut Session, from: i64) -> Option<Result<Fetched, ErrorCode>> {
-        let (topic, partition, isolation_level) =
-            (self.topic.to_owned(), self.partition, self.is_read_committed.into());
+        let topic = self.topic.to_owned();
+        let partition = self.partition;
+        let isolation_level = self.is_read_committed.into();
         let call = Call::new(ApiKey::Fetch, move |header| {
             let partitions = [FetchPartition {
                 partition,
@@ -174,8 +175,10 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
              broker's machine or through an SSH tunnel, or configure SASL.",
         ));
     }
-    let (name, partition) = (query.text("topic"), query.number("partition")?.unwrap_or(0));
-    let (offset, single) = (query.number::<i64>("offset")?, query.number::<i64>("record")?);
+    let name = query.text("topic");
+    let partition = query.number("partition")?.unwrap_or(0);
+    let offset = query.number::<i64>("offset")?;
+    let single = query.number::<i64>("record")?;
     let invalid_time = || PageError::invalid("The time must be in UTC and have the form 2026-01-31T12:00:00.");
     let time = query.has("time").then(|| format::parse_timestamp(query.text("time")).ok_or_else(invalid_time));
     let topic = session.topic(name)?;
@@ -185,7 +188,8 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     let leader =
         described.leader.ok_or_else(|| PageError::unavailable(format!("Partition {partition} is offline.")))?;
     let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed") };
-    let (start, end) = (source.offset_at(session, EARLIEST_TIMESTAMP)?, source.offset_at(session, LATEST_TIMESTAMP)?);
+    let start = source.offset_at(session, EARLIEST_TIMESTAMP)?;
+    let end = source.offset_at(session, LATEST_TIMESTAMP)?;
     let view = if single.is_some() { SINGLE } else { LIST };
     let newest = end - view.records as i64;
     let from = match (single.or(offset), time.transpose()?) {
@@ -204,6 +208,7 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
         link("Newest", next < end || from > newest.max(start), newest),
     ];
     let summary = format!("Start offset {}, end offset {}", format::count(start), format::count(end));
-    let (partition_count, pager) = (topic.partitions.len(), Markup::of(&Pager { summary, links }));
+    let partition_count = topic.partitions.len();
+    let pager = Markup::of(&Pager { summary, links });
     Ok(Markup::of(&RecordsPage { query, source, partition_count, is_single: single.is_some(), rows, pager }))
 }

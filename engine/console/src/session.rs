@@ -195,7 +195,8 @@ impl Session {
             });
             call.to(Target::Broker(leader))
         });
-        let (mut offsets, mut error) = (ByPartition::new(), None);
+        let mut offsets = ByPartition::new();
+        let mut error = None;
         self.call_all(calls, |response| {
             for topic in response.decode::<ListOffsetsResponse<'_>>()?.topics {
                 let known = offsets.entry(topic.name.to_owned()).or_default();

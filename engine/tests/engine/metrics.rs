@@ -68,7 +68,8 @@ impl StateMachine for StallingShard {
         snapshot: &mut MetricsSnapshot,
     ) -> Option<usize> {
         snapshot.partition_count += 1;
-        let (id, counts) = (TopicId([from as u8; 16]), PartitionCounts::default());
+        let id = TopicId([from as u8; 16]);
+        let counts = PartitionCounts::default();
         snapshot.topics.push(TopicStats { id, name: format!("t-{from}"), partitions: 1, counts });
         (from + 1 < CHUNKS).then_some(from + 1)
     }

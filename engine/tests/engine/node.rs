@@ -387,8 +387,10 @@ fn move_does_not_wait_for_frame_memory() {
         ConnectionLimits { input_stall_us: u64::MAX, pressure_stall_us: u64::MAX / 2, ..Default::default() };
     let config = ReactorConfig { frame_memory_bytes: MIB, connections, ..ReactorConfig::default() };
     let node = Node::start_with(2, config);
-    let (mut client, mut other) = (node.connect(), node.connect());
-    let (shard, large) = (query(&mut client)[0], crate::tls::framed(&request(b'E', 60_000)));
+    let mut client = node.connect();
+    let mut other = node.connect();
+    let shard = query(&mut client)[0];
+    let large = crate::tls::framed(&request(b'E', 60_000));
     assert_ne!(query(&mut other)[0], shard);
     // Incomplete frames take all frame memory. The responses show that the shards have read them.
     let hold = |_| {
@@ -413,7 +415,8 @@ fn move_does_not_wait_for_frame_memory() {
 fn move_cancels_a_pending_receive() {
     for features in Features::ALL {
         let node = Node::start_with(2, ReactorConfig { features, ..ReactorConfig::default() });
-        let (mut client, mut other) = (node.connect(), node.connect());
+        let mut client = node.connect();
+        let mut other = node.connect();
         let next = crate::tls::framed(&request(b'E', 100));
         for (size, sent) in [(100, 0), (100, 2), (100, 50), (40_000, 0), (40_000, 2), (40_000, 50)] {
             let shard = query(&mut client)[0];
@@ -540,7 +543,8 @@ fn stalled_shard_does_not_block_others() {
     }
     // A few connections go to the stalled shard before the stall is detected. The bound also allows for a busy machine.
     let start = Instant::now();
-    let (mut served, mut stalled_clients) = (0, Vec::new());
+    let mut served = 0;
+    let mut stalled_clients = Vec::new();
     while served < 100 {
         let mut client = node.connect();
         client.0.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
@@ -600,7 +604,8 @@ fn fatal_error_ends_the_node() {
 #[test]
 fn fatal_error_does_not_wait_for_stalled_shards() {
     let node = Node::start(2);
-    let (mut first, mut second) = (node.connect(), node.connect());
+    let mut first = node.connect();
+    let mut second = node.connect();
     query(&mut second);
     first.send(&request(b'G', HEAD));
     node.stall.await_waiter();

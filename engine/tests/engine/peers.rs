@@ -133,7 +133,8 @@ impl Node {
         let mut files = DirectDisk::open(data.path()).unwrap().into_files().split(2).unwrap();
         let mut specs = Vec::new();
         let [shard, control] = [(); 2].map(|()| {
-            let ((event_sender, events), (actions, action_receiver)) = (mpsc::channel(), mpsc::channel());
+            let (event_sender, events) = mpsc::channel();
+            let (actions, action_receiver) = mpsc::channel();
             let machine = Proxy { events: event_sender, actions: action_receiver };
             specs.push(ShardSpec { machine, files: files.remove(0), cpu: None });
             Machine { events, actions }
@@ -142,7 +143,8 @@ impl Node {
             ConnectionLimits { peer_frame_bytes_max: FRAME_BYTES_MAX, unfinished_bytes_max: 0, ..Default::default() };
         let config =
             ReactorConfig { features, connections, connections_max: 0, frame_memory_bytes: MIB, ..Default::default() };
-        let (stop, (on_ready, ready)) = (Stop::new().unwrap(), mpsc::channel());
+        let stop = Stop::new().unwrap();
+        let (on_ready, ready) = mpsc::channel();
         let handle = stop.handle();
         let thread = thread::spawn(move || {
             let _data = data;
@@ -165,7 +167,8 @@ fn frames_reach_the_target_until_the_machines_stop() {
         let [one, two] = [1, 2].map(|id| Node::start(id, 1, features));
         for (near, far, target) in [(&one.control, &two.shard, SHARD), (&one.shard, &two.control, PeerTarget::Control)]
         {
-            let (outbound, inbound) = (near.connect(&two.endpoint, 2, target).unwrap(), far.accept(1));
+            let outbound = near.connect(&two.endpoint, 2, target).unwrap();
+            let inbound = far.accept(1);
             let payloads = [1, 20_000, 5, 10_000, 10_000, FRAME_BYTES_MAX, 2 * MIB, 3].map(|len| vec![len as u8; len]);
             payloads.iter().for_each(|payload| near.send(outbound, payload));
             let held = payloads.each_ref().map(|_| far.receive(inbound));
@@ -182,7 +185,8 @@ fn frames_reach_the_target_until_the_machines_stop() {
         two.ready.recv_timeout(WAIT_MAX).unwrap();
         two.stop.stop();
         assert!([&two.shard, &two.control].iter().all(|machine| matches!(machine.next(), Event::Stop)));
-        let (outbound, inbound) = (one.shard.connect(&two.endpoint, 2, SHARD).unwrap(), two.shard.accept(1));
+        let outbound = one.shard.connect(&two.endpoint, 2, SHARD).unwrap();
+        let inbound = two.shard.accept(1);
         two.shard.send(inbound, b"stopping");
         assert_eq!(one.shard.receive(outbound), b"stopping"[..]);
         two.finish();
@@ -205,7 +209,8 @@ fn failures_are_classified() {
     }
 
     for length in [0, FRAME_BYTES_MAX + 1] {
-        let (outbound, inbound) = (one.shard.connect(&two.endpoint, 2, SHARD).unwrap(), two.shard.accept(1));
+        let outbound = one.shard.connect(&two.endpoint, 2, SHARD).unwrap();
+        let inbound = two.shard.accept(1);
         one.shard.send(outbound, &vec![0; length]);
         two.shard.expect_closed(inbound);
         one.shard.expect_closed(outbound);

@@ -114,7 +114,8 @@ fn idle_connections_hold_no_pipe() {
 fn slow_reader_gets_a_deleted_file() {
     on_each_backend(|| {
         let (server, segment) = start(long_timeouts());
-        let (mut client, mut other) = (server.connect(), server.connect());
+        let mut client = server.connect();
+        let mut other = server.connect();
         client.send(&splice_request(&[(0, SEGMENT_BYTES)]));
         let begin = Instant::now();
         let mut length = [0; 4];

@@ -76,7 +76,8 @@ pub(crate) fn encrypt(session: &mut Session, plaintext: &[u8]) -> Vec<u8> {
 
 /// Returns the plaintext up to the end of the stream.
 pub(crate) fn read_all(mut socket: &TcpStream, session: &mut Session) -> Vec<u8> {
-    let (mut received, mut plaintext) = (Vec::new(), Vec::new());
+    let mut received = Vec::new();
+    let mut plaintext = Vec::new();
     socket.read_to_end(&mut received).unwrap();
     session.decrypt(&received, |bytes| plaintext.extend_from_slice(bytes)).unwrap();
     plaintext
@@ -98,7 +99,8 @@ fn frames_survive_any_records_pauses_and_memory_waits() {
             frames.push(request(b'C', 30_000));
             let plaintext: Vec<u8> = frames.iter().map(|frame| framed(frame)).collect::<Vec<_>>().concat();
             let (socket, mut session) = server.connect_raw();
-            let (mut rest, mut records) = (&plaintext[..], Vec::new());
+            let mut rest = &plaintext[..];
+            let mut records = Vec::new();
             while !rest.is_empty() {
                 let size = [random.usize(1..8), random.usize(1..20_000), 100_000][random.usize(..3)];
                 records.extend(encrypt(&mut session, rest.split_off(..size.min(rest.len())).unwrap()));
@@ -157,7 +159,8 @@ fn stalled_handshakes_do_not_lock_out_other_clients() {
         socket
     };
     let stalled: Vec<_> = (0..300).map(stall).collect();
-    let (mut client, frame) = (server.connect(), framed(&request(b'E', 300_000)));
+    let mut client = server.connect();
+    let frame = framed(&request(b'E', 300_000));
     client.write_all(&frame).unwrap();
     let mut response = vec![0; frame.len()];
     client.read_exact(&mut response).unwrap();
@@ -174,7 +177,8 @@ fn common_name_does_not_count_under_name_constraints() {
         (fields, rcgen::KeyPair::generate().unwrap())
     };
     for is_constrained in [false, true] {
-        let ((mut authority, authority_key), (mut leaf, key)) = (fields("authority"), fields("localhost"));
+        let (mut authority, authority_key) = fields("authority");
+        let (mut leaf, key) = fields("localhost");
         authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         authority.name_constraints = is_constrained.then(|| rcgen::NameConstraints {
             permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("localhost".to_owned())],

@@ -166,7 +166,9 @@ impl Load<'_> {
         let warm_up = if phase.reads_backlog() && !self.supports_replay { Duration::ZERO } else { self.plan.warm_up };
         let run: RunOptions = parse(&self.run_options(warm_up));
         let timing = run.timing()?;
-        let (rate, filled, supports_replay) = (self.plan.rate, self.filled, self.supports_replay);
+        let rate = self.plan.rate;
+        let filled = self.filled;
+        let supports_replay = self.supports_replay;
         let queues = self.phase.queues();
         let names = std::array::from_fn(|client| format!("{}-{}", self.phase.topic(), client % queues));
         self.supervise(|stop, progress| {
@@ -204,7 +206,8 @@ impl Load<'_> {
         &self,
         run: impl FnOnce(&AtomicBool, &mut dyn FnMut(&Progress)) -> Result<Outcome>,
     ) -> Result<Outcome> {
-        let (ends, died) = (AtomicBool::new(false), RefCell::new(None::<Error>));
+        let ends = AtomicBool::new(false);
+        let died = RefCell::new(None::<Error>);
         let check_broker = || {
             let mut died = died.borrow_mut();
             *died = died.take().or_else(|| self.server.borrow_mut().check().err());

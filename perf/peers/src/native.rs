@@ -103,7 +103,8 @@ async fn clients<C: Client>(
         Phase::Queue => vec![Cell::new(config.filled.iter().sum())],
         Phase::Produce | Phase::Consume | Phase::EndToEnd => config.filled.map(Cell::new).into(),
     };
-    let (mut producers, mut consumers) = (Vec::new(), FuturesUnordered::<LocalBoxFuture<'_, Result<()>>>::new());
+    let mut producers = Vec::new();
+    let mut consumers = FuturesUnordered::<LocalBoxFuture<'_, Result<()>>>::new();
     for (name, backlog) in config.names.iter().zip(backlogs.iter().cycle()) {
         if !config.phase.reads_backlog() {
             client.create(name).await?;

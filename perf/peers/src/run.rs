@@ -86,7 +86,10 @@ pub fn run(
             }
             let mut announce = |phase: &str| progress::step(&format!("{round}/{rounds}      {}, {phase}", row.name));
             let result = run_instance(environment, plan, peer.as_ref(), stop, &mut announce, measured);
-            row.failure = result.err().filter(|_| !stop.load(Ordering::Relaxed)).map(|error| error.to_string());
+            row.failure = match result {
+                Err(error) if !stop.load(Ordering::Relaxed) => Some(error.to_string()),
+                _ => None,
+            };
             if let Some(failure) = &row.failure {
                 progress::step(&format!("         {failure}"));
             }
@@ -134,7 +137,8 @@ fn run_instance(
         announce("start");
         let mut server = peer.start(environment, &instance)?;
         server.wait_for(instance.ports[0], stop)?;
-        let (server, filled) = (RefCell::new(server), Mutex::default());
+        let server = RefCell::new(server);
+        let filled = Mutex::default();
         for &phase in peer.phases() {
             announce(phase.name());
             let load = Load {

@@ -76,7 +76,9 @@ pub fn markdown(results: &Results, plan: &Plan, rounds: u32, started_ms: i64) ->
 
 fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 12]> {
     let of = |phase: Phase| row.outcomes.iter().find(|(of, _)| *of == phase).map(|(_, outcome)| outcome);
-    let (bulk, out, end_to_end) = (of(Phase::Produce), of(Phase::Consume), of(Phase::EndToEnd));
+    let bulk = of(Phase::Produce);
+    let out = of(Phase::Consume);
+    let end_to_end = of(Phase::EndToEnd);
     let rate = |outcome: Option<&Outcome>| {
         let rate = outcome.and_then(|outcome| Some((outcome, rates(outcome.traffic(), outcome.seconds)?)));
         let is_load_full = |outcome: &Outcome| {
@@ -104,7 +106,8 @@ fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 12]> {
     };
     let queue = of(Phase::Queue);
     let per_cpu_second = queue.and_then(|outcome| {
-        let (records, cost) = (outcome.output.records as f64, outcome.cost?);
+        let records = outcome.output.records as f64;
+        let cost = outcome.cost?;
         let per = |seconds: f64| if seconds > 0.0 { show(records / seconds) } else { missing() };
         Some(format!("{} / {}", per(cost.cpu_process), per(cost.cpu_machine)))
     });

@@ -402,9 +402,11 @@ fn before_transactions() -> (Broker, Vec<Event>) {
     let find = request_event(broker.connect(), 3, &find);
     broker.serve(vec![find]);
     broker.take_replies();
-    let (mut writes, mut commits) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut commits = Vec::new();
     for index in 0..PARTITIONS {
-        let (connection, id) = (broker.connect(), format!("t-{index}"));
+        let connection = broker.connect();
+        let id = format!("t-{index}");
         let init = InitProducerIdRequest {
             transactional_id: Some(&id),
             transaction_timeout_ms: 60_000,

@@ -143,7 +143,8 @@ impl Baseline {
         let mut changes = Vec::new();
         for (path, counts) in now {
             let Some(row) = self.0.get(path) else { continue };
-            let (before, now) = (row.counts.instructions, counts.instructions);
+            let before = row.counts.instructions;
+            let now = counts.instructions;
             let is_excessive = now as f64 > before as f64 * (1.0 + RELEASE_RISE_PERCENT_MAX / 100.0);
             changes.push((Change::Differs { path: path.clone(), metric: "instructions", before, now }, is_excessive));
         }

@@ -41,7 +41,8 @@ impl Cluster {
         let (machines, actions, links, sent, responses) = Default::default();
         let mut cluster = Self { machines, now: START, actions, links, sent, responses, connections: 0, ready: 0 };
         for node in 1..=2 {
-            let (mut config, listener) = (config(), format!("127.0.0.1:{node}"));
+            let mut config = config();
+            let listener = format!("127.0.0.1:{node}");
             let id = node.to_string();
             for (key, value) in
                 [("node.id", &*id), ("corelog.peer.listener", &listener), ("corelog.peer.seeds", "127.0.0.1:1")]
@@ -161,7 +162,8 @@ impl Cluster {
                     let error = corelog_base::io::ConnectError::Rejected("own address".to_owned());
                     return events.push(Event::ConnectFailed { attempt, error });
                 }
-                let (near, far) = (self.new_connection(index), self.new_connection(to));
+                let near = self.new_connection(index);
+                let far = self.new_connection(to);
                 self.links.extend([(near, (far, to)), (far, (near, index))]);
                 self.machines[to].1.push(Event::PeerConnected {
                     connection: far,

@@ -105,7 +105,8 @@ impl<'a> Nodes<'a> {
         let voters = IDS.map(|id| format!("{id}@127.0.0.1:{}", self.ports[index(id)][1])).join(",");
         let mut formatting = Vec::new();
         for id in IDS {
-            let ([client, peer], file) = (self.ports[index(id)], self.path(id, ".properties"));
+            let [client, peer] = self.ports[index(id)];
+            let file = self.path(id, ".properties");
             let properties = format!(
                 "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
                  listeners=PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{peer}\n\
@@ -194,7 +195,8 @@ impl<'a> Nodes<'a> {
         what: &str,
         mut condition: impl FnMut(&mut Driver) -> Result<Option<T>>,
     ) -> Result<T> {
-        let (start_time, mut driver) = (Instant::now(), self.driver());
+        let start_time = Instant::now();
+        let mut driver = self.driver();
         loop {
             let last = match driver.connect(POLL_INTERVAL).map_err(Error::other).and_then(|()| condition(&mut driver)) {
                 Ok(Some(value)) => return Ok(value),

@@ -89,7 +89,9 @@ impl Load {
     }
 
     fn workload<W: Args>(&self, broker: &Broker, options: &str) -> Result<W> {
-        let (seconds, warm_up, process) = (self.seconds, self.seconds / 3.0, broker.process());
+        let seconds = self.seconds;
+        let warm_up = self.seconds / 3.0;
+        let process = broker.process();
         let pin = self.core.map_or(String::new(), |core| format!("--pin {core}"));
         let line = format!("--duration {seconds} --warm-up {warm_up} --broker-pid {process} {pin} {options}");
         let line = CommandLine::<W>::try_parse_from(line.split_whitespace());

@@ -118,7 +118,8 @@ impl Comparison {
                 self.pairs
             );
         }
-        let (percent, p_value) = (RATIO_MIN * 100.0, P_VALUE_MAX * 100.0);
+        let percent = RATIO_MIN * 100.0;
+        let p_value = P_VALUE_MAX * 100.0;
         format!(
             "changes above {percent:.0}% with p <= {p_value:.0}% are reported (permutation test, {} pairs)",
             self.pairs

@@ -84,13 +84,15 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> R
     outcome.options.insert("depth".to_owned(), case.depth.to_string());
     let mut offsets = (0..FILE_BYTES / case.size as u64).map(|block| block * case.size as u64).cycle();
     let mut next_offset = || offsets.next().expect("cycle is infinite");
-    let (meter, start_time) = (CpuMeter::begin()?, Instant::now());
+    let meter = CpuMeter::begin()?;
+    let start_time = Instant::now();
     let mut started = vec![start_time; case.depth];
     for (buffer, at) in started.iter_mut().enumerate() {
         *at = Instant::now();
         ring.write_durably(buffer, next_offset());
     }
-    let (mut traffic, mut in_flight) = (Traffic::default(), case.depth);
+    let mut traffic = Traffic::default();
+    let mut in_flight = case.depth;
     while in_flight > 0 {
         let (buffer, bytes) = ring.wait().map_err(&to_error)?;
         if bytes != case.size {

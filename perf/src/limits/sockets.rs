@@ -56,7 +56,8 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, case: &Case, socket: TcpStream
     let mut ring = BareRing::new(socket.into(), 1, case.size).map_err(to_error)?;
     let mut outcome = limits.outcome(case.name, if case.receives { "receive" } else { "send" }, case.size);
     let mut traffic = Traffic::default();
-    let (meter, start_time) = (CpuMeter::begin()?, Instant::now());
+    let meter = CpuMeter::begin()?;
+    let start_time = Instant::now();
     while limits.should_continue(start_time, stop) {
         if case.receives {
             ring.receive(0);

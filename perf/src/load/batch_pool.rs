@@ -94,9 +94,10 @@ impl BatchPool {
         }
         let most = full.iter().map(|template| template.whole().records).max().expect("pool is not empty");
         let lengths = successors(Some(1), |length| Some(length * 2)).take_while(|length| *length < most);
-        let lengths: Vec<u64> = lengths.filter(|_| !is_whole).chain([most]).collect();
+        let lengths: Vec<u64> = if is_whole { vec![most] } else { lengths.chain([most]).collect() };
         assert!(lengths.len() <= LENGTHS_MAX, "a batch is below 2 GiB");
-        let (mut short, mut shorter) = (Vec::with_capacity(lengths.len()), 0);
+        let mut short = Vec::with_capacity(lengths.len());
+        let mut shorter = 0;
         for length in &lengths {
             // Use all records, unless large batches inflated the pool. One group suffices for a final batch.
             let part = if is_whole { 0 } else { 2 * bytes / each }.clamp(*length as usize, records.len());
@@ -170,7 +171,8 @@ fn sample(count: usize, spec: &BatchSpec) -> Vec<Record> {
 /// Packs records into templates in order. `least` is the shortest prefix needed of the first template and of the
 /// others.
 fn templates(records: &[Record], spec: &BatchSpec, least: [u64; 2]) -> Vec<Arc<BatchTemplate>> {
-    let (mut templates, mut rest) = (Vec::new(), records.iter().peekable());
+    let mut templates = Vec::new();
+    let mut rest = records.iter().peekable();
     while rest.peek().is_some() {
         let next = |_, available| {
             let fits = |(key, value): &&Record| key.as_ref().map_or(0, Vec::len) + value.len() <= available;
@@ -197,14 +199,17 @@ mod tests {
 
     /// Mean record size when producers cycle through the record counts in `wanted`.
     fn mean(pool: &BatchPool, wanted: &[u64]) -> f64 {
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         for producer in 0..3 {
             let mut cursor = PoolCursor::new(producer, 3);
             for wanted in wanted.iter().cycle().take(3_000) {
                 let mut left = *wanted;
                 while left > 0 {
                     let (_, prefix) = pool.take(&mut cursor, left);
-                    (records, bytes, left) = (records + prefix.records, bytes + prefix.bytes, left - prefix.records);
+                    records += prefix.records;
+                    bytes += prefix.bytes;
+                    left -= prefix.records;
                 }
             }
         }
@@ -251,11 +256,14 @@ mod tests {
     fn final_batch_may_be_partial() {
         for compression in Compression::ALL {
             let pool = BatchPool::of_size(0, &spec("200", "none", compression), true);
-            let (mut cursor, mut left, mut batches) = (PoolCursor::new(0, 1), 1000, 0);
+            let mut cursor = PoolCursor::new(0, 1);
+            let mut left = 1000;
+            let mut batches = 0;
             while left > 0 {
                 let (_, prefix) = pool.take(&mut cursor, left);
                 assert!(prefix.records <= left && prefix.records <= pool.records_max());
-                (left, batches) = (left - prefix.records, batches + 1);
+                left -= prefix.records;
+                batches += 1;
             }
             assert!(batches < 1000 / pool.records_max() + 5, "{compression}: {batches}");
         }

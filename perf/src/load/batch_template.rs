@@ -81,7 +81,8 @@ impl BatchTemplate {
         // The first record is accepted regardless of size.
         let mut available = Some(usize::MAX);
         while let Some((key, value)) = available.and_then(|available| next(marks.len() as u64, available)) {
-            let (key, value) = (key.as_ref().map(AsRef::as_ref), value.as_ref());
+            let key = key.as_ref().map(AsRef::as_ref);
+            let value = value.as_ref();
             batch.append(&NewRecord { timestamp: 0, key, value: Some(value), headers: &[] });
             let before = marks.last().map_or(0, |(_, bytes)| *bytes);
             let bytes = key.map_or(0, <[u8]>::len) + value.len();
@@ -93,7 +94,8 @@ impl BatchTemplate {
         let attributes = Attributes::default().with_compression(compression);
         let mut prefixes = Vec::with_capacity(marks.len());
         if compression == Compression::None {
-            let (mut crc, mut start) = (0, 0);
+            let mut crc = 0;
+            let mut start = 0;
             for (index, (end, bytes)) in marks.iter().enumerate() {
                 crc = crc32c::crc32c_append(crc, &plain[start..*end]);
                 start = *end;

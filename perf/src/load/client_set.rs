@@ -189,7 +189,8 @@ impl ClientSet {
     fn read(&mut self, token: usize) {
         loop {
             let Some(socket) = self.sockets[token].as_mut() else { return };
-            let (member, id) = (socket.member, socket.id);
+            let member = socket.member;
+            let id = socket.id;
             let now = self.started.elapsed();
             let client = &mut self.clients[member];
             let Some(unfilled) = client.read_buffer(id) else { return };

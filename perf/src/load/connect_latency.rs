@@ -50,7 +50,8 @@ pub fn open(brokers: &[Endpoint]) -> Result<(SocketPool, Histogram<u64>)> {
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); CONCURRENCY_MAX];
     let mut waiting: BTreeMap<usize, (Socket, Instant, &Endpoint)> = BTreeMap::new();
-    let (mut open, mut times) = (SocketPool::default(), histogram());
+    let mut open = SocketPool::default();
+    let mut times = histogram();
     let mut brokers = brokers.iter().enumerate();
     loop {
         if waiting.len() < CONCURRENCY_MAX

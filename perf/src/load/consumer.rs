@@ -172,7 +172,9 @@ impl Consumer {
             if self.mode == ReadMode::Repeat && self.cursors.iter().all(|cursor| cursor.next >= cursor.end) {
                 for cursor in &mut self.cursors {
                     cursor.next = cursor.from;
-                    if let Some(verifier) = context.verifiers.get_mut(&cursor.partition).filter(|_| self.is_verified) {
+                    if self.is_verified
+                        && let Some(verifier) = context.verifiers.get_mut(&cursor.partition)
+                    {
                         verifier.reset();
                     }
                 }
@@ -232,7 +234,8 @@ impl Consumer {
                         self.batches += 1;
                         let cursor = &mut self.cursors[self.cursor];
                         let bytes = if is_whole {
-                            let verifier = context.verifiers.get_mut(&cursor.partition).filter(|_| self.is_verified);
+                            let verifier =
+                                if self.is_verified { context.verifiers.get_mut(&cursor.partition) } else { None };
                             let end = if self.mode == ReadMode::Tail { i64::MAX } else { cursor.end };
                             let bytes = read(cursor, end, verifier, batch)?;
                             self.estimator.add_sample(batch, &span, bytes);
@@ -330,7 +333,9 @@ fn read(cursor: &FetchCursor, end: i64, mut verifier: Option<&mut Verifier>, bat
         let record = record.map_err(|error| invalid(error.to_string()))?;
         let value = record.value.unwrap_or_default();
         bytes += (record.key.map_or(0, <[u8]>::len) + value.len()) as u64;
-        if let Some(verifier) = verifier.as_mut().filter(|_| (cursor.next..end).contains(&record.offset)) {
+        if let Some(verifier) = verifier.as_mut()
+            && (cursor.next..end).contains(&record.offset)
+        {
             verifier.verify(value).map_err(|fault| {
                 Error::Verification(format!("partition {}, offset {}: {fault}", cursor.partition, record.offset))
             })?;

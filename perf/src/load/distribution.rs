@@ -109,7 +109,8 @@ impl FromStr for Sizes {
         match text.split_once('-') {
             None => Ok(Self::Fixed(size(text)?)),
             Some((least, most)) => {
-                let (least, most) = (size(least)?, size(most)?);
+                let least = size(least)?;
+                let most = size(most)?;
                 if least <= most { Ok(Self::Between(least, most)) } else { Err(invalid()) }
             }
         }
@@ -224,7 +225,7 @@ mod tests {
         seen.dedup();
         assert_eq!(seen, [5, 6, 7]);
         let weighted: Sizes = "10:9,1000:1,7:0".parse().unwrap();
-        let large = (0..10_000).filter(|_| weighted.sample(&mut rng) == 1000).count();
+        let large = (0..10_000).map(|_| weighted.sample(&mut rng)).filter(|size| *size == 1000).count();
         assert!((800..1200).contains(&large), "{large}");
         assert_eq!(weighted.to_string(), "10:9,1000:1,7:0");
         assert_eq!((weighted.least(), weighted.mean(), between.mean()), (7, 109, 6));
@@ -251,9 +252,10 @@ mod tests {
         let keys: Keys = "zipf:1000".parse().unwrap();
         let first = |wanted: &str| {
             let mut rng = rng.clone();
-            (0..20_000).filter(|_| keys.sample(&mut rng).unwrap() == wanted.as_bytes()).count()
+            (0..20_000).map(|_| usize::from(keys.sample(&mut rng).unwrap() == wanted.as_bytes())).sum::<usize>()
         };
-        let (one, two) = (first("key-000000000000"), first("key-000000000001"));
+        let one = first("key-000000000000");
+        let two = first("key-000000000001");
         assert!(one > 1_500 && two < one * 3 / 4, "{one} {two}");
         assert_eq!("uniform:1".parse::<Keys>().unwrap().sample(&mut rng).unwrap(), b"key-000000000000");
         assert_eq!("none".parse::<Keys>().unwrap().sample(&mut rng), None);

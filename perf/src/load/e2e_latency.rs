@@ -87,7 +87,8 @@ mod tests {
     #[test]
     fn batches_are_matched_in_either_order() {
         let mut tracker = with_readers(1);
-        let (one, two) = (Due::now(5, 10), Due::now(6, 1));
+        let one = Due::now(5, 10);
+        let two = Due::now(6, 1);
         assert!(tracker.acknowledged(0, one).is_empty());
         assert_eq!(tracker.arrived(10, 40), None, "not yet acknowledged");
         assert!(!tracker.have_arrived());
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn keeps_all_batches_for_lagging_consumer() {
-        let (mut tracker, batches) = (with_readers(1), SEEN_MAX as i64 * 2);
+        let mut tracker = with_readers(1);
+        let batches = SEEN_MAX as i64 * 2;
         (0..batches).for_each(|offset| assert!(tracker.acknowledged(offset, Due::now(offset as u64, 1)).is_empty()));
         assert_eq!(tracker.arrived(0, 7_000_000), Some(Due::now(0, 1)), "oldest batch");
         assert_eq!(tracker.abandon().count() as i64, batches - 1);

@@ -176,7 +176,8 @@ mod tests {
     /// Two topics, an error, aborted transactions, an empty partition, and a batch that is cut off.
     fn response() -> Vec<u8> {
         let aborted = [AbortedTransaction { producer_id: 1, first_offset: 2 }; 3];
-        let (one, two) = ([batch(10, 3), batch(13, 1)].concat(), [batch(7, 2), batch(9, 5)].concat());
+        let one = [batch(10, 3), batch(13, 1)].concat();
+        let two = [batch(7, 2), batch(9, 5)].concat();
         let cut = &two[..two.len() - 1];
         let first = [
             PartitionData {
@@ -202,8 +203,10 @@ mod tests {
 
     /// Parses `bytes` in chunks of `piece` bytes and describes the items.
     fn item(bytes: &[u8], piece: usize, is_whole: bool) -> Vec<String> {
-        let (mut parser, mut seen) = (FetchParser::default(), Vec::new());
-        let (mut at, mut available) = (0, 0);
+        let mut parser = FetchParser::default();
+        let mut seen = Vec::new();
+        let mut at = 0;
+        let mut available = 0;
         loop {
             available = available.max(at);
             match parser.step(&bytes[at..available], is_whole).unwrap() {

@@ -57,7 +57,8 @@ pub fn read<'a, M: Message<'a>>(response_bytes: &'a [u8], api: ApiKey, version: 
 impl<'a> Pipeline<'a> {
     /// Connects. `timeout` applies to connecting and to each response.
     pub fn open(broker: &Endpoint, timeout: Duration, stop: &'a AtomicBool) -> Result<Self> {
-        let (address, (stream, session)) = (broker.address, broker.connect(timeout)?);
+        let address = broker.address;
+        let (stream, session) = broker.connect(timeout)?;
         stream
             .socket()
             .set_read_timeout(Some(POLL_INTERVAL))

@@ -244,7 +244,8 @@ impl Producer {
         let (template, prefix) = match &self.producer_config.source {
             Source::BatchPool(pool) => pool.take(&mut self.cursor, records),
             Source::Verifiable { spec, .. } => {
-                let (carry_over, rng) = (&mut self.carry_over, &mut self.rng);
+                let carry_over = &mut self.carry_over;
+                let rng = &mut self.rng;
                 let next = |index, available| {
                     if index == records {
                         return None;
@@ -313,8 +314,10 @@ impl Producer {
 
     /// Processes available responses. Fails on a connection failure or an error response.
     pub fn receive(&mut self, context: &mut Context) -> Result<()> {
-        let (mut scratch, served_before) = (std::mem::take(&mut context.scratch), self.served);
-        let (in_flight, served) = (&mut self.in_flight, &mut self.served);
+        let mut scratch = std::mem::take(&mut context.scratch);
+        let served_before = self.served;
+        let in_flight = &mut self.in_flight;
+        let served = &mut self.served;
         let result = self.socket.read(&mut scratch, |bytes| {
             let mut taken = ReadProgress { needed: 4, ..ReadProgress::default() };
             while let Some(length) = bytes[taken.consumed..].first_chunk() {
@@ -348,7 +351,9 @@ impl Producer {
         let mut waiting: Vec<(i32, Due)> =
             self.in_flight.drain(..).map(|request| (request.batch.partition, request.batch.due)).collect();
         let unsent = self.waiting(now.min(context.window.ends));
-        if let Some(schedule) = self.schedule.as_mut().filter(|_| unsent > 0) {
+        if unsent > 0
+            && let Some(schedule) = &mut self.schedule
+        {
             let next = self.targets[self.batches % self.targets.len()].partition;
             waiting.push((next, schedule.take(unsent)));
         }

@@ -76,7 +76,8 @@ impl Due {
     pub fn points(self) -> impl Iterator<Item = (u64, u64)> {
         let points = if self.first == self.last { 1 } else { self.count.min(Self::POINTS_MAX) };
         (0..points).map(move |point| {
-            let (from, to) = (self.count * point / points, self.count * (point + 1) / points);
+            let from = self.count * point / points;
+            let to = self.count * (point + 1) / points;
             let steps = (self.count - 1).max(1) as u128 * 2;
             // Midpoint of records `from..to`.
             let elapsed = u128::from(self.last - self.first) * u128::from(from + to - 1) / steps;

@@ -37,7 +37,9 @@ impl SizeEstimator {
     pub fn add_sample(&mut self, header: &[u8], span: &BatchSpan, bytes: u64) {
         let (is_compressed, records, size) = parts(header, span);
         let sum = if is_compressed { self.compressed.entry(magnitude(size)).or_default() } else { &mut self.plain };
-        (sum.records, sum.bytes, sum.size) = (sum.records + records, sum.bytes + bytes, sum.size + size);
+        sum.records += records;
+        sum.bytes += bytes;
+        sum.size += size;
     }
 
     /// Estimates the key and value bytes of a batch from its header.

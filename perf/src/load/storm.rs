@@ -38,10 +38,12 @@ impl Attempt {
 /// Until `stop` is set, opens `size` connections, runs all their TLS handshakes and an ApiVersions request at once, and
 /// closes them. Returns the time from the start of its wave to each response, in nanoseconds.
 pub fn run(brokers: &[Endpoint], size: usize, stop: &AtomicBool) -> Result<Histogram<u64>> {
-    let (request, mut times) = (frame(0, &ApiVersionsRequest::default())?, histogram());
+    let request = frame(0, &ApiVersionsRequest::default())?;
+    let mut times = histogram();
     let mut events = [EpollEvent::empty(); 256];
     while !stop.load(Ordering::Relaxed) {
-        let (epoll, mut attempts) = (Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?, Vec::with_capacity(size));
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        let mut attempts = Vec::with_capacity(size);
         for (index, broker) in brokers.iter().cycle().take(size).enumerate() {
             let stream = broker.open(TIMEOUT)?;
             stream.socket().set_nonblocking(true).map_err(Error::other)?;
@@ -49,7 +51,8 @@ pub fn run(brokers: &[Endpoint], size: usize, stop: &AtomicBool) -> Result<Histo
             epoll.add(stream.socket(), EpollEvent::new(flags, index as u64))?;
             attempts.push(Some(Attempt { stream, written: 0 }));
         }
-        let (started, mut remaining) = (Instant::now(), size);
+        let started = Instant::now();
+        let mut remaining = size;
         while remaining > 0 && !stop.load(Ordering::Relaxed) {
             if started.elapsed() > TIMEOUT {
                 return Err(Error::Timeout(format!("no response on {remaining} new connections")));
@@ -61,7 +64,8 @@ pub fn run(brokers: &[Endpoint], size: usize, stop: &AtomicBool) -> Result<Histo
                 match slot.as_mut().map(|attempt| attempt.advance(&request)) {
                     Some(Ok(())) => {
                         times.saturating_record(started.elapsed().as_nanos() as u64);
-                        (*slot, remaining) = (None, remaining - 1);
+                        *slot = None;
+                        remaining -= 1;
                     }
                     Some(Err(error)) if error.kind() != ErrorKind::WouldBlock => {
                         return Err(Error::context("a connection of the storm failed", error));

@@ -87,7 +87,8 @@ impl Verifier {
         else {
             return Err(VerifyError::Corrupt);
         };
-        let (producer, number) = (u32::from_be_bytes(*producer), u64::from_be_bytes(*number));
+        let producer = u32::from_be_bytes(*producer);
+        let number = u64::from_be_bytes(*number);
         let mut padding = padding(producer, number, value.len());
         let is_whole =
             value[VERIFIABLE_BYTES_MIN..].chunks(8).all(|part| *part == padding.next_u64().to_le_bytes()[..part.len()]);

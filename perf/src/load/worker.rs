@@ -228,7 +228,8 @@ impl Worker {
     }
 
     fn send(&mut self, number: usize) -> Result<()> {
-        let (client, state) = (&mut self.clients[number], &mut self.states[number]);
+        let client = &mut self.clients[number];
+        let state = &mut self.states[number];
         if let Some(at) = client.send(&mut self.context)?
             && (state.wakes_at == 0 || at < state.wakes_at)
         {

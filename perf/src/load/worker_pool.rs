@@ -97,7 +97,8 @@ pub fn run(
     run_threads(timing, stop, progress, |clock, window, reports| {
         let worker = |spec: WorkerSpec| {
             let mut context = Context::new(clock, window);
-            (context.trackers, context.verifiers) = (spec.trackers, spec.verifiers);
+            context.trackers = spec.trackers;
+            context.verifiers = spec.verifiers;
             let worker = Worker::new(context, spec.clients, timing.until_records, reports.clone())?;
             Ok(move |abort: &AtomicBool| worker.work(abort))
         };
@@ -140,7 +141,8 @@ where
             .into_iter()
             .enumerate()
             .map(|(number, work)| {
-                let (core, abort) = (timing.cores.get(number).copied(), &abort);
+                let core = timing.cores.get(number).copied();
+                let abort = &abort;
                 scope.spawn(move || {
                     let result = pin(core).and_then(|()| work(abort));
                     if result.is_err() {
@@ -198,7 +200,7 @@ impl Aggregator {
         abort: &AtomicBool,
         progress: &mut dyn FnMut(&Progress),
     ) -> Result<()> {
-        let mut before = broker.filter(|_| self.window.begins == 0).map(Sample::take).transpose()?;
+        let mut before = if self.window.begins == 0 { broker.map(Sample::take).transpose()? } else { None };
         let mut steal_before = None;
         let mut ended_at = None;
         loop {

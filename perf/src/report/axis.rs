@@ -46,8 +46,10 @@ impl Axis {
         if !smallest.is_finite() || largest / smallest < LOGARITHMIC_FROM {
             return Self::linear(title, values);
         }
-        let (mut low, mut high) = (step_down(smallest), step_up(largest));
-        (low, high) = (low.log10(), high.log10());
+        let mut low = step_down(smallest);
+        let mut high = step_up(largest);
+        low = low.log10();
+        high = high.log10();
         let between = (low.floor() as i32..=high.ceil() as i32).flat_map(|power| {
             let factors: &[f64] = if high - low < 4.0 { &[1.0, 2.0, 5.0] } else { &[1.0] };
             factors.iter().map(move |factor| factor * 10_f64.powi(power))

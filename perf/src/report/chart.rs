@@ -69,7 +69,10 @@ impl Chart {
                 Escaped(&line.name)
             );
         }
-        let (x, y, height, bottom) = (&self.x, &self.y, self.height(), self.bottom());
+        let x = &self.x;
+        let y = &self.y;
+        let height = self.height();
+        let bottom = self.bottom();
         let _ = write!(
             html,
             "</ul>\n<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\" \
@@ -143,7 +146,9 @@ impl Chart {
         for (x, y) in line.points.iter().rev().take(dots).map(position) {
             let _ = writeln!(svg, "<circle class=\"end run{colour}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>");
         }
-        if let Some((x, y)) = line.points.last().filter(|_| line.interrupted).map(position) {
+        if line.interrupted
+            && let Some((x, y)) = line.points.last().map(position)
+        {
             let _ = writeln!(svg, "<path {} d=\"M{:.1} {:.1}l10 10m0 -10l-10 10\"/>", line.style(), x - 5.0, y - 5.0);
         }
     }

@@ -84,7 +84,8 @@ fn over_time(runs: &[Run], name: &str) -> Option<Chart> {
     };
     if let [_] = runs {
         for (faintness, line) in lines.iter_mut().enumerate() {
-            (line.faintness, line.name) = (faintness, PERCENTILES[faintness].0.to_owned());
+            line.faintness = faintness;
+            line.name = PERCENTILES[faintness].0.to_owned();
         }
     }
     lines.retain(|line| !line.points.is_empty());

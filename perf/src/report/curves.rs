@@ -25,7 +25,8 @@ struct Series<'a> {
 /// Renders the page body, or returns `None` if there is no series.
 pub(super) fn html(title: &str, runs: &[Run]) -> Option<String> {
     let mut unplotted: Vec<&str> = runs.iter().map(|run| &*run.outcome.name).collect();
-    let (mut charts, mut names) = (String::new(), Vec::new());
+    let mut charts = String::new();
+    let mut names = Vec::new();
     for (option, axis_label) in OPTIONS {
         let series = series(runs, option);
         unplotted.retain(|name| !series.iter().flat_map(|one| one.runs.values()).any(|run| run.name == *name));
@@ -44,7 +45,10 @@ pub(super) fn html(title: &str, runs: &[Run]) -> Option<String> {
 /// Broker CPU microseconds per record.
 fn cost_us(outcome: &Outcome) -> Option<f64> {
     let records = outcome.traffic().records;
-    outcome.cost.filter(|_| records > 0).map(|cost| cost.cpu_process * 1e6 / records as f64)
+    if records == 0 {
+        return None;
+    }
+    outcome.cost.map(|cost| cost.cpu_process * 1e6 / records as f64)
 }
 
 fn other_options<'a>(outcome: &'a Outcome, option: &str) -> impl Iterator<Item = (&'a String, &'a String)> {

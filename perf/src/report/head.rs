@@ -46,7 +46,8 @@ pub(super) fn interruptions(runs: &[Run]) -> String {
 
 /// Renders the machine and start time.
 pub(super) fn environment(runs: &[Run]) -> String {
-    let (first, machine) = (&runs[0].outcome, machine(&runs[0].outcome.machine));
+    let first = &runs[0].outcome;
+    let machine = machine(&runs[0].outcome.machine);
     let same = runs.iter().all(|run| run.outcome.machine == first.machine);
     let entry = if same { machine } else { "different machines, see below".to_owned() };
     let date = if first.started_ms > 0 { number::date(first.started_ms) } else { String::new() };

@@ -96,7 +96,8 @@ impl Commits {
     fn groups(&self, broker: &Endpoint, stop: &AtomicBool) -> Result<(Endpoint, Vec<String>)> {
         let mut pipeline = Pipeline::open(broker, REQUEST_TIMEOUT, stop)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let (mut found, mut groups): (Option<(i32, Endpoint)>, Vec<String>) = (None, Vec::new());
+        let mut found: Option<(i32, Endpoint)> = None;
+        let mut groups: Vec<String> = Vec::new();
         let mut number = 0_u64;
         while groups.len() < self.groups as usize {
             let names: Vec<String> = (number..number + 100).map(|number| format!("commits-{number}")).collect();

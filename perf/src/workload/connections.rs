@@ -86,7 +86,8 @@ impl Connections {
                 add_consumers(&mut workers, topic, &mut sockets, &consumer_config, &reader)?;
                 add_producers(&mut workers, &mut bench.driver, topic, &mut sockets, &sending, &producer_config, None)?;
             }
-            let (is_done, storm_start) = (&AtomicBool::new(false), Instant::now());
+            let is_done = &AtomicBool::new(false);
+            let storm_start = Instant::now();
             let (measured, storm) = std::thread::scope(|scope| {
                 let storm =
                     self.storm.map(|size| scope.spawn(move || storm::run(&topic.leaders, size as usize, is_done)));
@@ -94,7 +95,8 @@ impl Connections {
                 is_done.store(true, Ordering::Relaxed);
                 (measured, storm.map(|thread| thread.join().expect("the storm does not panic")))
             });
-            let (mut measured, storm) = (measured?, storm.transpose()?);
+            let mut measured = measured?;
+            let storm = storm.transpose()?;
             let storm_rate = storm.as_ref().map(|times| times.len() as f64 / storm_start.elapsed().as_secs_f64());
             measured.stats.times.extend(storm.map(|times| ("storm connect", times)));
             let under_load = measured.cost.map(|cost| cost.resident as f64);

@@ -79,7 +79,8 @@ impl Failover {
         }
         with_topic(bench, &self.topic, |bench, topic| {
             let driver = connect(bench, topic)?;
-            let (is_fault_over, is_run_over) = (&AtomicBool::new(false), AtomicBool::new(false));
+            let is_fault_over = &AtomicBool::new(false);
+            let is_run_over = AtomicBool::new(false);
             let (measured, fault_result) = std::thread::scope(|scope| {
                 let injector = scope.spawn(|| {
                     let due = Instant::now() + timing.warm_up + fault_at;
@@ -117,7 +118,8 @@ impl Failover {
 fn connect(bench: &Bench<'_>, topic: &Topic) -> Result<Driver> {
     let mut config = bench.client_config();
     CLIENT_ID.clone_into(&mut config.client_id);
-    (config.producer.linger, config.producer.delivery_timeout) = (Duration::ZERO, DELIVERY_TIMEOUT);
+    config.producer.linger = Duration::ZERO;
+    config.producer.delivery_timeout = DELIVERY_TIMEOUT;
     let mut driver = Driver::new(config);
     driver.client_mut().0.track_topic(&topic.name);
     let known = driver.until(DELIVERY_TIMEOUT, |client| {
@@ -200,7 +202,8 @@ impl<'a> Probe<'a> {
 
     fn work(mut self, reports: &Sender<IntervalReport>, is_fault_over: &AtomicBool, abort: &AtomicBool) -> Result<()> {
         let mut interval = self.window.interval_of(0);
-        let (mut fault_over_at, mut ends) = (None, self.window.ends);
+        let mut fault_over_at = None;
+        let mut ends = self.window.ends;
         loop {
             let result = self.poll(ends);
             let now = self.clock.now();
@@ -252,7 +255,9 @@ impl<'a> Probe<'a> {
     }
 
     fn record(&mut self, delivery: &Delivery) -> Result<()> {
-        let (now, offset, records) = (self.clock.now(), base_offset(delivery)?, delivery.tokens.len() as u64);
+        let now = self.clock.now();
+        let offset = base_offset(delivery)?;
+        let records = delivery.tokens.len() as u64;
         let due = delivery.tokens.last().copied().unwrap_or(now);
         let latest = Acknowledged { at: now, due, next_offset: offset.saturating_add_unsigned(records) };
         let partition = &mut self.partitions[delivery.partition as usize];

@@ -80,7 +80,8 @@ pub fn read_back(bench: &mut Bench<'_>, topic: &Topic, begin: &Offsets, end: &Of
             end[&partition]
         )));
     }
-    let (mut workers, clients) = (worker_specs(&topic, 1), topic.leaders.len());
+    let mut workers = worker_specs(&topic, 1);
+    let clients = topic.leaders.len();
     let reader =
         ConsumerSpec { clients, mode: ReadMode::Once, from: begin, end, is_verified: true, is_catch_up: false };
     let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));

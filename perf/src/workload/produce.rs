@@ -166,7 +166,8 @@ impl Common {
             let measured = bench.measure(workers, &timing)?;
             let per_second =
                 |name: &str| measured.stats.counts.get(name).copied().unwrap_or(0) as f64 / measured.seconds;
-            let (records, bytes) = (per_second(CATCH_UP_RECORDS), per_second(CATCH_UP_BYTES));
+            let records = per_second(CATCH_UP_RECORDS);
+            let bytes = per_second(CATCH_UP_BYTES);
             let mut outcome = outcome(workload, &self.run, recorded.with("partitions", topic.leaders.len()), measured);
             if readers.catch_up.is_some() {
                 outcome.metrics.insert("catch-up records/s".to_owned(), records);

@@ -64,7 +64,8 @@ impl Queue {
     /// Runs the workload. New groups read the whole topic until the warm-up and the duration are over. The time that a
     /// group needs to form is not measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let (pid, timing) = (self.run.process()?, self.run.timing()?);
+        let pid = self.run.process()?;
+        let timing = self.run.timing()?;
         if self.records.verify {
             return Err(Error::Options("--verify is not supported by this workload".to_owned()));
         }
@@ -72,7 +73,8 @@ impl Queue {
             self.fill.fill(bench, topic, &self.records)?;
             let (begin, end) = topic.range(&mut bench.driver)?;
             let total = end.iter().map(|(partition, end)| (end - begin[partition]) as u64).sum();
-            let (mut warm_up, mut measured) = (0.0, Measurement::default());
+            let mut warm_up = 0.0;
+            let mut measured = Measurement::default();
             while measured.seconds < timing.duration.as_secs_f64() && !bench.stop.load(Ordering::Relaxed) {
                 let (seconds, records, cost) = self.pass(bench, topic, total, pid)?;
                 if warm_up < timing.warm_up.as_secs_f64() {
@@ -90,7 +92,8 @@ impl Queue {
                     ..cost
                 });
             }
-            let (records, cost) = (measured.stats.output.records, measured.cost);
+            let records = measured.stats.output.records;
+            let cost = measured.cost;
             if records == 0 {
                 return Err(Error::Aborted("interrupted before any record was measured".to_owned()));
             }
@@ -123,7 +126,8 @@ impl Queue {
     ) -> Result<(f64, u64, Option<Cost>)> {
         let group: Arc<str> = format!("corelog-bench-{:x}", random_id() as u32).into();
         self.configure(&mut bench.driver, &group, SET_OPERATION)?;
-        let (pass, config) = (Pass::default(), bench.client_config());
+        let pass = Pass::default();
+        let config = bench.client_config();
         let result = std::thread::scope(|scope| {
             let member = || {
                 let result =
@@ -159,13 +163,15 @@ impl Queue {
     fn consume(&self, client: ClientConfig, group: &str, topic: &str, pass: &Pass) -> Result<()> {
         let config = ShareConfig::new(group, topic, random_id());
         let config = ShareConfig { max_records: self.max_records, is_record_limit: self.record_limit, ..config };
-        let (mut driver, mut consumer) = (Driver::new(client), ShareConsumer::new(config));
+        let mut driver = Driver::new(client);
+        let mut consumer = ShareConsumer::new(config);
         while !consumer.is_closed() {
             let (client, now) = driver.client_mut();
             while let Some(event) = consumer.take_event(now, client) {
                 match event {
                     ShareEvent::Acquired(acquired) => acquired.ranges.iter().for_each(|range| {
-                        let (first, last) = (range.first_offset, range.last_offset);
+                        let first = range.first_offset;
+                        let last = range.last_offset;
                         consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
                     }),
                     ShareEvent::Acknowledged(_, ranges, ErrorCode::NONE) => {
@@ -193,7 +199,8 @@ fn watch(pass: &Pass, total: u64, pid: Option<u32>, stop: &AtomicBool) -> Result
     let sample = || {
         Ok::<_, Error>((Instant::now(), pass.acknowledged.load(Ordering::Relaxed), pid.map(Sample::take).transpose()?))
     };
-    let (mut first, mut progress) = (sample()?, (Instant::now(), 0));
+    let mut first = sample()?;
+    let mut progress = (Instant::now(), 0);
     while !pass.is_over.load(Ordering::Relaxed) && !stop.load(Ordering::Relaxed) {
         std::thread::sleep(POLL_INTERVAL);
         match pass.acknowledged.load(Ordering::Relaxed) {

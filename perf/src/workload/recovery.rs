@@ -75,7 +75,8 @@ impl Recovery {
             let stop = bench.stop;
             let mut probe = Probe { topic, stop, pipeline: None, last: None, acknowledged_at: Instant::now() };
             let window = Window { begins: 0, ends: u64::MAX, interval: 1 };
-            let (mut measured, start_time) = (Measurement::default(), Instant::now());
+            let mut measured = Measurement::default();
+            let start_time = Instant::now();
             for time in 0..self.times {
                 let took = match self.measure_restart(bench, &mut probe) {
                     Ok(took) => took,
@@ -94,7 +95,7 @@ impl Recovery {
                 measured.timeline.push(interval);
             }
             measured.seconds = start_time.elapsed().as_secs_f64();
-            let written = written.filter(|_| measured.interrupted.is_none());
+            let written = if measured.interrupted.is_none() { written } else { None };
             let checked = written.map(|(begin, end)| read_back(bench, topic, &begin, &end)).transpose();
             let checked = checked.unwrap_or_else(|error| {
                 measured.interrupted = Some(error.to_string());
@@ -172,7 +173,8 @@ impl Probe<'_> {
             let message = format!("acknowledged records are lost: offset {offset} was assigned after offset {last}");
             return Err(Error::Verification(message));
         }
-        (self.last, self.acknowledged_at) = (Some(offset), Instant::now());
+        self.last = Some(offset);
+        self.acknowledged_at = Instant::now();
         Ok(())
     }
 

@@ -79,7 +79,10 @@ impl Topic {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => create(driver, options)?,
             error => return Err(Error::Rejected { request: format!("Metadata for topic {name}"), code: error }),
         };
-        let grown = options.partitions.filter(|_| is_new).map_or(Ok(()), |wanted| grow(driver, name, wanted));
+        let grown = match options.partitions {
+            Some(wanted) if is_new => grow(driver, name, wanted),
+            _ => Ok(()),
+        };
         let topic = grown.and_then(|()| leaders(driver, name)).and_then(|leaders| {
             let topic = Self { name: name.into(), leaders, is_new };
             if is_new {
@@ -156,7 +159,8 @@ impl Topic {
         if free >= bytes {
             return Ok(());
         }
-        let (wanted, free) = (crate::number::bytes(bytes), crate::number::bytes(free));
+        let wanted = crate::number::bytes(bytes);
+        let free = crate::number::bytes(free);
         Err(Error::Options(format!(
             "not enough disk space: the records need {wanted} but the brokers have {free} free; \
              send fewer records"

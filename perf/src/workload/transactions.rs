@@ -164,11 +164,13 @@ fn measure(
         let ends_early = || stop.load(Ordering::Relaxed) || threads.iter().any(ScopedJoinHandle::is_finished);
 
         wait(timing.warm_up, ends_early);
-        let (before, start_time) = (sample(), Instant::now());
+        let before = sample();
+        let start_time = Instant::now();
         signals.is_measuring.store(!ends_early(), Ordering::Relaxed);
         wait(timing.duration, || before.is_err() || ends_early());
         signals.is_measuring.store(false, Ordering::Relaxed);
-        let (seconds, after) = (start_time.elapsed().as_secs_f64(), sample().ok().flatten());
+        let seconds = start_time.elapsed().as_secs_f64();
+        let after = sample().ok().flatten();
 
         signals.is_finished.store(true, Ordering::Relaxed);
         let have_ended = || threads.iter().all(ScopedJoinHandle::is_finished);

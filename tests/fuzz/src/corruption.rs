@@ -184,7 +184,9 @@ pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
 /// Seals the commit at the start of `commit`. `new_crcs` maps old checksums to their replacements.
 fn seal_commit(commit: &mut [u8], new_crcs: &mut HashMap<[u8; 4], [u8; 4]>) {
     let count = u32::from_le_bytes(take(commit, 12)).min(1 << 10);
-    let (mut at, mut end, mut headers_crc) = (COMMIT_HEADER_LEN, COMMIT_HEADER_LEN, 0);
+    let mut at = COMMIT_HEADER_LEN;
+    let mut end = COMMIT_HEADER_LEN;
+    let mut headers_crc = 0;
     for _ in 0..count {
         let Some(entry) = commit.get(at..).filter(|rest| rest.len() >= ENTRY_HEADER_LEN) else { break };
         let len = u32::from_le_bytes(take(entry, 8)) as usize;

@@ -82,7 +82,8 @@ impl FuzzDisk {
             // The file stays open until the target ends.
             Step::Share { .. } => {}
             Step::Write { file, offset, data, .. } => {
-                let (inode, data) = (self.file(file), data.concat());
+                let inode = self.file(file);
+                let data = data.concat();
                 let end = offset.checked_add(data.len() as u64).ok_or(ENOSPC)?;
                 if end > self.files[inode].len() as u64 {
                     self.resize(inode, end)?;

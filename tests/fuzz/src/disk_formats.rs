@@ -51,7 +51,8 @@ pub fn journal(input: &[u8]) {
     let mut files = FIXTURE.clone();
     files.edit(edits);
     seal(&mut files.files);
-    let (mut disk, mut ids) = (on_disk(&files), Ids::new());
+    let mut disk = on_disk(&files);
+    let mut ids = Ids::new();
     let Ok(Some(mut superblock)) = Superblock::read(&mut disk, &mut ids) else { return };
     let geometry = Geometry {
         block: superblock.contents().block as usize,
@@ -88,14 +89,16 @@ pub fn journal_file(input: &[u8]) {
 
 /// Decodes a checkpoint, restores each partition from it and checks that it round-trips.
 pub fn checkpoint(input: &[u8]) {
-    let (version, content) = (corelog_storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
+    let version = corelog_storage::checkpoint::KIND.version;
+    let content = Bytes::copy_from_slice(input);
     let Ok(checkpoint) =
         Checkpoint::from_slot(&Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
     else {
         return;
     };
     for saved in &checkpoint.partitions {
-        let (topic, config) = (saved.topic.clone(), TopicConfig::default());
+        let topic = saved.topic.clone();
+        let config = TopicConfig::default();
         let mut partition =
             PartitionLog::new(PartitionId(0), TopicId(saved.topic_id), topic, saved.index, BLOCK, config);
         saved.restore(&mut partition);
@@ -242,7 +245,8 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
 
 /// Extracts seeds from a metadata journal file: one per entry and one for the whole log.
 fn metadata_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<u8>)> {
-    let (mut seeds, mut log) = (Vec::new(), Vec::new());
+    let mut seeds = Vec::new();
+    let mut log = Vec::new();
     for part in inspect(content, BLOCK) {
         let Part::Entry(at, header) = part else { continue };
         let begin = at as usize + ENTRY_HEADER_LEN;
@@ -256,7 +260,9 @@ fn metadata_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<
             log.extend_from_slice(&[kind, len]);
             log.extend_from_slice(payload);
         }
-        if let Some(entry) = LogEntry::from_bytes(payload).ok().filter(|_| kind == 1) {
+        if let Ok(entry) = LogEntry::from_bytes(payload)
+            && kind == 1
+        {
             seeds.push(("metadata_records", format!("{name}-{at}"), entry.payload.to_vec()));
         }
     }

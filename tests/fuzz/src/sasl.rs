@@ -39,7 +39,8 @@ pub fn connection(input: &[u8]) {
     let Some((mode, messages)) = input.split_first() else { return };
     let mut node =
         node::start_with(FuzzDisk::with_files(std::iter::empty()), &config(), 1, false).expect("the disk is empty");
-    let (connection, framing) = (node.connect(), mode / 4 % 4);
+    let connection = node.connect();
+    let framing = mode / 4 % 4;
     if framing < 3 {
         let mechanism = Mechanism::ALL[usize::from(mode % 4)].name();
         node.send(connection, i16::from(framing > 0), &SaslHandshakeRequest { mechanism });
@@ -74,7 +75,9 @@ pub fn jaas(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let _ = jaas::parse_file(&text);
     // An unterminated comment would swallow the end of the section.
-    if let Some(module) = jaas::parse_module(&text).ok().filter(|_| !text.contains("/*")) {
+    if let Ok(module) = jaas::parse_module(&text)
+        && !text.contains("/*")
+    {
         assert_eq!(jaas::parse_file(&format!("S {{ {text}\n}};")).expect("the file is valid")["S"], [module]);
     }
 }

@@ -43,8 +43,8 @@ pub fn principal_rules(input: &[u8]) {
 /// the second. The input must never yield plaintext.
 pub fn session(input: &[u8]) {
     let [flights, size, input @ ..] = input else { return };
-    let (mut client, mut server) =
-        (SIDES.0.connect("localhost").expect("a host"), SIDES.1.accept().expect("a session"));
+    let mut client = SIDES.0.connect("localhost").expect("a host");
+    let mut server = SIDES.1.accept().expect("a session");
     let forward =
         |from: &mut Session, to: &mut Session| to.decrypt(&from.take_output(), |_| {}).expect("a valid flight");
     for _ in 0..flights % 3 {

@@ -57,11 +57,13 @@ fn random_inputs() {
 /// Runs the SASL seeds with a few bytes replaced, inserted or removed.
 #[test]
 fn mutated_sasl_seeds() {
-    let (seeds, mut random) = (corelog_fuzz::sasl::seeds(), fastrand::Rng::with_seed(1));
+    let seeds = corelog_fuzz::sasl::seeds();
+    let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..by_tier(200, 2_000, 50_000) * env_number("CORELOG_SEEDS").unwrap_or(1) {
         let (target, name, mut input) = seeds[random.usize(..seeds.len())].clone();
         for _ in 0..random.usize(1..4) {
-            let (at, byte) = (random.usize(..input.len()), input[random.usize(..input.len())]);
+            let at = random.usize(..input.len());
+            let byte = input[random.usize(..input.len())];
             let new = [random.u8(..), byte].into_iter().skip(random.usize(..3));
             input.splice(at..at + random.usize(..2), new);
         }

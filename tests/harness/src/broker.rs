@@ -454,6 +454,7 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
         options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
     };
     let sets_listeners = options.arguments.iter().any(|given| given.starts_with("listeners="));
+    let listen_argument = if sets_listeners { None } else { unless_given("--listen", &listen.to_string()) };
     let sets_log_dirs = options.arguments.iter().any(|given| given.starts_with("log.dirs="));
     let data_dir = (!sets_log_dirs).then(|| options.data_dir.clone().unwrap_or_else(|| data_dir(dir)));
     let cores = options.cores.map(|cores| format!("--cores={cores}"));
@@ -461,7 +462,7 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
         .arg("start")
         .args(data_dir.iter().flat_map(|dir| [Path::new("--data-dir"), dir]))
         .args(cores)
-        .args(unless_given("--listen", &listen.to_string()).filter(|_| !sets_listeners))
+        .args(listen_argument)
         .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))
         .args(&options.arguments)
         .env_remove("CORELOG_BOOTSTRAP")

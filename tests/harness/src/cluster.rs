@@ -47,7 +47,8 @@ impl Cluster {
     /// Creates a cluster without nodes, whose seeds are nodes 1 to `seeds`.
     pub fn new(seeds: i32, options: Options) -> Self {
         let ports = [(); 2].map(|()| TcpListener::bind(ANY_PORT).expect("reserve a port"));
-        let (network, seeds) = (Ipv4Addr::new(127, 1, 0, 0), (1..=seeds).collect());
+        let network = Ipv4Addr::new(127, 1, 0, 0);
+        let seeds = (1..=seeds).collect();
         Self { nodes: BTreeMap::new(), options, network, seeds, ports }
     }
 

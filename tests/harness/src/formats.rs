@@ -22,7 +22,8 @@ pub fn released(name: &str) -> Vec<PathBuf> {
 /// `samples` are pairs of a unique label and the current encoding. Those that no release has recorded are new, and pass.
 #[track_caller]
 pub fn assert_encodings_unchanged(name: &str, samples: impl IntoIterator<Item = (impl ToString, impl AsRef<[u8]>)>) {
-    let (file, mut current) = (format!("{name}.txt"), BTreeMap::new());
+    let file = format!("{name}.txt");
+    let mut current = BTreeMap::new();
     for (label, bytes) in samples {
         let hex: String = bytes.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         assert!(current.insert(label.to_string(), hex).is_none(), "duplicate label {}", label.to_string());

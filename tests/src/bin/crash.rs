@@ -68,7 +68,8 @@ fn main() -> ExitCode {
                 (Default::default(), format!("FAILED, see above; seed {}", config.seed))
             }
         };
-        let (name, seconds) = (fault.name(), begun.elapsed().as_secs_f64());
+        let name = fault.name();
+        let seconds = begun.elapsed().as_secs_f64();
         table.push(format!("{name:<12} {:>7} {:>14} {seconds:>9.0}  {outcome}", stats.cycles, stats.acknowledged));
     }
     println!("\n{}", table.join("\n"));

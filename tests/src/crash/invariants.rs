@@ -242,7 +242,8 @@ fn log_start(client: &mut Client) -> i64 {
 
 /// The newest value of each key in the compacted topic.
 fn newest_values(client: &mut Client) -> BTreeMap<u32, i64> {
-    let (mut values, mut next) = (BTreeMap::new(), 0);
+    let mut values = BTreeMap::new();
+    let mut next = 0;
     loop {
         let fetched = client.fetch(COMPACTED, 0, next, 1 << 20).expect("response");
         assert_eq!(fetched.error, ErrorCode::NONE, "{COMPACTED} from {next}");
@@ -256,7 +257,8 @@ fn newest_values(client: &mut Client) -> BTreeMap<u32, i64> {
             for record in batch.records(&payload) {
                 let record = record.expect("valid record");
                 let number = |bytes: Option<&[u8]>| std::str::from_utf8(bytes?).ok()?.parse::<i64>().ok();
-                let (key, value) = (number(record.key), number(record.value));
+                let key = number(record.key);
+                let value = number(record.value);
                 values.insert(key.expect("a number") as u32, value.expect("a number"));
             }
             next = batch.last_offset() + 1;

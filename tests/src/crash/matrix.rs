@@ -189,7 +189,8 @@ fn repeat(fault: Fault, config: RunConfig, world: &mut World, mut cycle: impl Fn
     for done in 1..=config.cycles {
         cycle(world);
         if config.progress_interval > 0 && done.is_multiple_of(config.progress_interval) {
-            let (records, seconds) = (world.acknowledged(), begun.elapsed().as_secs_f64());
+            let records = world.acknowledged();
+            let seconds = begun.elapsed().as_secs_f64();
             println!("{}: {done} of {} cycles, {records} records, {seconds:.0} s", fault.name(), config.cycles);
         }
     }

@@ -61,7 +61,8 @@ impl Log {
     /// Records an acknowledgement of `count` records, numbered from `first`, at base `offset`.
     pub(super) fn acknowledge(&mut self, partition: usize, (producer, first): Tag, count: u32, offset: i64) {
         for i in 0..count {
-            let (offset, tag) = (offset + i64::from(i), (producer, first + i));
+            let offset = offset + i64::from(i);
+            let tag = (producer, first + i);
             match usize::try_from(offset).ok().and_then(|at| self.known.get(at)) {
                 Some(known) => assert_eq!(*known, tag, "partition {partition}, offset {offset}: acknowledged twice"),
                 None => {

@@ -78,7 +78,8 @@ impl DiskState {
         let mut read = Vec::with_capacity(size);
         let mut at = offset;
         while at < end {
-            let (block, from) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
+            let block = at / BLOCK as u64;
+            let from = (at % BLOCK as u64) as usize;
             let to = BLOCK.min(from + (end - at) as usize);
             match self.latest(block) {
                 Some(block) => read.extend_from_slice(&block[from..to]),
@@ -92,7 +93,8 @@ impl DiskState {
     fn write(&mut self, offset: u64, mut data: &[u8]) {
         let mut at = offset;
         while !data.is_empty() {
-            let (number, from) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
+            let number = at / BLOCK as u64;
+            let from = (at % BLOCK as u64) as usize;
             let (part, rest) = data.split_at(data.len().min(BLOCK - from));
             let mut block = Box::new(self.latest(number).copied().unwrap_or([0; BLOCK]));
             block[from..from + part.len()].copy_from_slice(part);

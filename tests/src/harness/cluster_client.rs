@@ -71,7 +71,7 @@ impl ClusterClient {
             let quorum = last.insert(cluster_admin::decode_describe_quorum(&response).expect("a valid response"));
             let quorum = quorum.as_ref().ok()?;
             let voters = quorum.members.iter().filter(|member| member.is_voter).map(|member| &member.id);
-            quorum.leader.filter(|_| voters.eq(ids))
+            if voters.eq(ids) { quorum.leader } else { None }
         });
         leader.unwrap_or_else(|| panic!("the voters are not {ids:?}: {last:#?}"))
     }

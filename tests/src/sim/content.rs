@@ -122,7 +122,8 @@ impl File {
 
     /// Returns how many bytes of a write fit, given `free` blocks.
     pub(super) fn fits(&self, offset: u64, len: usize, mut free: u64) -> usize {
-        let (mut at, end) = (offset, offset + len as u64);
+        let mut at = offset;
+        let end = offset + len as u64;
         while at < end {
             let (index, within) = self.locate(at);
             if index >= self.reserved && self.visible(index).is_hole() {
@@ -167,7 +168,8 @@ impl File {
             // Persisting this length also persists all earlier length changes.
             self.persist_lengths(u64::MAX);
         }
-        let (mut at, mut rest) = (offset, bytes);
+        let mut at = offset;
+        let mut rest = bytes;
         while !rest.is_empty() {
             let (index, within) = self.locate(at);
             let (part, remainder) = rest.split_at(rest.len().min(self.block - within));
@@ -188,8 +190,10 @@ impl File {
             self.len = end;
             self.lengths.push((now, Length::Grow(end)));
         }
-        for (at, block) in (offset..).step_by(self.block).zip(bytes.chunks_exact(self.block)).filter(|_| cached) {
-            self.change(Version { time: now, image: Image::of(block), persists: false }, self.locate(at).0);
+        if cached {
+            for (at, block) in (offset..).step_by(self.block).zip(bytes.chunks_exact(self.block)) {
+                self.change(Version { time: now, image: Image::of(block), persists: false }, self.locate(at).0);
+            }
         }
         self.recount();
     }

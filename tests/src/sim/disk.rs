@@ -269,7 +269,8 @@ impl FaultDisk {
     /// Completes the current step of a chain.
     fn complete_step(&mut self, index: usize) -> Advance {
         let chain = &mut self.chains[index];
-        let (began, step) = (chain.began, chain.steps.next().expect("a chain in flight has a step"));
+        let began = chain.began;
+        let step = chain.steps.next().expect("a chain in flight has a step");
         let outcome = self.complete(&step, began);
         let chain = &mut self.chains[index];
         match outcome {
@@ -290,7 +291,8 @@ impl FaultDisk {
         };
         let due_us = self.end_us(next);
         let chain = &mut self.chains[index];
-        (chain.steps, chain.due_us) = (steps, due_us);
+        chain.steps = steps;
+        chain.due_us = due_us;
         Advance::Stepped
     }
 
@@ -480,7 +482,8 @@ impl Disk for FaultDisk {
             }
             return Err(IoError { step: 0, errno: POWER_IS_OFF, what });
         }
-        let (began, end_us) = (self.clock, self.end_us(&step));
+        let began = self.clock;
+        let end_us = self.end_us(&step);
         let outcome = self.complete(&step, began);
         self.now_us = end_us;
         outcome

@@ -373,7 +373,8 @@ impl History {
 
     /// Checks a fetch result. Returns its keys and offsets if the topic is compacted.
     pub fn fetched(&mut self, fetched: &Fetched) -> Vec<(u32, i64)> {
-        let (topic, partition) = (&*fetched.topic, fetched.partition);
+        let topic = &*fetched.topic;
+        let partition = fetched.partition;
         let Some(Topic { rules, partitions, .. }) = self.topics.get(topic) else {
             self.fail(format!("{topic}-{partition}: read from an unknown topic"));
             return Vec::new();
@@ -382,7 +383,8 @@ impl History {
             self.check_integrity(fetched);
             return Vec::new();
         }
-        let (is_compacted, has_gaps) = (rules.is_compacted, rules.is_compacted || rules.is_transactional());
+        let is_compacted = rules.is_compacted;
+        let has_gaps = rules.is_compacted || rules.is_transactional();
         let (expected, keyed) =
             match partitions.get(partition as usize).and_then(|known| self.match_known_batches(known, fetched)) {
                 Some(next) => {
@@ -414,7 +416,8 @@ impl History {
             }
             next = batch.next_offset();
             let number = |offset: i64| known.records[offset as usize];
-            let (first, sender) = (number(batch.base_offset()), self.sent[number(batch.base_offset()) as usize]);
+            let first = number(batch.base_offset());
+            let sender = self.sent[number(batch.base_offset()) as usize];
             let before = sender.is_idempotent.then(|| last.insert(sender.sender, number(batch.last_offset())));
             if before.flatten().is_some_and(|before| before >= first) {
                 return None;
@@ -425,14 +428,17 @@ impl History {
 
     /// Verifies each record. Returns the next offset and, for compacted topics, the keys and offsets.
     fn read_records(&mut self, fetched: &Fetched, is_compacted: bool, has_gaps: bool) -> (i64, Vec<(u32, i64)>) {
-        let (topic, partition) = (&*fetched.topic, fetched.partition);
+        let topic = &*fetched.topic;
+        let partition = fetched.partition;
         let mut expected = fetched.from;
-        let (mut keyed, mut placed) = (Vec::new(), Vec::new());
+        let mut keyed = Vec::new();
+        let mut placed = Vec::new();
         // The last record of each idempotent producer.
         let mut last = BTreeMap::new();
         let seen = fetched.records::<()>(|record| {
             self.read += 1;
-            let (offset, location) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
+            let offset = record.offset;
+            let location = || format!("{topic}-{partition} at offset {offset}");
             self.check(offset == expected || has_gaps && offset > expected, || {
                 format!("{}: expected offset {expected}", location())
             });
@@ -492,7 +498,8 @@ impl History {
         let (has_retention, Some(known)) = (rules.has_retention, partitions.get_mut(partition as usize)) else {
             return;
         };
-        let (known_log_start, max_log_start) = (known.known_log_start, known.max_log_start);
+        let known_log_start = known.known_log_start;
+        let max_log_start = known.max_log_start;
         known.visible = known.visible.max(high_watermark);
         if log_start >= 0 {
             known.known_log_start = known_log_start.max(log_start);
@@ -628,7 +635,10 @@ impl History {
             return;
         }
         let is_lossy = self.is_lossy(topic, partition);
-        let Some(known) = self.partition(topic, partition).filter(|_| !is_lossy) else { return };
+        let Some(known) = self.partition(topic, partition) else { return };
+        if is_lossy {
+            return;
+        }
         let progress = known.progress(group);
         let GroupProgress { consumed, committed } = *progress;
         progress.committed = offset;
@@ -685,7 +695,8 @@ impl History {
             self.sent[record as usize].offset = -1;
             is_lost = true;
         }
-        (known.visible, known.known_log_start) = (high_watermark, log_start.min(known_log_start));
+        known.visible = high_watermark;
+        known.known_log_start = log_start.min(known_log_start);
         for progress in known.groups.values_mut() {
             progress.consumed = progress.consumed.min(high_watermark);
         }

@@ -16,7 +16,8 @@ pub fn check(disk: &FaultDisk) -> usize {
 fn check_segment(disk: &FaultDisk, path: &str) -> usize {
     let log = disk.bytes(path).expect("listed file exists");
     let read = |extension| disk.bytes(&path.replace(".log", extension)).unwrap_or_default();
-    let (offsets, times) = (read(".index"), read(".timeindex"));
+    let offsets = read(".index");
+    let times = read(".timeindex");
     let index = SegmentIndex::decode(&offsets, &times, log.len() as u64);
 
     // A shutdown may come before a failed rebuild is retried (seed 838). Such a file may end with bytes that reads ignore.
@@ -32,7 +33,8 @@ fn check_segment(disk: &FaultDisk, path: &str) -> usize {
         path.rsplit('/').next().and_then(|name| name[..20].parse::<i64>().ok()).expect("file name is the base offset");
     let mut by_position = BTreeMap::new();
     let mut by_time = BTreeMap::new();
-    let (mut position, mut largest) = (0, -1);
+    let mut position = 0;
+    let mut largest = -1;
     for batch in batches_of(&log) {
         by_position.insert(position, batch.last_offset() - base);
         // A batch emptied by compaction keeps the timestamp of its removed records.

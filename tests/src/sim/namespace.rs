@@ -159,7 +159,8 @@ impl Namespace {
 /// Everything below a directory, at any depth.
 fn below<'a>(names: &'a Names, dir: &str) -> Range<'a, Arc<str>, Node> {
     // '0' follows '/' in ASCII, so this range holds exactly the paths with the prefix.
-    let (first, end) = (format!("{dir}/"), format!("{dir}0"));
+    let first = format!("{dir}/");
+    let end = format!("{dir}0");
     names.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
 }
 

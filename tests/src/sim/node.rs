@@ -201,7 +201,8 @@ impl<D: NodeDisk> Node<D> {
         let mut empty = 0;
         while self.fatal.is_none() && !self.stopped.contains(&to) {
             let mut actions = std::mem::take(&mut self.actions);
-            let (shard, now) = (&mut self.shards[usize::from(to.0)], self.now);
+            let shard = &mut self.shards[usize::from(to.0)];
+            let now = self.now;
             (self.call_wrapper)(&mut || {
                 if let Some(event) = event.take() {
                     shard.handle(now, event, &mut actions);
@@ -220,7 +221,8 @@ impl<D: NodeDisk> Node<D> {
     }
 
     fn apply_actions(&mut self, from: ShardId, actions: &mut Vec<Action>) {
-        let (mut responded, mut refused) = (BTreeSet::new(), Vec::new());
+        let mut responded = BTreeSet::new();
+        let mut refused = Vec::new();
         for action in actions.drain(..) {
             match action {
                 Action::Reply { connection, pieces } => {

@@ -495,7 +495,8 @@ fn topics(random: &mut Random, journal_file: u64) -> Vec<TopicSpec> {
             configs.push(("compression.type", codec.to_owned()));
         }
         let configs = configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-        let (is_compacted, has_retention) = (name == "keyed", name == "short");
+        let is_compacted = name == "keyed";
+        let has_retention = name == "short";
         let rules = TopicRules { name: name.to_owned(), level, is_compacted, has_retention };
         topics.push(TopicSpec { rules, partitions, replication_factor: None, configs });
     }
@@ -574,7 +575,8 @@ fn clients(random: &mut Random, topics: &[TopicSpec]) -> Vec<ClientPlan> {
     }
     // This topic never deletes records.
     let plain = &topics[0];
-    let (name, partition) = (&plain.rules.name, random.below(plain.partitions as usize) as i32);
+    let name = &plain.rules.name;
+    let partition = random.below(plain.partitions as usize) as i32;
     for client in [
         ClientPlan::DuplicateProducer(name.clone()),
         pipelined_producer(random, name, partition),

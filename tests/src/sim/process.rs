@@ -110,7 +110,8 @@ impl Core {
         let before = actions.len();
         let mut moved = Vec::new();
         for _ in 0..self.inbox.len() {
-            let (event, seen) = (self.inbox.pop_front().expect("counted above"), actions.len());
+            let event = self.inbox.pop_front().expect("counted above");
+            let seen = actions.len();
             if matches!(&event, Event::Frame { connection, .. } if moved.contains(connection)) {
                 self.inbox.push_back(event);
                 continue;

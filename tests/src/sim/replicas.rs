@@ -188,7 +188,9 @@ impl ReplicaChecker {
             return Ok(());
         }
         trace::record_at(Level::Replicas, now_us, || {
-            let (topic, index, epoch) = (&log.topic, log.index, log.epochs.latest().map_or(-1, |epoch| epoch.0));
+            let topic = &log.topic;
+            let index = log.index;
+            let epoch = log.epochs.latest().map_or(-1, |epoch| epoch.0);
             format!(
                 "node {node}: {topic}-{index}: start {log_start}, high watermark {high_watermark}, durable \
                  {durable_end}, end {log_end}, last epoch {epoch}, assigned at {assigned_at}"
@@ -261,7 +263,10 @@ impl ReplicaChecker {
                 let is_behind = |id: &&BrokerId| {
                     replicas.get(id).is_none_or(|it| Some(it.log_end) != end || it.high_watermark != it.log_end)
                 };
-                let id = it.replicas.iter().find(is_behind).filter(|_| is_idle)?;
+                let id = it.replicas.iter().find(is_behind)?;
+                if !is_idle {
+                    return None;
+                }
                 Some(format!(
                     "{}; node {id} has {:?}, the leader ends at {end:?}",
                     describe(topic.name(), it),
@@ -290,7 +295,8 @@ impl Partition {
     ) -> Result<(), String> {
         let is_compacted = log.config.cleanup_policy.compact;
         for batch in log.tail.batches().iter().rev().take_while(|batch| batch.base_offset >= from) {
-            let (epoch, offset) = (batch.leader_epoch, batch.base_offset);
+            let epoch = batch.leader_epoch;
+            let offset = batch.base_offset;
             let known = self.batches.insert((epoch, offset), batch.crc);
             if known.is_some_and(|crc| crc != batch.crc) && !is_compacted {
                 return Err(format!("offset {offset} was assigned twice in leader epoch {epoch}"));

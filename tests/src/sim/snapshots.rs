@@ -140,7 +140,10 @@ pub fn batches_of(bytes: &[u8]) -> Vec<RecordBatch<'_>> {
 
 /// Returns whether a batch is a marker, and if so whether it commits and its coordinator epoch.
 pub(super) fn marker_of(batch: &RecordBatch<'_>) -> Option<(bool, i32)> {
-    let record = batch.records(batch.payload()).next().filter(|_| batch.attributes().is_control())?.ok()?;
+    if !batch.attributes().is_control() {
+        return None;
+    }
+    let record = batch.records(batch.payload()).next()?.ok()?;
     let control = ControlRecord::parse(&record)?;
     Some((control.control_type == ControlType::Commit, control.coordinator_epoch?))
 }

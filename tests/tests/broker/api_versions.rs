@@ -105,9 +105,12 @@ fn every_api_version_responds_or_closes() {
     };
     let connect = || Client::connect(broker.address()).expect("connect");
     let mut client = connect();
-    let (mut sent, mut complete, mut responded) = (0_u64, 0_u64, 0_u64);
+    let mut sent = 0_u64;
+    let mut complete = 0_u64;
+    let mut responded = 0_u64;
     for api in ApiKey::ALL.iter().copied() {
-        let (request, response) = (message(api, true), message(api, false));
+        let request = message(api, true);
+        let response = message(api, false);
         for version in api.advertised_min()..=api.max_version() {
             let mut exchange = |body: &[u8]| {
                 sent += 1;
@@ -138,8 +141,10 @@ fn every_api_version_responds_or_closes() {
                 responded += u64::from(exchange(&full) == Outcome::Responded);
                 complete += 1;
                 let step = (full.len() / CUTS_MAX).max(1);
-                for cut in (0..full.len()).step_by(step).filter(|_| truncate) {
-                    exchange(&full[..cut]);
+                if truncate {
+                    for cut in (0..full.len()).step_by(step) {
+                        exchange(&full[..cut]);
+                    }
                 }
             }
         }

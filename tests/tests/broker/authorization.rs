@@ -120,7 +120,8 @@ fn parse_acls(list: &str, host: &str) -> Vec<AclBinding> {
             permission: if item.starts_with('!') { Permission::Deny } else { Permission::Allow },
         }
     };
-    items(EVERYTHING).filter(|_| list.starts_with('!')).chain(items(list)).map(parse).collect()
+    let lists = if list.starts_with('!') { vec![EVERYTHING, list] } else { vec![list] };
+    lists.into_iter().flat_map(items).map(parse).collect()
 }
 
 /// Creates ACLs and waits until every broker enforces them.

@@ -181,7 +181,8 @@ impl Transcript {
         let frame = client.receive().expect("response");
         let (_, response) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
         let assigned = self.letter(std::str::from_utf8(response.assignment).expect("an id"));
-        let (kind, protocol) = (response.protocol_type.unwrap_or("null"), response.protocol_name.unwrap_or("null"));
+        let kind = response.protocol_type.unwrap_or("null");
+        let protocol = response.protocol_name.unwrap_or("null");
         let line = format!("{} {kind}/{protocol} {assigned}", response.error_code);
         self.record(label, &line);
     }
@@ -254,7 +255,9 @@ impl Transcript {
             members.push(format!("{letter} {instance} meta={metadata_state} assigned={assigned}"));
         }
         members.sort_unstable();
-        let (code, kind, protocol) = (group.error_code, group.protocol_type, group.protocol_data);
+        let code = group.error_code;
+        let kind = group.protocol_type;
+        let protocol = group.protocol_data;
         let line = format!("{code} {} {kind}/{protocol} [{}]", group.group_state, members.join(", "));
         self.record(label, &line);
     }

@@ -77,7 +77,8 @@ impl Member {
     }
 
     fn send_heartbeat(&mut self) {
-        let (generation_id, member_id) = (self.generation, self.id.as_str());
+        let generation_id = self.generation;
+        let member_id = self.id.as_str();
         let request = HeartbeatRequest { group_id: GROUP, generation_id, member_id, ..Default::default() };
         self.client.send(HEARTBEAT_VERSION, &request).expect("send request");
     }
@@ -91,7 +92,8 @@ impl Member {
 
 /// Joins and syncs all members, and returns their common generation.
 fn rebalance(broker: &Broker, members: &mut [Member], label: &str) -> i32 {
-    let (began, cpu_time) = (Instant::now(), broker.cpu_time());
+    let began = Instant::now();
+    let cpu_time = broker.cpu_time();
     // Obtain member IDs first: a rebalance waits only for known and pending members.
     let mut new: Vec<_> = members.iter_mut().filter(|member| member.id.is_empty()).collect();
     new.iter_mut().for_each(|member| member.send_join());

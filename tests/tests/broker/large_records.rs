@@ -21,7 +21,8 @@ fn connect(broker: &Broker) -> Client {
 #[test]
 fn one_request_has_36_megabytes() {
     let broker = options().start();
-    let (mut client, batch) = (connect(&broker), batch_of_size(900_000));
+    let mut client = connect(&broker);
+    let batch = batch_of_size(900_000);
     assert_eq!(client.create_topic("t", 40).unwrap(), ErrorCode::NONE);
     assert_eq!(client.produce_to_all("t", 40, &batch).unwrap(), [ErrorCode::NONE; 40]);
     (0..40).for_each(|partition| client.assert_stored("t", partition, 0, &batch));
@@ -30,7 +31,8 @@ fn one_request_has_36_megabytes() {
 /// Produces the records, and reads them from memory, after a crash and after a change of the shard count.
 fn records_are_stored(options: Options, settings: &[(&str, &str)], sizes: &[usize]) {
     let mut broker = options.start();
-    let (mut client, batches) = (connect(&broker), sizes.iter().map(|size| batch_of_size(*size)).collect::<Vec<_>>());
+    let mut client = connect(&broker);
+    let batches = sizes.iter().map(|size| batch_of_size(*size)).collect::<Vec<_>>();
     assert_eq!(client.create_topic_with("t", 1, settings).unwrap(), ErrorCode::NONE);
     for (batch, offset) in batches.iter().zip(0..) {
         let produced = client.produce("t", 0, Some(batch)).unwrap();
@@ -79,7 +81,9 @@ fn unattainable_limit_tells_the_memory_that_it_needs() {
 /// Leaves a response of 40 MB unread for `pause`, during which another consumer is served.
 fn slow_reader_is_served(pause: Duration) {
     let broker = options().start();
-    let (mut slow, mut other, batch) = (connect(&broker), connect(&broker), batch_of_size(40_000_000));
+    let mut slow = connect(&broker);
+    let mut other = connect(&broker);
+    let batch = batch_of_size(40_000_000);
     assert_eq!(slow.create_topic_with("t", 1, &LARGE_TOPIC).unwrap(), ErrorCode::NONE);
     assert_eq!(slow.produce("t", 0, Some(&batch)).unwrap().error, ErrorCode::NONE);
     slow.send_fetch("t", 0, 0, 16 << 20, 0).unwrap();
@@ -128,7 +132,8 @@ fn one_commit_has_100_000_partitions() {
     });
     broker.kill();
     broker.restart();
-    let (mut client, mut committed) = (connect(&broker), None);
+    let mut client = connect(&broker);
+    let mut committed = None;
     wait_until("the group is loaded", || {
         committed = client.committed_offsets("g", "t9", PARTITIONS).unwrap();
         committed.is_some()

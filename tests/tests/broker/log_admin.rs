@@ -90,7 +90,8 @@ fn delete_records_survives_kill() {
     let mut broker = options.start();
     let mut client = Client::connect(broker.address()).expect("connect");
     assert_eq!(client.create_topic(TOPIC, 2).expect("response"), ErrorCode::NONE);
-    let (mut log_start, mut end) = (0, 0);
+    let mut log_start = 0;
+    let mut end = 0;
     for round in 0..6 {
         // Delete within one segment, across many, and up to the log end.
         let count = [3, 100, 40][round % 3];

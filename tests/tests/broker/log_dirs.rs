@@ -110,7 +110,8 @@ fn partial_restore_stops_startup() {
     };
     // Writes more than a journal file holds, so that a checkpoint relies on the segments.
     let append = |broker: &Broker| {
-        let (mut client, batch) = (Client::connect(broker.address()).unwrap(), batch_of_size(60_000));
+        let mut client = Client::connect(broker.address()).unwrap();
+        let batch = batch_of_size(60_000);
         (0..30).for_each(|_| {
             assert_eq!(client.produce_to_all("small", PARTITIONS, &batch).unwrap(), [ErrorCode::NONE; 6])
         });

@@ -9,7 +9,8 @@ fn memory_touch_prefaults_tail_cache() {
         let options = Options::new().argument(&format!("--memory={MEMORY}")).set("corelog.memory.touch", touch);
         options.start().resident_bytes()
     };
-    let (prefaulted, lazy) = (resident("true"), resident("false"));
+    let prefaulted = resident("true");
+    let lazy = resident("false");
     // The tail cache gets half of the budget.
     assert!(prefaulted > MEMORY / 2 && prefaulted < MEMORY, "{prefaulted} bytes of {MEMORY}");
     assert!(lazy < MEMORY / 2, "{lazy} bytes without a client");

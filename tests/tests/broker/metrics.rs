@@ -58,7 +58,8 @@ fn metrics_match_workload() {
         let mut broker = Options::new().cores(cores).argument("--memory").argument("128M").metrics().start();
         let mut client = Client::connect(broker.address()).expect("connect");
         assert!(client.create_topic(TOPIC, PARTITIONS).expect("response").is_none());
-        let (mut records, mut bytes) = ([0; PARTITIONS as usize], [0; PARTITIONS as usize]);
+        let mut records = [0; PARTITIONS as usize];
+        let mut bytes = [0; PARTITIONS as usize];
         for number in 0..20 {
             let partition = number % 3;
             let batch = batch(number + 1);
@@ -152,7 +153,8 @@ fn evicted_records_count_as_cache_miss() {
     let mut broker = Options::new().cores(1).argument("--memory").argument("64M").metrics().start();
     let mut client = Client::connect(broker.address()).expect("connect");
     assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
-    let (oversized, batch) = (batch(1_100), batch(900));
+    let oversized = batch(1_100);
+    let batch = batch(900);
     assert_eq!(client.produce(TOPIC, 0, Some(&oversized)).expect("response").error, ErrorCode::MESSAGE_TOO_LARGE);
     // Overflow the tail cache, which gets half of the budget.
     for _ in 0..(48 << 20) / batch.len() {
@@ -169,7 +171,8 @@ fn evicted_records_count_as_cache_miss() {
     let memory = |purpose| after[&format!("corelog_shard_memory_bytes{{shard=\"0\",purpose=\"{purpose}\"}}")];
     let tail_max = sum(&after, "corelog_shard_tail_capacity_bytes");
     assert!(memory("tail") > tail_max / 2.0 && memory("tail") < tail_max + f64::from(4 << 20), "{}", memory("tail"));
-    let (used, capacity) = ("corelog_shard_journal_used_bytes", "corelog_shard_journal_capacity_bytes");
+    let used = "corelog_shard_journal_used_bytes";
+    let capacity = "corelog_shard_journal_capacity_bytes";
     assert!(sum(&after, used) > 0.0 && sum(&after, used) <= sum(&after, capacity));
     assert!(broker.stop().success());
 }

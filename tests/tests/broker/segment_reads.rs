@@ -92,7 +92,8 @@ fn direct_and_spliced_reads_match() -> Result<()> {
     let copy = broker.copy_data();
     broker.restart();
     let spliced = tiny_segments("splice").try_start(copy, ANY_PORT).expect("the broker starts on the copy");
-    let (mut one, mut other) = (Client::connect(broker.address())?, Client::connect(spliced.address())?);
+    let mut one = Client::connect(broker.address())?;
+    let mut other = Client::connect(spliced.address())?;
     for (partition, values) in &written {
         let end = values.len() as i64;
         for bytes_max in [1, 5_000, 100_000, 10_000_000] {

@@ -169,7 +169,8 @@ fn shard_enters_only_its_own_ring() {
     let epoll_wait = libc::SYS_epoll_pwait;
     let enter =
         if broker.stdout().contains("I/O backend epoll") { epoll_wait } else { libc::SYS_io_uring_enter }.to_string();
-    let (mut rings, mut enters) = (BTreeSet::new(), 0);
+    let mut rings = BTreeSet::new();
+    let mut enters = 0;
     while !requests.is_finished() {
         ptrace::syscall(thread.0, None).expect("ptrace");
         waitpid(thread.0, Some(WaitPidFlag::__WALL)).expect("waitpid");

@@ -107,7 +107,8 @@ fn create(
 fn create_topics_matches_kafka() {
     let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("connect");
-    let (old, new) = (name("old"), name("new"));
+    let old = name("old");
+    let new = name("new");
     let rejected = |error| (error, -1, -1);
     assert_eq!(create(&mut client, 7, &[(&old, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
 
@@ -249,7 +250,8 @@ fn create_partitions(
 fn create_partitions_matches_kafka() {
     let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("connect");
-    let (topic, unknown) = (name("parts"), name("unknown"));
+    let topic = name("parts");
+    let unknown = name("unknown");
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
     let assignment = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
     let cases: &[(PartitionsSpec<'_>, ErrorCode)] = &[

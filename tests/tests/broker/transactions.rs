@@ -135,7 +135,8 @@ impl Session {
         verify_only: bool,
     ) -> Vec<ErrorCode> {
         let topics = [AddPartitionsToTxnTopic { name: &self.name, partitions: partitions.into() }];
-        let (transactional_id, topics) = (&*self.name, (&topics).into());
+        let transactional_id = &*self.name;
+        let topics = (&topics).into();
         let batched = [AddPartitionsToTxnTransaction {
             transactional_id,
             producer_id: id,
@@ -198,7 +199,8 @@ impl Session {
         let batch = builder.build();
         let data = [PartitionProduceData { index, records: Some(&batch) }];
         let topics = [TopicProduceData { name: &self.name, partition_data: (&data).into(), ..Default::default() }];
-        let (transactional_id, topic_data) = (Some(&*self.name), (&topics).into());
+        let transactional_id = Some(&*self.name);
+        let topic_data = (&topics).into();
         retrying(|| {
             call!(self, version, ProduceRequest { transactional_id, acks: -1, timeout_ms: 60_000, topic_data }, |it| {
                 let result = it.responses.first().unwrap().partition_responses.first().unwrap();
@@ -209,7 +211,9 @@ impl Session {
 
     /// Reads a partition with `read_committed`. Returns each batch with its epoch, then the aborted transactions.
     fn read(&mut self, partition: i32) -> String {
-        let (mut words, mut aborted, mut next) = (Vec::new(), BTreeSet::new(), 0);
+        let mut words = Vec::new();
+        let mut aborted = BTreeSet::new();
+        let mut next = 0;
         loop {
             let fetch_offset = next;
             let partitions =
@@ -276,7 +280,8 @@ impl Session {
         offset: i64,
         generation: i32,
     ) -> Result<(), ErrorCode> {
-        let (name, member_id) = (&*self.name, if generation < 0 { "" } else { "member" });
+        let name = &*self.name;
+        let member_id = if generation < 0 { "" } else { "member" };
         let partitions = [TxnOffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
         let topics = [TxnOffsetCommitRequestTopic { name, topic_id: TopicId::ZERO, partitions: (&partitions).into() }];
         retrying(|| {
@@ -512,7 +517,8 @@ fn listing_applies_every_filter() {
     let p = s.init();
     s.add(p, &[0]);
     let mut is_listed = |states: &[&str], ids: &[i64], duration_filter, transactional_id_pattern| {
-        let (state_filters, producer_id_filters) = (states.into(), ids.into());
+        let state_filters = states.into();
+        let producer_id_filters = ids.into();
         let list = || {
             call!(
                 s,

@@ -23,7 +23,8 @@ fn runs_with_default_user_limits() {
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", broker.process_id())).expect("running process");
     let files = limits.lines().find(|line| line.starts_with("Max open files")).expect("a limit of files");
     let mut numbers = files.split_whitespace().filter_map(|word| word.parse::<u64>().ok());
-    let (soft, hard) = (numbers.next().expect("a soft limit"), numbers.next().expect("a hard limit"));
+    let soft = numbers.next().expect("a soft limit");
+    let hard = numbers.next().expect("a hard limit");
     assert_eq!(soft, hard, "the broker raises its soft limit");
 
     let mut client = Client::connect(broker.address()).expect("connect");

@@ -54,7 +54,8 @@ fn nodes_keep_their_data_and_end_with_the_supervisor() {
     // The reserved port number makes the host unique. The nodes' own ports are below the ephemeral range.
     let reserved = Cluster::new(0, Cluster::small());
     let [high, low] = reserved.address(0).port().to_be_bytes();
-    let (dir, listen) = (new_work_dir(), format!("127.2.{high}.{low}:21092"));
+    let dir = new_work_dir();
+    let listen = format!("127.2.{high}.{low}:21092");
     let mut dev = Dev::start(dir.path(), &listen);
     assert_eq!((dev.running_nodes(), dev.bootstrap.split(',').count()), (3, 3));
     let mut client = ClusterClient::new(&dev.bootstrap);

@@ -51,7 +51,8 @@ fn one_request_of_36_megabytes_is_replicated() {
     let mut admin = ClusterClient::new(&cluster.bootstrap());
     admin.wait_for_brokers(&[1, 2, 3]);
     admin.create_topic_with_min_isr("t", 40, 3, 3);
-    let (partitions, batch) = (admin.wait_in_sync("t", 3), batch_of_size(900_000));
+    let partitions = admin.wait_in_sync("t", 3);
+    let batch = batch_of_size(900_000);
     for id in cluster.ids() {
         let mut client = Client::connect(cluster.address(id)).unwrap();
         let led: Vec<_> = (0..40).filter(|index| partitions[*index as usize].leader == Some(id)).collect();
@@ -101,7 +102,8 @@ fn leader_refuses_records_that_its_followers_cannot_store() {
     admin.wait_for_brokers(&[1, 2]);
     admin.create_topic("t", 2, 2);
     let partition = admin.wait_in_sync("t", 2).iter().position(|it| it.leader == Some(1)).unwrap() as i32;
-    let (mut client, batch) = (Client::connect(cluster.address(1)).unwrap(), batch_of_size(900_000));
+    let mut client = Client::connect(cluster.address(1)).unwrap();
+    let batch = batch_of_size(900_000);
     wait_until("the leader has the topic", || client.fetch("t", partition, 0, 1).unwrap().error.is_none());
     let mut errors = (0..200).map(|_| client.produce("t", partition, Some(&batch)).unwrap().error);
     assert_eq!(errors.find(|error| !error.is_none()), Some(ErrorCode::KAFKA_STORAGE_ERROR));

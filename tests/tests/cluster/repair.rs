@@ -73,7 +73,8 @@ fn loss_of_one_replica_leaves_the_other_replicas_of_its_node_eligible() {
     let (mut cluster, mut client, _, _) = cold_cluster();
     client.create_topic_with_min_isr("intact", 1, 2, 1);
     let partition = client.wait_in_sync("intact", 2).remove(0);
-    let (damaged, follower) = (partition.replicas[0], partition.replicas[1]);
+    let damaged = partition.replicas[0];
+    let follower = partition.replicas[1];
     assert!(cluster.node_mut(follower).stop().success());
     let mut client = ClusterClient::new(&cluster.node(damaged).bootstrap());
     client.wait_for_partitions("intact", |it| it.isr == [damaged]);

@@ -22,7 +22,8 @@ fn records_survive_the_kill_of_each_leader() {
     let mut expected = Vec::new();
     for round in 0..3 {
         let leader = client.wait_in_sync("t", 3)[0].leader.unwrap();
-        let (before, after) = (values(&format!("before-{round}"), 500), values(&format!("after-{round}"), 500));
+        let before = values(&format!("before-{round}"), 500);
+        let after = values(&format!("after-{round}"), 500);
         (0..3).for_each(|partition| client.produce("t", partition, &before));
         cluster.node_mut(leader).kill();
         (0..3).for_each(|partition| client.produce("t", partition, &after));

@@ -600,7 +600,9 @@ struct NewCommit {
 
 /// Returns the commits with [`BUSY`] records from `first`, their end offset, and the highest durable sequence.
 fn new_commits(fixture: &Fixture, first: i64) -> (Vec<NewCommit>, i64, u64) {
-    let (mut commits, mut end, mut durable_sequence) = (Vec::new(), first, 0);
+    let mut commits = Vec::new();
+    let mut end = first;
+    let mut durable_sequence = 0;
     for file in fixture.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
         let mut current_commit = (0, 0);
         let bytes = fixture.bytes(&file);
@@ -665,7 +667,8 @@ fn corrupt_journal_tail() {
         assert!(tries < 20, "the journal always went idle before the kill: {commits:?}");
         broker = fixture.start().0;
     };
-    let (mut torn, mut rejected) = (0, 0);
+    let mut torn = 0;
+    let mut rejected = 0;
     for NewCommit { sequence, file, at, offset, batch } in &commits {
         // In the commit's header, and in the payload of its entry.
         for byte in [at + 30, batch + 70] {

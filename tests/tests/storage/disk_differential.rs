@@ -326,7 +326,8 @@ fn simulated_disk_matches_real_files() {
     let times = env_number("CORELOG_SEEDS");
     for seed in 0..SCRIPTS * times.unwrap_or(1) {
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
-        let (syscall_dir, reactor_dir) = (dir.path().join("called"), dir.path().join("ringed"));
+        let syscall_dir = dir.path().join("called");
+        let reactor_dir = dir.path().join("ringed");
         let (script, block) = record_script(&syscall_dir, seed);
         let mut stepped = FaultDisk::new(block, seed);
         let mut chained = FaultDisk::new(block, seed);

@@ -182,7 +182,8 @@ fn verify(disk: FaultDisk) {
     let mut broker = Broker::start(disk);
     let image = broker.node.shard().metadata().image();
     assert_eq!(image.topics().map(|topic| topic.name()).collect::<Vec<_>>(), [PLAIN.1, SHORT.1]);
-    let (plain, short) = (image.topic_by_id(PLAIN.0).unwrap(), image.topic_by_id(SHORT.0).unwrap());
+    let plain = image.topic_by_id(PLAIN.0).unwrap();
+    let short = image.topic_by_id(SHORT.0).unwrap();
     assert_eq!((plain.partitions().len(), short.partitions().len()), (2, 1));
     assert_eq!(short.configs()["retention.bytes"], "32768");
     assert_eq!(image.next_producer_id().0 % 1_000, 0);

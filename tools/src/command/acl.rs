@@ -139,8 +139,9 @@ impl Selection {
             ResourceType::TransactionalId => (&[Write, Describe], &[]),
             ResourceType::Cluster | ResourceType::DelegationToken | ResourceType::User => (&[], &[]),
         };
-        let roles = producer.iter().filter(|_| self.producer).chain(consumer.iter().filter(|_| self.consumer));
-        roles.chain(&self.operation).copied().collect()
+        let producer = if self.producer { producer } else { &[] };
+        let consumer = if self.consumer { consumer } else { &[] };
+        producer.iter().chain(consumer).chain(&self.operation).copied().collect()
     }
 
     fn is_complete(&self) -> bool {

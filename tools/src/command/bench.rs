@@ -94,8 +94,10 @@ enum Workload {
 impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
         // `bench report` has its own `--output`.
-        let output = self.output.as_deref().filter(|_| !matches!(self.verb, BenchCommand::Report(_)));
-        output.map_or(Ok(()), check_writable).map_err(Failure::new)?;
+        let output = if matches!(self.verb, BenchCommand::Report(_)) { None } else { self.output.as_deref() };
+        if let Some(file) = output {
+            check_writable(file).map_err(Failure::new)?;
+        }
         match &self.verb {
             BenchCommand::Cluster(_) => self.connect.reject_command_config("bench cluster")?,
             BenchCommand::Machine(_) => self.connect.reject_command_config("bench machine")?,

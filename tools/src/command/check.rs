@@ -75,7 +75,8 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
 }
 
 fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
-    let (mut results, shards) = (Vec::new(), shards(config, cores));
+    let mut results = Vec::new();
+    let shards = shards(config, cores);
     for dir in config.log_dirs().map(Path::new) {
         results.extend(check_system(dir, backend, shards));
         let journals = shards.div_ceil(config.log_dir_count().into());
@@ -142,7 +143,8 @@ fn initial_journal_bytes(config: &BrokerConfig, shards: u32) -> u64 {
 
 /// Returns whether the initial journal files exist.
 fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
-    let (shards, data_dir) = (shards(config, cores), Path::new(&config.data_dir));
+    let shards = shards(config, cores);
+    let data_dir = Path::new(&config.data_dir);
     allocated_in(data_dir, shards) >= initial_journal_bytes(&with_existing_file_sizes(config, data_dir), shards)
 }
 

@@ -234,7 +234,8 @@ fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(),
                 state.to_owned(),
             ]);
             let (replicas, bytes) = topics.entry(&replica.topic).or_default();
-            (*replicas, *bytes) = (*replicas + 1, *bytes + u64::try_from(replica.bytes).unwrap_or(0));
+            *replicas += 1;
+            *bytes += u64::try_from(replica.bytes).unwrap_or(0);
         }
         out.table(&table)?;
         out.line("")?;

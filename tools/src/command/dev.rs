@@ -107,7 +107,8 @@ impl Dev {
             .stderr(Stdio::piped())
             .spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-        let (on_ready, on_exit) = (notices.clone(), notices.clone());
+        let on_ready = notices.clone();
+        let on_exit = notices.clone();
         // Sending fails only after the supervisor has returned.
         thread::Builder::new().spawn(move || {
             if let Some(line) = BufReader::new(stdout).lines().next() {
@@ -127,7 +128,9 @@ impl Dev {
 
     /// Waits until all nodes have exited. Stops them on a signal, or if one exits before the cluster is ready.
     fn supervise(&self, mut nodes: BTreeMap<u16, Child>, notices: &Receiver<Notice>) -> Result<(), Failure> {
-        let (mut starting, mut stopping_since, mut result) = (self.nodes, None::<Instant>, Ok(()));
+        let mut starting = self.nodes;
+        let mut stopping_since = None::<Instant>;
+        let mut result = Ok(());
         let mut consoles = BTreeMap::new();
         while !nodes.is_empty() {
             match notices.recv().expect("the caller holds a sender") {
@@ -165,7 +168,9 @@ impl Dev {
 
     fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, consoles: &BTreeMap<u16, String>) {
         let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
-        let (servers, processes, data) = (self.addresses(0), processes.join(","), self.data_dir.display());
+        let servers = self.addresses(0);
+        let processes = processes.join(",");
+        let data = self.data_dir.display();
         let consoles = consoles.values().cloned().collect::<Vec<_>>().join(" ");
         // A closed stdout must not stop the cluster.
         let _ = writeln!(

@@ -34,7 +34,8 @@ impl Dump {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut out = BufWriter::new(std::io::stdout().lock());
         let options = Options { records: self.records, summary: self.summary };
-        let (mut corrupt, mut unreadable) = (0, 0);
+        let mut corrupt = 0;
+        let mut unreadable = 0;
         for path in &self.files {
             let mut report = Report::new(&mut out);
             let result =

@@ -191,7 +191,9 @@ impl Migration<'_> {
     /// Copies until the verification or the cutover is done, or another process has cut over all topics.
     fn copy(&mut self) -> Result<()> {
         self.reporter = Reporter::new();
-        let (mut sync_at, mut goal, mut quiet) = (Instant::now(), None, None);
+        let mut sync_at = Instant::now();
+        let mut goal = None;
+        let mut quiet = None;
         loop {
             let is_due = sync_at <= Instant::now() || !self.plan.is_prepared();
             let mut started = Instant::now();
@@ -256,7 +258,8 @@ impl Migration<'_> {
         if needs_topics && plan.topics.is_empty() {
             return Err(self.source.fatal("it has no topics, or all are internal or excluded"));
         }
-        let (acls, settings) = (self.read_acls()?, Settings::read(&mut self.source)?);
+        let acls = self.read_acls()?;
+        let settings = Settings::read(&mut self.source)?;
         let groups = groups::read(&mut self.source, &plan.topics.iter().map(|it| &*it.source.name).collect(), false)?;
         let partitions: Vec<_> = plan.topics.iter().flat_map(|topic| partitions_of(&topic.source)).collect();
         let mut bounds = self.source.bounds(&partitions)?.into_iter();
@@ -271,7 +274,8 @@ impl Migration<'_> {
                 State::CutOver => "none (cut over)",
             };
             let configs: Vec<_> = topic.configs.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            let (name, replicas) = (topic.source.name.clone(), topic.replication_factor.to_string());
+            let name = topic.source.name.clone();
+            let replicas = topic.replication_factor.to_string();
             table.row([name, count.to_string(), replicas, offsets.to_string(), action.to_owned(), configs.join(" ")]);
         }
         let mut omitted: Vec<_> = plan.omitted.iter().cloned().chain(settings::not_copied(&mut self.source)?).collect();
@@ -304,7 +308,8 @@ impl Migration<'_> {
         let pairs = plan.pairs();
         if pairs != self.pairs {
             // The new clients do not ask for topics that were deleted.
-            (self.source, self.target) = (self.source.duplicate(), self.target.duplicate());
+            self.source = self.source.duplicate();
+            self.target = self.target.duplicate();
             let jobs = self.options.jobs.into();
             self.copiers = Some(Copiers::start(&self.source, &mut self.target, &pairs, jobs, &self.totals)?);
             self.pairs = pairs;
@@ -471,7 +476,8 @@ impl Migration<'_> {
                 count(extra, "ACL")
             ));
         }
-        let (topics, groups) = (count(topics as u64, "topic"), count(snapshot.1.len() as u64, "group"));
+        let topics = count(topics as u64, "topic");
+        let groups = count(snapshot.1.len() as u64, "group");
         print(omitted.into_iter().map(|it| format!("not copied: {it}")))?;
         print([format!(
             "cut over {topics} and {groups}; start the clients with {}",
@@ -495,7 +501,8 @@ struct Reporter {
 
 impl Reporter {
     fn new() -> Self {
-        let (started, announced) = (Instant::now(), BTreeMap::new());
+        let started = Instant::now();
+        let announced = BTreeMap::new();
         Self {
             progress: Progress::new(true),
             started,
@@ -508,15 +515,19 @@ impl Reporter {
 
     fn show(&mut self, offsets: &Offsets, totals: &Totals) {
         let lags = || offsets.iter().map(|(source, copy)| (source.end - copy.end.max(source.start)).max(0) as u64);
-        let (bytes, is_terminal) = (totals.bytes.load(Ordering::Relaxed), std::io::stderr().is_terminal());
+        let bytes = totals.bytes.load(Ordering::Relaxed);
+        let is_terminal = std::io::stderr().is_terminal();
         let elapsed = self.sample.0.elapsed();
         let is_sampled = elapsed >= if is_terminal { Duration::from_secs(1) } else { REPORT_INTERVAL };
         if is_sampled {
             self.bytes_per_second = ((bytes - self.sample.1) as f64 / elapsed.as_secs_f64()) as u64;
             self.sample = (Instant::now(), bytes);
         }
-        let (copied, rate, lag) = (size::show(bytes), size::show(self.bytes_per_second), lags().sum::<u64>());
-        let (lagging, all) = (lags().filter(|lag| *lag > 0).count(), offsets.len());
+        let copied = size::show(bytes);
+        let rate = size::show(self.bytes_per_second);
+        let lag = lags().sum::<u64>();
+        let lagging = lags().filter(|lag| *lag > 0).count();
+        let all = offsets.len();
         let line = format!("copied {copied}, {rate}/s; lag {} in {lagging} of {all} partitions", count(lag, "offset"));
         if is_sampled && !is_terminal {
             notice(&line);

@@ -170,7 +170,8 @@ impl DeliveryStats {
                 let range = self.partitions.entry(delivery.partition);
                 let range = range.or_insert(Range { records: 0, first: base, last });
                 range.records += records;
-                (range.first, range.last) = (range.first.min(base), range.last.max(last));
+                range.first = range.first.min(base);
+                range.last = range.last.max(last);
             }
             Err(error) => {
                 let (number, verb) = match delivery.may_be_written {
@@ -283,7 +284,8 @@ impl Produce {
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for input: {error}")))?;
         let (sender, lines) = sync_channel(BLOCKS_WAITING_MAX);
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let (interrupted, signal_waker) = (is_interrupted.clone(), waker.clone());
+        let interrupted = is_interrupted.clone();
+        let signal_waker = waker.clone();
         on_interrupt(move || {
             interrupted.store(true, Ordering::Release);
             signal_waker.wake();
@@ -417,7 +419,8 @@ impl Produce {
             let locations: Vec<_> = stats.partitions.iter().take(4).map(location).collect();
             let more = if stats.partitions.len() > 4 { ", ..." } else { "" };
             let colon = if locations.is_empty() { "" } else { ": " };
-            let (records, locations) = (count(stats.records, "record"), locations.join(", "));
+            let records = count(stats.records, "record");
+            let locations = locations.join(", ");
             let _ = writeln!(std::io::stderr(), "{records} written to {}{colon}{locations}{more}", self.topic);
         }
         let reason = match (sent, &stats.failure) {
@@ -446,7 +449,8 @@ impl Session {
         self.take_deliveries();
         let elapsed = self.checked_at.elapsed();
         self.checked_at += elapsed;
-        let (completed, client) = (self.stats.completed, self.driver.client());
+        let completed = self.stats.completed;
+        let client = self.driver.client();
         let lines = (self.stats.submitted - completed, completed);
         let is_interrupted = self.is_interrupted.load(Ordering::Acquire);
         if let Some(message) = self.monitor.check(elapsed, lines, is_interrupted, || client.write_stall_reason()) {
@@ -479,7 +483,8 @@ mod tests {
     fn summary_reports_records_written_after_failure() {
         let deliver = |stats: &mut DeliveryStats, lines: std::ops::Range<u64>, is_written: bool| {
             let result = if is_written { Ok(0) } else { Err(DeliveryError::TimedOut(None)) };
-            let (topic, tokens) = ("t".into(), lines.collect());
+            let topic = "t".into();
+            let tokens = lines.collect();
             stats.record(Delivery { topic, partition: 0, result, may_be_written: false, tokens });
         };
         let mut stats = DeliveryStats::default();

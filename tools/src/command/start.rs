@@ -378,7 +378,8 @@ impl Start {
             let text = data_dir.to_str().filter(|text| !text.is_empty());
             let text =
                 text.ok_or_else(|| Failure::new("--data-dir is empty or not UTF-8; choose another directory"))?;
-            (config.data_dir, config.other_log_dirs) = (text.to_owned(), Vec::new());
+            config.data_dir = text.to_owned();
+            config.other_log_dirs = Vec::new();
         }
         self.cluster.finish(&mut config)?;
         let bounds = config.topic_defaults.bounds;

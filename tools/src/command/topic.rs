@@ -177,8 +177,10 @@ fn topic_failure(topic: &str, action: &str, cause: &ApiError) -> Failure {
 
 /// Extracts the only entry of a single-topic response.
 fn single<T>(mut responses: Vec<T>, topic: &str) -> Result<T, Failure> {
-    let none = || Failure::new(format!("topic {topic} is missing from the response"));
-    responses.pop().filter(|_| responses.is_empty()).ok_or_else(none)
+    match responses.pop() {
+        Some(response) if responses.is_empty() => Ok(response),
+        _ => Err(Failure::new(format!("topic {topic} is missing from the response"))),
+    }
 }
 
 impl Create {

@@ -239,7 +239,9 @@ impl TxnAdmin {
             })
         });
         let rows = open.iter().map(|(partition, it)| {
-            let (start, id, epoch) = (it.current_txn_start_offset, it.producer_id, it.producer_epoch);
+            let start = it.current_txn_start_offset;
+            let id = it.producer_id;
+            let epoch = it.producer_epoch;
             [partition.to_string(), start.to_string(), id.to_string(), epoch.to_string(), time(it.last_timestamp)]
         });
         self.show(&value.collect(), &["PARTITION", "START-OFFSET", "PRODUCER", "EPOCH", "LAST-WRITE"], rows)

@@ -125,7 +125,8 @@ fn change(driver: &mut Driver, calls: Vec<Call>, name: &str, action: &str) -> Re
 }
 
 fn list(all: &[UserCredential], is_json: bool) -> Result<(), Failure> {
-    let (mut table, mut entries) = (Table::new(&["USER", "MECHANISM", "ITERATIONS"]), Vec::new());
+    let mut table = Table::new(&["USER", "MECHANISM", "ITERATIONS"]);
+    let mut entries = Vec::new();
     for UserCredential { user, hash, iterations } in all {
         let mechanism = Mechanism::Scram(*hash).name();
         table.row([user.clone(), mechanism.to_owned(), iterations.to_string()]);
@@ -156,7 +157,8 @@ fn first_line(source: impl BufRead) -> io::Result<String> {
 
 /// Asks twice, without echo.
 fn prompt() -> io::Result<String> {
-    let (stdin, original) = (io::stdin(), tcgetattr(io::stdin())?);
+    let stdin = io::stdin();
+    let original = tcgetattr(&stdin)?;
     let mut hidden = original.clone();
     hidden.local_flags = (hidden.local_flags - LocalFlags::ECHO) | LocalFlags::ECHONL;
     tcsetattr(&stdin, SetArg::TCSANOW, &hidden)?;

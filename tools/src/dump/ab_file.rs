@@ -75,53 +75,60 @@ pub(super) fn dump_checkpoint(
         Ok(content) => content,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
-    for p in content.partitions.iter().filter(|_| !options.summary) {
-        report.line(format_args!(
-            "  {}-{} (topic id {}): log start {}, flushed to offset {} (byte {} of segment {}, batch at byte {})",
-            p.topic,
-            p.index,
-            TopicId(p.topic_id),
-            p.log_start,
-            p.flushed_offset,
-            p.flushed_position,
-            p.flushed_segment,
-            p.flushed_offset_position
-        ))?;
-        if p.assigned_at > 0 || p.high_watermark_hint.0 > 0 {
+    if !options.summary {
+        for p in &content.partitions {
             report.line(format_args!(
-                "    assigned at metadata offset {}, high watermark hint {}",
-                p.assigned_at, p.high_watermark_hint
+                "  {}-{} (topic id {}): log start {}, flushed to offset {} (byte {} of segment {}, batch at byte {})",
+                p.topic,
+                p.index,
+                TopicId(p.topic_id),
+                p.log_start,
+                p.flushed_offset,
+                p.flushed_position,
+                p.flushed_segment,
+                p.flushed_offset_position
             ))?;
-        }
-        for s in &p.sealed {
-            report.line(format_args!(
-                "    {} segment {}: {} bytes, offsets to {}, largest timestamp {}",
-                if s.cleaned > 0 { "cleaned" } else { "sealed" },
-                s.base_offset,
-                s.len,
-                s.next_offset - 1,
-                s.max_timestamp_ms
-            ))?;
-        }
-        if p.first_dirty > Offset(0) {
-            report.line(format_args!(
-                "    compacted up to offset {}, last replacement number {}",
-                p.first_dirty, p.cleanings
-            ))?;
-        }
-        for (epoch, offset) in &p.epochs {
-            report.line(format_args!("    leader epoch {epoch} from offset {offset}"))?;
-        }
-        for producer in &p.producers {
-            let last = producer.batches.last().map_or(-1, |batch| batch.1);
-            report.line(format_args!("    producer {} epoch {}: last sequence {last}", producer.id, producer.epoch))?;
-            if producer.transaction_first_offset != Offset::NONE {
-                report
-                    .line(format_args!("      open transaction from offset {}", producer.transaction_first_offset))?;
+            if p.assigned_at > 0 || p.high_watermark_hint.0 > 0 {
+                report.line(format_args!(
+                    "    assigned at metadata offset {}, high watermark hint {}",
+                    p.assigned_at, p.high_watermark_hint
+                ))?;
             }
-        }
-        for (segment, index) in &p.transactions.indexes {
-            report.line(format_args!("    segment {segment} has {} aborted transactions", index.count))?;
+            for s in &p.sealed {
+                report.line(format_args!(
+                    "    {} segment {}: {} bytes, offsets to {}, largest timestamp {}",
+                    if s.cleaned > 0 { "cleaned" } else { "sealed" },
+                    s.base_offset,
+                    s.len,
+                    s.next_offset - 1,
+                    s.max_timestamp_ms
+                ))?;
+            }
+            if p.first_dirty > Offset(0) {
+                report.line(format_args!(
+                    "    compacted up to offset {}, last replacement number {}",
+                    p.first_dirty, p.cleanings
+                ))?;
+            }
+            for (epoch, offset) in &p.epochs {
+                report.line(format_args!("    leader epoch {epoch} from offset {offset}"))?;
+            }
+            for producer in &p.producers {
+                let last = producer.batches.last().map_or(-1, |batch| batch.1);
+                report.line(format_args!(
+                    "    producer {} epoch {}: last sequence {last}",
+                    producer.id, producer.epoch
+                ))?;
+                if producer.transaction_first_offset != Offset::NONE {
+                    report.line(format_args!(
+                        "      open transaction from offset {}",
+                        producer.transaction_first_offset
+                    ))?;
+                }
+            }
+            for (segment, index) in &p.transactions.indexes {
+                report.line(format_args!("    segment {segment} has {} aborted transactions", index.count))?;
+            }
         }
     }
     report.line(format_args!(
@@ -137,11 +144,15 @@ pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mu
         Ok(log) => log.image,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
-    for topic in image.topics().filter(|_| !options.summary) {
-        let (name, id, partitions) = (topic.name(), topic.id(), topic.partitions().len());
-        report.line(format_args!("  topic {name} (id {id}): {partitions} partitions"))?;
-        for (key, value) in topic.configs() {
-            report.line(format_args!("    {key}={value}"))?;
+    if !options.summary {
+        for topic in image.topics() {
+            let name = topic.name();
+            let id = topic.id();
+            let partitions = topic.partitions().len();
+            report.line(format_args!("  topic {name} (id {id}): {partitions} partitions"))?;
+            for (key, value) in topic.configs() {
+                report.line(format_args!("    {key}={value}"))?;
+            }
         }
     }
     report.line(format_args!(

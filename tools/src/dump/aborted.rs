@@ -32,7 +32,8 @@ pub(super) fn dump(
             format_args!("the checkpoint expects {} entries with CRC {:#010x}", summary.count, summary.crc),
         )?;
     }
-    let (mut previous, mut count) = (Offset::NONE, 0);
+    let mut previous = Offset::NONE;
+    let mut count = 0;
     for chunk in bytes.chunks(ENTRY_BYTES) {
         let entry = chunk.try_into().ok().and_then(AbortedTransaction::decode);
         let is_valid = |it: &AbortedTransaction| it.first_offset < it.last_offset && previous < it.last_offset;
@@ -50,7 +51,8 @@ pub(super) fn dump(
                 entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset
             ))?;
         }
-        (previous, count) = (entry.last_offset, count + 1);
+        previous = entry.last_offset;
+        count += 1;
     }
     report.line(format_args!("  {count} aborted transactions"))
 }

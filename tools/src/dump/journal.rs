@@ -43,7 +43,8 @@ pub(super) fn dump(
     let mut cursor = Cursor { next: first, commit: 0..0, sequence: 0 };
     let needed = path.parent().and_then(first_ordinal_needed);
     let mut mark = None;
-    let (mut commits, mut entries) = (0_u64, 0_u64);
+    let mut commits = 0_u64;
+    let mut entries = 0_u64;
     for part in &parts {
         match part {
             Part::Commit(offset, commit) => {
@@ -148,9 +149,11 @@ fn durable_sequence(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
 fn sibling_file_len(path: &Path) -> Option<u64> {
     let path = std::path::absolute(path).ok()?;
     path.parent()?.read_dir().ok()?.flatten().find_map(|entry| {
-        let is_journal = entry.file_name().to_string_lossy().starts_with("journal-");
+        if !entry.file_name().to_string_lossy().starts_with("journal-") {
+            return None;
+        }
         let mut start = [0; FILE_HEADER_LEN];
-        File::open(entry.path()).ok().filter(|_| is_journal)?.read_exact_at(&mut start, 0).ok()?;
+        File::open(entry.path()).ok()?.read_exact_at(&mut start, 0).ok()?;
         FileHeader::decode(&start).ok().map(|header| header.file_len)
     })
 }

@@ -115,7 +115,8 @@ pub(super) fn dump(
 /// Validates a complete batch and describes the first problem found.
 fn find_fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
     if !batch.has_valid_crc() {
-        let (stored, computed) = (batch.crc(), batch.computed_crc());
+        let stored = batch.crc();
+        let computed = batch.computed_crc();
         return Some(format!("the CRC is {stored:#010x}, computed {computed:#010x}"));
     }
     // Only compaction leaves gaps.
@@ -190,14 +191,16 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
         TimestampType::CreateTime => "created",
         TimestampType::LogAppendTime => "appended",
     };
-    let (first_ms, last_ms) = (batch.base_timestamp(), batch.max_timestamp());
+    let first_ms = batch.base_timestamp();
+    let last_ms = batch.max_timestamp();
     let times = match attributes.has_delete_horizon() {
         true => format!("{time} up to {last_ms}, delete horizon {first_ms}"),
         false => format!("{time} {first_ms}..{last_ms}"),
     };
     let mut extra = String::new();
     if batch.producer_id() != NO_PRODUCER_ID {
-        let (id, epoch) = (batch.producer_id(), batch.producer_epoch());
+        let id = batch.producer_id();
+        let epoch = batch.producer_epoch();
         extra =
             format!(", producer {id} epoch {epoch} sequences {} to {}", batch.base_sequence(), batch.last_sequence());
     }

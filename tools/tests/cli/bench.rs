@@ -164,7 +164,8 @@ fn every_workload_produces_a_result() {
 
 #[test]
 fn queue_acknowledges_whole_passes() {
-    let (cluster, topic) = (in_memory(), unique_name("queue"));
+    let cluster = in_memory();
+    let topic = unique_name("queue");
     let options = ["--topic", &topic, "--fill", "5000", "--warm-up", "0", "--duration", "0.001", "--json"];
     let outcome: Value = serde_json::from_str(&cluster.run_ok(&[&["bench", "queue"], &options[..]].concat())).unwrap();
     assert!((1.0..=5000.0).contains(&number(&outcome["output"]["records"])), "{outcome}");
@@ -214,7 +215,8 @@ fn generator_runs_without_broker() {
 fn saves_result_and_resource_usage() {
     let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
     let (broker, dir) = cluster.broker.as_ref().unwrap();
-    let (pid, file) = (broker.process.process_id().to_string(), dir.path().join("results"));
+    let pid = broker.process.process_id().to_string();
+    let file = dir.path().join("results");
     let file = file.to_str().unwrap();
     let log = dir.path().join("latencies.hlog");
     let saved = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];

@@ -249,7 +249,8 @@ fn check_lists_results() {
 fn report_renders_saved_results() {
     let dir = tempfile::tempdir().unwrap();
     let path_of = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (results, report) = (path_of("runs.json"), path_of("report.html"));
+    let results = path_of("runs.json");
+    let report = path_of("report.html");
     let measured = corelog(&["bench", "machine", "--dir", &path_of(""), "--duration", "0.05", "--output", &results]);
     assert_eq!(measured.status.code(), Some(0), "{}", text(&measured.stderr));
     let lines = text(&measured.stdout);
@@ -268,8 +269,10 @@ fn report_renders_saved_results() {
 #[test]
 fn report_rejects_invalid_input() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, report) = (dir.path().join("x.json"), dir.path().join("report.html"));
-    let (file, report) = (file.to_str().unwrap(), report.to_str().unwrap());
+    let file = dir.path().join("x.json");
+    let report = dir.path().join("report.html");
+    let file = file.to_str().unwrap();
+    let report = report.to_str().unwrap();
     assert_fails(&["bench", "report"], 2, "<FILE>");
     assert_fails(&["bench", "report", file, "-o", report], 1, "cannot read");
     for (content, expected_text) in [

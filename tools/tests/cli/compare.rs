@@ -11,7 +11,8 @@ fn in_memory() -> String {
 
 /// Runs a minimal comparison.
 fn compare(dir: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
-    let (dir, new) = (dir.to_str().unwrap(), in_memory());
+    let dir = dir.to_str().unwrap();
+    let new = in_memory();
     let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", dir];
     corelog(&[&["bench", "compare", "--base", base, "--new", &new], &short[..], more].concat())
 }
@@ -19,7 +20,8 @@ fn compare(dir: &std::path::Path, base: &str, more: &[&str]) -> std::process::Ou
 #[test]
 fn compares_broker_with_itself() {
     let dir = tempfile::tempdir().unwrap();
-    let (report, kept) = (dir.path().join("report.html"), dir.path().join("runs.json"));
+    let report = dir.path().join("report.html");
+    let kept = dir.path().join("runs.json");
     let options = ["--report", report.to_str().unwrap(), "--output", kept.to_str().unwrap()];
     let result = compare(dir.path(), &in_memory(), &options);
     assert!(result.status.success(), "{}", text(&result.stderr));

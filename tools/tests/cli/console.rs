@@ -174,7 +174,8 @@ fn contents_are_escaped_and_bounded() {
         options().set("corelog.memory.bytes", "1073741824").set("corelog.journal.file.bytes", "33554432").start();
     let bootstrap = broker.bootstrap();
     run(&bootstrap, "topic create t --config retention.ms=-1 --config max.message.bytes=20000000");
-    let (large, headers) = (vec![b'<'; 17 << 20], [(&b"h"[..], None); 1_000]);
+    let large = vec![b'<'; 17 << 20];
+    let headers = [(&b"h"[..], None); 1_000];
     let many_headers = NewRecord { headers: &headers, ..record(0, b"\0\xff<") };
     produce(&bootstrap, "t", Compression::None, &[attack_record(), many_headers, record(0, &large[..900_000])]);
     produce(&bootstrap, "t", Compression::Zstd, &[record(0, &large)]);
@@ -248,7 +249,8 @@ fn groups_of_every_type_have_members_and_lag() {
 
 #[test]
 fn pages_stay_small_with_many_partitions() {
-    let (broker, count) = (options().set("corelog.memory.bytes", "1073741824").start(), by_tier(1_000, 10_000, 10_000));
+    let broker = options().set("corelog.memory.bytes", "1073741824").start();
+    let count = by_tier(1_000, 10_000, 10_000);
     run(&broker.bootstrap(), &format!("topic create wide --partitions {count}"));
     (0..60).for_each(|number| drop(run(&broker.bootstrap(), &format!("topic create t{number:02}"))));
     run(&broker.bootstrap(), "group reset-offsets g --topic wide --to earliest --execute");

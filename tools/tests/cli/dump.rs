@@ -537,7 +537,8 @@ fn closed_stderr_preserves_exit_status() {
 
 #[test]
 fn transaction_index() {
-    let (data, entry) = (DataDir::new(), ABORTED.encode());
+    let data = DataDir::new();
+    let entry = ABORTED.encode();
     let write = |bytes: &[u8]| data.write(&format!("topics/orders-0/{:020}.txnindex", 0), bytes);
     assert_valid(&write(&entry), "producer 7 aborted offsets 3 to 9, last stable offset 10");
     assert_corrupt(&write(&[entry, entry].concat()), 34, "out of order");

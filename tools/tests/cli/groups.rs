@@ -12,7 +12,8 @@ use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 #[test]
 fn resumes_at_committed_offsets() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("group"), unique_name("group"));
+    let topic = unique_name("group");
+    let group = unique_name("group");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
     fill(&cluster, &topic, 3, 10);
     let consume = |more: &[&str]| {
@@ -52,7 +53,8 @@ fn resumes_at_committed_offsets() {
 #[test]
 fn queue_accepts_only_printed_records() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    let topic = unique_name("queue");
+    let group = unique_name("queue");
     cluster.run_ok(&["topic", "create", &topic]);
     fill(&cluster, &topic, 1, 10);
     cluster.run_ok(&["group", "reset-offsets", &group, "--queue", "--topic", &topic, "--to", "2", "--execute"]);
@@ -70,7 +72,8 @@ fn queue_accepts_only_printed_records() {
 #[test]
 fn queue_exit_waits_for_unavailable_records() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    let topic = unique_name("queue");
+    let group = unique_name("queue");
     cluster.run_ok(&["topic", "create", &topic]);
     fill(&cluster, &topic, 1, 2);
     cluster.run_ok(&["group", "reset-offsets", &group, "--queue", "--topic", &topic, "--to", "0", "--execute"]);
@@ -102,7 +105,8 @@ fn queue_exit_waits_for_unavailable_records() {
 #[test]
 fn queue_exit_respects_the_group_configs() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    let topic = unique_name("queue");
+    let group = unique_name("queue");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 1, 2);
 
@@ -126,7 +130,8 @@ fn queue_exit_respects_the_group_configs() {
 #[test]
 fn count_commits_only_printed_records() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("count"), unique_name("count"));
+    let topic = unique_name("count");
+    let group = unique_name("count");
     cluster.run_ok(&["topic", "create", &topic]);
     fill(&cluster, &topic, 1, 10);
     let some = |count: &str| cluster.run_ok(&["consume", &topic, "--group", &group, "--count", count]);
@@ -147,7 +152,8 @@ fn count_commits_only_printed_records() {
 #[test]
 fn describes_member_and_commits_on_interrupt() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("member"), unique_name("member"));
+    let topic = unique_name("member");
+    let group = unique_name("member");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 5);
     let mut command = cluster.command(&["consume", &topic, "--group", &group, "--instance-id", "one"]);
@@ -193,7 +199,8 @@ fn describes_member_and_commits_on_interrupt() {
 #[test]
 fn reset_offsets_requires_execute() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("reset"), unique_name("reset"));
+    let topic = unique_name("reset");
+    let group = unique_name("reset");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 10);
     assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 20);
@@ -236,7 +243,8 @@ fn reset_offsets_requires_execute() {
 #[test]
 fn deletes_groups_and_offsets() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("delete"), unique_name("delete"));
+    let topic = unique_name("delete");
+    let group = unique_name("delete");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
     fill(&cluster, &topic, 3, 2);
     cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]);
@@ -260,7 +268,8 @@ fn deletes_groups_and_offsets() {
 #[test]
 fn group_errors() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("errors"), unique_name("errors"));
+    let topic = unique_name("errors");
+    let group = unique_name("errors");
     cluster.run_ok(&["topic", "create", &topic]);
     let near = format!("{group}s");
     cluster.run_ok(&["group", "reset-offsets", &near, "--topic", &topic, "--to", "0", "--execute"]);
@@ -313,7 +322,8 @@ fn manages_streams_groups() {
 
 fn manages_modern_group(kind: &str, protocol: GroupProtocol) {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("modern"), unique_name("modern"));
+    let topic = unique_name("modern");
+    let group = unique_name("modern");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 5);
     let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));

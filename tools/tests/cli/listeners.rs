@@ -34,7 +34,8 @@ fn serves_each_listener(backend: &str) {
         if cores > 1 {
             broker.restart_with_cores(cores);
         }
-        let (internal, ready) = (broker.bootstrap(), broker.stdout());
+        let internal = broker.bootstrap();
+        let ready = broker.stdout();
         let (_, rest) = ready.split_once(&format!("; listeners INTERNAL://{internal},EXTERNAL://")).expect(&ready);
         let external = rest.split(';').next().unwrap();
         for (address, advertised) in [(&*internal, &internal), (external, &external.replace("127.0.0.1", "localhost"))]

@@ -39,8 +39,9 @@ fn json_log_records_start_recovery_audit_and_shutdown() {
 
     let log = parse(&broker.stderr());
     let last = |message: &str| log.iter().rfind(|line| line["message"] == message).expect(message);
-    let (start, recovery, ready) =
-        (last("starting Corelog"), last("recovered after an unclean shutdown"), last("ready"));
+    let start = last("starting Corelog");
+    let recovery = last("recovered after an unclean shutdown");
+    let ready = last("ready");
     assert_eq!((&start["version"], &start["node_id"]), (&env!("CARGO_PKG_VERSION").into(), &1.into()));
     assert_eq!(start["log_dirs"], broker.data_dir().to_str().unwrap());
     assert!(recovery["replayed_bytes"].as_u64() > Some(0) && recovery["duration_ms"].is_u64(), "{recovery}");

@@ -127,10 +127,12 @@ fn topic_errors() {
 #[test]
 fn config_get_and_set() {
     let cluster = Cluster::start();
-    let (one, two) = (unique_name("config"), unique_name("config"));
+    let one = unique_name("config");
+    let two = unique_name("config");
     cluster.run_ok(&["topic", "create", &one]);
     cluster.run_ok(&["topic", "create", &two]);
-    let (target, other) = (format!("topic:{one}"), format!("topic:{two}"));
+    let target = format!("topic:{one}");
+    let other = format!("topic:{two}");
     assert_eq!(cluster.run_ok(&["config", "get", &target]), "");
     assert_eq!(cluster.run_ok(&["config", "set", &target, &other, "retention.ms=60000", "segment.ms=7200000"]), "");
     assert_eq!(

@@ -52,7 +52,8 @@ fn commit(cluster: &Cluster, group: &str, topic: &str, offset: u32) {
 
 #[test]
 fn offsets_mirror_the_source_until_the_cutover() {
-    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&words("--set group.initial.rebalance.delay.ms=0")));
+    let source = Cluster::spawn(&[]);
+    let target = Cluster::spawn(&words("--set group.initial.rebalance.delay.ms=0"));
     for topic in ["a", "b"] {
         produce(&source, topic, 0..9);
     }
@@ -100,7 +101,8 @@ fn verifies_records_that_are_copied_between_offset_requests() {
     // The offsets of a partition take three requests. The import lands after the first or the second.
     for earlier_requests in [1, 2] {
         let target = Proxied::spawn("corelog-migrate");
-        let (requests, cluster) = (AtomicU32::new(0), handle(&target.cluster));
+        let requests = AtomicU32::new(0);
+        let cluster = handle(&target.cluster);
         target.before_request(move |api| match api {
             ApiKey::Produce => wait_until("the import is due", || requests.load(Ordering::SeqCst) > earlier_requests),
             ApiKey::ListOffsets if requests.fetch_add(1, Ordering::SeqCst) == earlier_requests => {
@@ -117,12 +119,15 @@ fn verifies_records_that_are_copied_between_offset_requests() {
 
 #[test]
 fn append_between_offset_requests_is_not_an_open_transaction() {
-    let (source, target) = (Proxied::spawn("corelog-migrate"), Cluster::spawn(&[]));
+    let source = Proxied::spawn("corelog-migrate");
+    let target = Cluster::spawn(&[]);
     produce(&source.cluster, "t", 0..1);
     assert_eq!(migrate(&source.cluster, &target, "--verify").status, 0);
 
     // The plan takes three requests. Each of the next six follows an append, which the target already has.
-    let (requests, from, to) = (AtomicU32::new(0), handle(&source.cluster), handle(&target));
+    let requests = AtomicU32::new(0);
+    let from = handle(&source.cluster);
+    let to = handle(&target);
     source.before_request(move |api| {
         if api == ApiKey::ListOffsets && (3..9).contains(&requests.fetch_add(1, Ordering::SeqCst)) {
             produce(&from, "t", 0..1);
@@ -137,7 +142,8 @@ fn append_between_offset_requests_is_not_an_open_transaction() {
 
 #[test]
 fn verification_waits_for_an_open_transaction() {
-    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    let source = Cluster::spawn(&[]);
+    let target = Cluster::spawn(&[]);
     source.run_ok(&words("topic create t"));
     let mut producer = transactions::Producer::new(&source, "t");
     producer.write("first");
@@ -156,7 +162,8 @@ fn verification_waits_for_an_open_transaction() {
 
 #[test]
 fn records_left_behind_fail_the_command() {
-    let (source, target) = (Cluster::spawn(&[]), Proxied::spawn("corelog-migrate"));
+    let source = Cluster::spawn(&[]);
+    let target = Proxied::spawn("corelog-migrate");
     for topic in ["early", "late"] {
         produce(&source, topic, 0..10);
     }
@@ -187,7 +194,8 @@ fn records_left_behind_fail_the_command() {
 
 #[test]
 fn cutover_without_stored_offsets_is_compared_with_the_target() {
-    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    let source = Cluster::spawn(&[]);
+    let target = Cluster::spawn(&[]);
     produce(&source, "t", 0..10);
     assert_eq!(migrate(&source, &target, "--verify").status, 0);
     target.run_ok(&words("config set topic:t corelog.migration.active=false"));
@@ -200,7 +208,8 @@ fn cutover_without_stored_offsets_is_compared_with_the_target() {
 
 #[test]
 fn skip_verify_still_verifies_compacted_topics() {
-    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    let source = Cluster::spawn(&[]);
+    let target = Cluster::spawn(&[]);
     source.run_ok(&words("topic create compacted"));
     source.run_ok(&words("config set topic:compacted cleanup.policy=compact"));
     produce(&source, "plain", 0..3);
@@ -212,7 +221,8 @@ fn skip_verify_still_verifies_compacted_topics() {
 fn refusals_change_nothing() {
     let authorizer = "--set authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
                       --set super.users=User:ANONYMOUS";
-    let (source, target) = (Cluster::spawn(&words(authorizer)), Cluster::spawn(&[]));
+    let source = Cluster::spawn(&words(authorizer));
+    let target = Cluster::spawn(&[]);
     for topic in ["empty", "new", "used"] {
         produce(&source, topic, 0..3);
     }
@@ -242,9 +252,11 @@ fn refusals_change_nothing() {
 
 #[test]
 fn detects_a_source_that_lost_or_replaced_records() {
-    let (mut source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    let mut source = Cluster::spawn(&[]);
+    let target = Cluster::spawn(&[]);
     produce(&source, "t", 0..3);
-    let (dir, backup) = (source.kill(), tempfile::tempdir().unwrap());
+    let dir = source.kill();
+    let backup = tempfile::tempdir().unwrap();
     corelog_harness::broker::copy_dir(&dir.path().join("data"), &backup.path().join("data")).unwrap();
     source.restart(dir, &[]);
     produce(&source, "t", 3..5);

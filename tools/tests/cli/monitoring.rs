@@ -45,8 +45,8 @@ fn eventually(mut check: impl FnMut() -> Result<(), String>) {
 }
 
 fn expect_same(found: BTreeSet<String>, expected: BTreeSet<String>) -> Result<(), String> {
-    let (extra, missing): (Vec<_>, Vec<_>) =
-        (found.difference(&expected).collect(), expected.difference(&found).collect());
+    let extra: Vec<_> = found.difference(&expected).collect();
+    let missing: Vec<_> = expected.difference(&found).collect();
     if found == expected { Ok(()) } else { Err(format!("unexpected: {extra:#?}\nmissing: {missing:#?}")) }
 }
 
@@ -206,7 +206,8 @@ impl Drop for Background {
 fn prometheus_get(address: SocketAddr, path: &str, value: &str) -> Result<Value, String> {
     let value: String = value.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let exchange = || {
-        let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
+        let mut stream = TcpStream::connect(address)?;
+        let mut response = String::new();
         stream.set_read_timeout(Some(WAIT_MAX))?;
         // HTTP/1.0 has no chunked encoding.
         stream.write_all(format!("GET /api/v1/{path}={value} HTTP/1.0\r\n\r\n").as_bytes())?;
@@ -280,12 +281,13 @@ fn dashboard_and_alerts_work_in_prometheus() {
     promtool(&["test", "rules", RULE_TESTS]);
     let rules = read_to_string(format!("{PACKAGED}/alerts.yml")).unwrap();
     for file in [RULE_TESTS, concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md")] {
-        let (text, names) =
-            (read_to_string(file).unwrap(), rules.lines().filter_map(|line| line.split_once("alert: ")));
+        let text = read_to_string(file).unwrap();
+        let names = rules.lines().filter_map(|line| line.split_once("alert: "));
         names.for_each(|(_, name)| assert!(text.contains(name), "{file} lacks {name}"));
     }
 
-    let ((mut nodes, cli), dir) = (start_cluster(), new_work_dir());
+    let (mut nodes, cli) = start_cluster();
+    let dir = new_work_dir();
     // No node has this address.
     let address = nodes.address(99);
     let _prometheus = start_prometheus(&nodes, address, &rules, dir.path());

@@ -25,7 +25,10 @@ pub(crate) fn await_status(cli: &Cluster, condition: impl Fn(&Value) -> bool) ->
             let result = cli.run(&["cluster", "status", "--json", "--bootstrap", address]);
             if result.status == 0 {
                 last = serde_json::from_str(&result.out).unwrap();
-                is_any_running = Some(true).filter(|_| condition(&last))?;
+                if !condition(&last) {
+                    return None;
+                }
+                is_any_running = true;
             }
         }
         is_any_running.then_some(())

@@ -97,7 +97,8 @@ fn consume_exit_fails_if_topic_is_deleted() {
 #[test]
 fn idle_consume_detects_closed_pipe() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("quiet"), unique_name("quiet"));
+    let topic = unique_name("quiet");
+    let group = unique_name("quiet");
     cluster.run_ok(&["topic", "create", &topic]);
     cluster.run_ok_with(&["produce", &topic], b"one\n");
     for more in [&[][..], &["--group", &group]] {
@@ -114,7 +115,8 @@ fn idle_consume_detects_closed_pipe() {
 #[test]
 fn member_with_blocked_stdout_rebalances() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("slow"), unique_name("slow"));
+    let topic = unique_name("slow");
+    let group = unique_name("slow");
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 50_000);
     let mut command = cluster.command(&["consume", &topic, "--group", &group]);

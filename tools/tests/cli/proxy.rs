@@ -45,7 +45,8 @@ impl Proxied {
 fn forward(mut client: TcpStream, mut broker: TcpStream, client_id: &str, hook: &OnceLock<Hook>) {
     client.set_nodelay(true).unwrap();
     broker.set_nodelay(true).unwrap();
-    let (mut from, mut to) = (broker.try_clone().unwrap(), client.try_clone().unwrap());
+    let mut from = broker.try_clone().unwrap();
+    let mut to = client.try_clone().unwrap();
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut from, &mut to);
         let _ = to.shutdown(Shutdown::Both);

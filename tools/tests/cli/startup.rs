@@ -69,8 +69,11 @@ fn explicit_backend_neither_warns_nor_falls_back() {
 #[test]
 fn bench_runs_without_io_uring() {
     without_io_uring(|| {
-        let (broker, scratch) = (options("auto").set("corelog.durability", "memory").start(), new_work_dir());
-        let (address, pid, path) = (broker.bootstrap(), broker.process_id(), scratch.path().display());
+        let broker = options("auto").set("corelog.durability", "memory").start();
+        let scratch = new_work_dir();
+        let address = broker.bootstrap();
+        let pid = broker.process_id();
+        let path = scratch.path().display();
         let output = format!("--output {path}/results");
         run(&format!("bench machine --dir {path} --duration 0.05 {output}"));
         let load = "--rate 1000 --verify --warm-up 0.2 --duration 1";
@@ -101,10 +104,10 @@ fn new_directory_is_not_written_while_locked() {
 
 #[test]
 fn lifecycle_is_reported_to_systemd() {
-    let (recovery, serving) =
-        ("STATUS=Recovering the data directory\nEXTEND_TIMEOUT_USEC=300000000\n", "READY=1\nSTATUS=Serving\n");
-    let (seeds, joining) =
-        ("STATUS=Waiting for the seeds to respond\n", "STATUS=Waiting to register with the active controller\n");
+    let recovery = "STATUS=Recovering the data directory\nEXTEND_TIMEOUT_USEC=300000000\n";
+    let serving = "READY=1\nSTATUS=Serving\n";
+    let seeds = "STATUS=Waiting for the seeds to respond\n";
+    let joining = "STATUS=Waiting to register with the active controller\n";
     for (argument, expected) in [
         ("--node-id=1", [recovery, serving].concat()),
         ("--peer-listen=127.0.0.1:0", [seeds, recovery, joining, serving].concat()),
@@ -114,7 +117,8 @@ fn lifecycle_is_reported_to_systemd() {
         let socket = UnixDatagram::bind(&path).unwrap();
         socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
         let receive_until = |last: &str| {
-            let (mut messages, mut buffer) = (Vec::<String>::new(), [0; 256]);
+            let mut messages = Vec::<String>::new();
+            let mut buffer = [0; 256];
             while !messages.last().is_some_and(|message| message.contains(last)) {
                 let len = socket.recv(&mut buffer).unwrap();
                 messages.push(text(&buffer[..len]));

@@ -14,17 +14,19 @@ pub(crate) struct Certificates(TempDir);
 
 impl Certificates {
     pub(crate) fn new(names: &[&str]) -> Self {
-        let (this, mut trusted) = (Self(tempfile::tempdir().unwrap()), String::new());
+        let this = Self(tempfile::tempdir().unwrap());
+        let mut trusted = String::new();
         for name in names {
             let hosts = ["127.0.0.1", "127.1.0.1", "127.1.0.2", "127.1.0.3", "127.1.0.4"].map(String::from);
-            let (mut fields, key) =
-                (rcgen::CertificateParams::new(hosts).unwrap(), rcgen::KeyPair::generate().unwrap());
+            let mut fields = rcgen::CertificateParams::new(hosts).unwrap();
+            let key = rcgen::KeyPair::generate().unwrap();
             fields.distinguished_name.push(rcgen::DnType::CommonName, *name);
             let certificate = fields.self_signed(&key).unwrap().pem();
             this.write(name, &(key.serialize_pem() + &certificate));
             trusted += &certificate;
         }
-        let (trusted, key) = (this.write("trusted", &trusted), this.path(names[0]));
+        let trusted = this.write("trusted", &trusted);
+        let key = this.path(names[0]);
         this.write(
             "client",
             &format!("security.protocol=SSL\nssl.truststore.location={trusted}\nssl.keystore.location={key}"),

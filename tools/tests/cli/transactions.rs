@@ -34,12 +34,14 @@ impl Producer {
     pub(crate) fn new(cluster: &Cluster, topic: &str) -> Self {
         let mut driver =
             Driver::new(ClientConfig::new(cluster.bootstrap.split(',').map(|it| it.parse().unwrap()).collect()));
-        let (id, coordinator): (Arc<str>, _) = (unique_name("txn").into(), std::cell::Cell::new(-1));
+        let id: Arc<str> = unique_name("txn").into();
+        let coordinator = std::cell::Cell::new(-1);
         let call = |broker| {
             coordinator.set(broker);
             let id = id.clone();
             let call = Call::new(ApiKey::InitProducerId, move |header| {
-                let (transactional_id, transaction_timeout_ms) = (Some(&*id), 600_000);
+                let transactional_id = Some(&*id);
+                let transaction_timeout_ms = 600_000;
                 let request = InitProducerIdRequest { transactional_id, transaction_timeout_ms, ..Default::default() };
                 encode_request(header, &request)
             });
@@ -54,7 +56,9 @@ impl Producer {
     }
 
     fn add_partition(&mut self) -> ErrorCode {
-        let (id, topic, (producer_id, producer_epoch)) = (self.id.clone(), self.topic.clone(), self.identity);
+        let id = self.id.clone();
+        let topic = self.topic.clone();
+        let (producer_id, producer_epoch) = self.identity;
         let call = Call::new(ApiKey::AddPartitionsToTxn, move |header| {
             let topics = [AddPartitionsToTxnTopic { name: &topic, partitions: (&[0]).into() }];
             let request = AddPartitionsToTxnRequest {
@@ -78,12 +82,15 @@ impl Producer {
             BatchBuilder::new().producer(self.identity.0, self.identity.1, self.sequence).transactional(true);
         let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
         builder.append(&NewRecord { timestamp, value: Some(value.as_bytes()), ..Default::default() });
-        let (batch, id, topic) = (builder.build(), self.id.clone(), self.topic.clone());
+        let batch = builder.build();
+        let id = self.id.clone();
+        let topic = self.topic.clone();
         let call = Call::new(ApiKey::Produce, move |header| {
             let partitions = [PartitionProduceData { index: 0, records: Some(&batch) }];
             let topics =
                 [TopicProduceData { name: &topic, partition_data: (&partitions).into(), ..Default::default() }];
-            let (transactional_id, topic_data) = (Some(&*id), (&topics).into());
+            let transactional_id = Some(&*id);
+            let topic_data = (&topics).into();
             encode_request(header, &ProduceRequest { transactional_id, acks: -1, timeout_ms: 60_000, topic_data })
         });
         let call = Call { version_max: 11, ..call.to(Target::Leader(self.topic.clone(), 0)) };
@@ -97,7 +104,8 @@ impl Producer {
     }
 
     pub(crate) fn end(&mut self, committed: bool) {
-        let (id, (producer_id, producer_epoch)) = (self.id.clone(), self.identity);
+        let id = self.id.clone();
+        let (producer_id, producer_epoch) = self.identity;
         let call = Call::new(ApiKey::EndTxn, move |header| {
             encode_request(header, &EndTxnRequest { transactional_id: &id, producer_id, producer_epoch, committed })
         });
@@ -122,7 +130,8 @@ fn transactions_are_listed_consumed_aborted_and_dumped() {
     assert_eq!(consume(&[]), "committed\n");
     assert_eq!(consume(&["--isolation", "read_uncommitted"]), "committed\naborted\nopen\nplain\n");
 
-    let (id, producer_id) = (&*producer.id, &producer.identity.0.to_string()[..]);
+    let id = &*producer.id;
+    let producer_id = &producer.identity.0.to_string()[..];
     let listed = cluster.run_ok(&["txn", "list", "--state", "ongoing"]);
     assert!(rows(&listed).iter().any(|row| row[..3] == [id, "Ongoing", producer_id]), "{listed}");
     assert!(!cluster.run_ok(&["txn", "list", "--state", "complete-commit"]).contains(id));
@@ -146,7 +155,8 @@ fn transactions_are_listed_consumed_aborted_and_dumped() {
         let path = dir.path().join(format!("data/topics/{topic}-0/{:020}.{extension}", 0));
         cluster.run_ok(&["dump", path.to_str().unwrap()])
     };
-    let (log, index) = (dump("log"), dump("txnindex"));
+    let log = dump("log");
+    let index = dump("txnindex");
     assert_eq!((log.matches("commit marker").count(), log.matches("abort marker").count()), (1, 2), "{log}");
     assert!(
         index.contains("offsets 2 to 3, last stable offset 4") && index.contains("2 aborted transactions"),

@@ -21,7 +21,8 @@ const DUE_BYTES: usize = 8;
 
 /// Produces until the window ends and returns the number of acknowledged records.
 pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recorder: &Recorder) -> Result<u64> {
-    let (timer, template) = (Timer::new()?, template());
+    let timer = Timer::new()?;
+    let template = template();
     let mut in_flight = FuturesUnordered::new();
     let mut pending = VecDeque::new();
     let mut acknowledged = 0;
@@ -49,7 +50,8 @@ pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recor
         if is_over && in_flight.is_empty() {
             break;
         }
-        let next_due = schedule.as_ref().filter(|_| !is_over && in_flight.len() < IN_FLIGHT).map(|next| next.due_at(0));
+        let may_send = !is_over && in_flight.len() < IN_FLIGHT;
+        let next_due = if may_send { schedule.as_ref().map(|next| next.due_at(0)) } else { None };
         let wakes = next_due.map_or(recorder.left(), |at| at.saturating_sub(recorder.now()));
         tokio::select! {
             biased;
@@ -103,7 +105,8 @@ mod tests {
 
     #[test]
     fn records_carry_due_time() {
-        let (template, due) = (template(), Due { first: 10, last: 40, count: 4 });
+        let template = template();
+        let due = Due { first: 10, last: 40, count: 4 };
         let records = records(&template, due);
         assert_eq!(records.iter().map(|record| due_of(record)).collect::<Vec<_>>(), [10, 20, 30, 40]);
         assert!(records.iter().all(|record| record.len() == RECORD_BYTES));

@@ -222,7 +222,8 @@ impl Sender for QueueChannel {
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
         let mut acks = Vec::with_capacity(records.len());
         for record in records {
-            let (queue, options) = (self.queue.as_str().into(), BasicPublishOptions::default());
+            let queue = self.queue.as_str().into();
+            let options = BasicPublishOptions::default();
             let sent = self.channel.basic_publish("".into(), queue, options, &record, properties.clone());
             acks.push(sent.await.map_err(to_error)?);
         }

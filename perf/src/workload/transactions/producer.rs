@@ -207,7 +207,8 @@ impl<'a> Producer<'a> {
             }
         };
         if self.shape.version == 2 {
-            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.id = response.producer_id;
+            self.epoch = response.producer_epoch;
             self.partitions().for_each(|partition| partition.sequence = 0);
         }
         Ok(())

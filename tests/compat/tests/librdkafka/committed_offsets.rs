@@ -44,7 +44,8 @@ fn create_topic(broker: &Broker, name: &str) {
 fn produce(broker: &Broker, topic: &str, values: std::ops::Range<u32>) {
     let producer: BaseProducer = client(broker).create().expect("valid config");
     for value in values {
-        let (value, partition) = (value.to_string(), value as i32 % PARTITIONS);
+        let partition = value as i32 % PARTITIONS;
+        let value = value.to_string();
         let record = BaseRecord::<(), str>::to(topic).payload(&value).partition(partition);
         producer.send(record).expect("enqueue record");
     }

@@ -69,7 +69,9 @@ fn read(broker: &Broker, topic: &str) -> (usize, i64, View) {
     assignment.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&assignment).unwrap();
     let deadline = Instant::now() + WAIT_MAX;
-    let (mut count, mut last, mut view) = (0, -1, View::new());
+    let mut count = 0;
+    let mut last = -1;
+    let mut view = View::new();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     loop {
         assert!(Instant::now() < deadline, "timed out after {count} records");
@@ -77,7 +79,8 @@ fn read(broker: &Broker, topic: &str) -> (usize, i64, View) {
             None => {}
             Some(Ok(message)) => {
                 assert!(message.offset() > last, "offsets grow");
-                (count, last) = (count + 1, message.offset());
+                count += 1;
+                last = message.offset();
                 let key = message.key().map(text).unwrap();
                 match message.payload() {
                     Some(value) => view.insert(key, text(value)),
@@ -138,7 +141,8 @@ fn idle_broker_compacts_and_deletes_all_segments() {
         .set("log.cleaner.backoff.ms", "7000")
         .set("log.retention.check.interval.ms", "1000")
         .start();
-    let (compact, small) = (("cleanup.policy", "compact"), ("segment.bytes", "1048576"));
+    let compact = ("cleanup.policy", "compact");
+    let small = ("segment.bytes", "1048576");
     create(&broker, "closed", &[compact, small, ("min.cleanable.dirty.ratio", "0.01")]);
     create(&broker, "lagging", &[compact, ("max.compaction.lag.ms", "1000")]);
     create(&broker, "expiring", &[("retention.ms", "1000"), small]);

@@ -130,7 +130,8 @@ impl Fixture {
         self.group = group;
         let Some(committed) = committed else { return };
         for (partition, offset) in committed.into_iter().enumerate() {
-            let (before, acknowledged) = (self.committed[partition], acknowledged[partition]);
+            let before = self.committed[partition];
+            let acknowledged = acknowledged[partition];
             assert!(offset >= before, "the commit of partition {partition} went back from {before} to {offset}");
             assert!(
                 offset >= acknowledged,

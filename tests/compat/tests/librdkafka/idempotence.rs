@@ -160,7 +160,8 @@ fn forward(listener: TcpListener, target: SocketAddr) -> Arc<AtomicBool> {
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let Ok(broker) = TcpStream::connect(target) else { continue };
-            let (from, to) = (client.try_clone().unwrap(), broker.try_clone().unwrap());
+            let from = client.try_clone().unwrap();
+            let to = broker.try_clone().unwrap();
             thread::spawn(move || copy(from, to, &AtomicBool::new(false)));
             let flag = flag.clone();
             thread::spawn(move || copy(broker, client, &flag));

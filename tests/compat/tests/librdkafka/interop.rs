@@ -81,7 +81,8 @@ fn read_with_librdkafka(broker: &Broker, topic: &str, partitions: i32) -> Vec<Co
     }
     consumer.assign(&assignment).expect("an assignment");
     let deadline = Instant::now() + WAIT_MAX;
-    let (mut ended, mut seen) = (0, Vec::new());
+    let mut ended = 0;
+    let mut seen = Vec::new();
     let mut next: BTreeMap<i32, i64> = BTreeMap::new();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("UTF-8");
     while ended < partitions {
@@ -117,7 +118,8 @@ fn write_with_librdkafka(broker: &Broker, topic: &str, codec: &str, records: &[(
             .insert(Header { key: "codec", value: Some(codec) })
             .insert(Header { key: "none", value: None::<&str> });
         let mut record: BaseRecord<'_, str, str> = BaseRecord::to(topic).headers(headers);
-        (record.key, record.payload) = (*key, *value);
+        record.key = *key;
+        record.payload = *value;
         producer.send(record).map_err(|(error, _)| error).expect("enqueue record");
     }
     producer.flush(WAIT_MAX).expect("flush");
@@ -198,7 +200,8 @@ fn librdkafka_reads_cli_records() {
 fn partitioner_matches_librdkafka() {
     let broker = Options::new().start_or_external();
     let keys: Vec<String> = (0..500).map(|number| format!("{}{number}", "k".repeat(number % 9))).collect();
-    let (ours, theirs) = (new_topic_name("keys"), new_topic_name("keys"));
+    let ours = new_topic_name("keys");
+    let theirs = new_topic_name("keys");
     for topic in [&ours, &theirs] {
         corelog(&broker, &["topic", "create", topic, "--partitions", &PARTITIONS.to_string()], b"");
     }
@@ -232,7 +235,8 @@ fn cli_reads_librdkafka_records() {
         let read = corelog(&broker, &["consume", &topic, "--exit", "--format", "%o %K %k %S %s %h\n"], b"");
         let length = |text: Option<&str>| text.map_or(-1, |text| text.len() as i64);
         let line = |(offset, (key, value)): (usize, &(Option<&str>, Option<&str>))| {
-            let (k, v) = (key.unwrap_or(""), value.unwrap_or(""));
+            let k = key.unwrap_or("");
+            let v = value.unwrap_or("");
             format!("{offset} {} {k} {} {v} codec={codec},none=NULL\n", length(*key), length(*value))
         };
         assert_eq!(read, records.iter().enumerate().map(line).collect::<String>(), "{codec}");
@@ -245,7 +249,8 @@ fn round_trip_all_acks_and_codecs() {
     for (acks, idempotent) in [(Acks::All, true), (Acks::All, false), (Acks::Leader, false), (Acks::None, false)] {
         for compression in Compression::ALL {
             let mut driver = driver(&broker, |config| {
-                (config.producer.acks, config.producer.idempotent) = (acks, idempotent);
+                config.producer.acks = acks;
+                config.producer.idempotent = idempotent;
                 config.producer.compression = compression;
                 config.producer.batch_bytes = 2000;
             });
@@ -493,7 +498,8 @@ fn mixed_group_rebalances() {
     const GROUP_PARTITIONS: i32 = 6;
     let broker = Options::new().start_or_external();
     for assignor in Assignor::ALL {
-        let (topic, group) = (new_topic_name("mixed"), new_topic_name("mixed"));
+        let topic = new_topic_name("mixed");
+        let group = new_topic_name("mixed");
         let mut writer = driver(&broker, |_| {});
         create_topic(&mut writer, &topic, GROUP_PARTITIONS);
         write(&mut writer, &topic, GROUP_PARTITIONS, 0..600, |_, _| {});
@@ -549,7 +555,8 @@ fn graceful_rebalances_deliver_exactly_once() {
     const GROUP_PARTITIONS: i32 = 5;
     let broker = Options::new().start_or_external();
     for assignors in [&[Assignor::Range][..], &[Assignor::RoundRobin], &[Assignor::CooperativeSticky], &Assignor::ALL] {
-        let (topic, group) = (new_topic_name("ours"), new_topic_name("ours"));
+        let topic = new_topic_name("ours");
+        let group = new_topic_name("ours");
         let mut writer = driver(&broker, |_| {});
         create_topic(&mut writer, &topic, GROUP_PARTITIONS);
         write(&mut writer, &topic, GROUP_PARTITIONS, 0..500, |_, _| {});
@@ -587,7 +594,8 @@ fn graceful_rebalances_deliver_exactly_once() {
 fn failed_member_partitions_are_reassigned() {
     const GROUP_PARTITIONS: i32 = 4;
     let broker = Options::new().start_or_external();
-    let (topic, group) = (new_topic_name("dies"), new_topic_name("dies"));
+    let topic = new_topic_name("dies");
+    let group = new_topic_name("dies");
     let mut writer = driver(&broker, |_| {});
     create_topic(&mut writer, &topic, GROUP_PARTITIONS);
     write(&mut writer, &topic, GROUP_PARTITIONS, 0..400, |_, _| {});
@@ -613,7 +621,8 @@ fn member_survives_broker_kill() {
     const GROUP_PARTITIONS: i32 = 4;
     let mut broker = Broker::start();
     let address = broker.address();
-    let (topic, group) = (new_topic_name("outlives"), new_topic_name("outlives"));
+    let topic = new_topic_name("outlives");
+    let group = new_topic_name("outlives");
     let mut writer = driver(&broker, |_| {});
     create_topic(&mut writer, &topic, GROUP_PARTITIONS);
     let mut member = Member::join(&broker, &group, &topic, &[Assignor::CooperativeSticky]);

@@ -55,7 +55,8 @@ fn assert_committed(bootstrap: &str, topic: &str, expected: &[&str]) {
     let consumer: BaseConsumer =
         config(bootstrap, "group.id", "reader").set("isolation.level", "read_committed").create().unwrap();
     consumer.assign(&partitions(topic, Offset::Beginning)).unwrap();
-    let (mut seen, deadline) = (vec![Vec::new(); PARTITIONS as usize], Instant::now() + WAIT_MAX);
+    let mut seen = vec![Vec::new(); PARTITIONS as usize];
+    let deadline = Instant::now() + WAIT_MAX;
     while seen.iter().any(|values| values.len() < expected.len()) {
         assert!(Instant::now() < deadline, "timed out with {seen:?}");
         if let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) {
@@ -146,7 +147,8 @@ fn journal_shrinks_after_transactions_end() {
         .set("corelog.journal.shrink.delay.ms", "1000")
         .start();
     assert!(Client::connect(broker.address()).unwrap().create_topic("wide", WIDE).unwrap().is_none());
-    let (bootstrap, dir) = (broker.bootstrap(), broker.data_dir().join("shard-0"));
+    let bootstrap = broker.bootstrap();
+    let dir = broker.data_dir().join("shard-0");
     let journal_files = || {
         let entries = std::fs::read_dir(&dir).unwrap().map(Result::unwrap);
         let journal = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("journal-"));

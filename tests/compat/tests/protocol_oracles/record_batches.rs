@@ -29,7 +29,8 @@ fn any_record() -> impl Strategy<Value = OwnedRecord> {
 fn build(mut builder: BatchBuilder, records: &[OwnedRecord]) -> Vec<u8> {
     for record in records {
         let headers: Vec<_> = record.headers.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         builder.append(&NewRecord { timestamp: record.timestamp, key, value, headers: &headers });
     }
     builder.build()

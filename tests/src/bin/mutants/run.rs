@@ -90,7 +90,9 @@ pub(crate) fn all<'a>(
     let mut results = vec![None; mutants.len()];
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (send, next, mutants) = (send.clone(), &next, &mutants);
+            let send = send.clone();
+            let next = &next;
+            let mutants = &mutants;
             scope.spawn(move || {
                 while let Some((number, mutant)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let result = simulator.run(*number, mutant.plans(), seeds, 1);

@@ -22,7 +22,8 @@ pub(crate) fn shrink(job: Job) -> ExitCode {
         tries += 1;
         let Some(message) = run_one(&smaller).violation else { return false };
         eprintln!("still fails: {}", smaller.command());
-        (*job, *violation) = (smaller, message);
+        *job = smaller;
+        *violation = message;
         true
     };
     let mut chunk_size = numbers.len().div_ceil(2);

@@ -206,7 +206,10 @@ pub(crate) fn run_all(
     let (send, receive) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (send, seeds, next, should_stop) = (send.clone(), &seeds, &next, &should_stop);
+            let send = send.clone();
+            let seeds = &seeds;
+            let next = &next;
+            let should_stop = &should_stop;
             scope.spawn(move || {
                 let mut worker = None;
                 while !should_stop.load(Ordering::Relaxed) {

@@ -43,7 +43,9 @@ fn cycle_topic(address: &str, name: &str) -> Result<(), String> {
     client.track_topic(name);
     client.join_group(GroupConfig::new(name, vec![name.to_owned()]));
     client.set_flushing(true);
-    let (mut written, mut acknowledged, mut read) = (0, 0, 0);
+    let mut written = 0;
+    let mut acknowledged = 0;
+    let mut read = 0;
     let began = Instant::now();
     while read < RECORDS || acknowledged < RECORDS {
         if began.elapsed() > REQUEST_TIMEOUT {

@@ -129,7 +129,8 @@ fn topics() -> [Topic; 4] {
 
 /// Runs all workloads to completion and returns the resource samples.
 fn load(control: &RunControl, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Counts>) -> Vec<(f64, Sample)> {
-    let (address, bootstrap) = (broker.address(), broker.bootstrap());
+    let address = broker.address();
+    let bootstrap = broker.bootstrap();
     let bootstrap = bootstrap.as_str();
     let [plain, idempotent, compressed, compacted] = topics;
     let group = &Mutex::new(Progress::from_first(idempotent, true));

@@ -147,7 +147,8 @@ pub(crate) fn run_group_member(
         config.heartbeat_interval = Duration::from_secs(1);
         config.commit_interval = Some(Duration::from_secs(1));
         driver.client_mut().0.join_group(config);
-        let (began, lifetime) = (Instant::now(), Duration::from_secs(15 + 7 * member));
+        let began = Instant::now();
+        let lifetime = Duration::from_secs(15 + 7 * member);
         while began.elapsed() < lifetime && !is_done() {
             if control.is_aborted() {
                 return Err(format!("{}: consumer group timed out", topic.name));

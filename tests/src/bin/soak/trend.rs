@@ -24,7 +24,8 @@ pub(crate) struct Trend {
 impl Trend {
     /// Fits `(time, value)` points in time order. Returns `None` for fewer than two.
     pub(crate) fn estimate(points: &[(f64, f64)], tolerance: Tolerance) -> Option<Self> {
-        let (first, last) = (points.first()?, points.last()?);
+        let first = points.first()?;
+        let last = points.last()?;
         let pairs = points.iter().enumerate().flat_map(|(index, a)| points[index + 1..].iter().map(move |b| (a, b)));
         let slope = median(pairs.filter(|(a, b)| b.0 > a.0).map(|(a, b)| (b.1 - a.1) / (b.0 - a.0)).collect())?;
         let median = median(points.iter().map(|point| point.1).collect())?;

@@ -107,7 +107,8 @@ impl Pages {
 
     /// Returns a block for modification.
     pub(super) fn slot(&mut self, index: u64) -> &mut Image {
-        let (chunk, within) = (index as usize / CHUNK, index as usize % CHUNK);
+        let chunk = index as usize / CHUNK;
+        let within = index as usize % CHUNK;
         if chunk >= self.chunks.len() {
             self.chunks.resize(chunk + 1, None);
         }
@@ -117,7 +118,8 @@ impl Pages {
 
     /// Keeps only the first `blocks` blocks.
     pub(super) fn truncate(&mut self, blocks: u64) {
-        let (whole, rest) = (blocks as usize / CHUNK, blocks as usize % CHUNK);
+        let whole = blocks as usize / CHUNK;
+        let rest = blocks as usize % CHUNK;
         self.chunks.truncate(if rest > 0 { whole + 1 } else { whole });
         if rest > 0
             && let Some(Some(chunk)) = self.chunks.get_mut(whole)

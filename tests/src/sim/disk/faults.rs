@@ -268,11 +268,15 @@ impl FaultDisk {
     /// Applies a write, dropping or misdirecting a random run of its blocks.
     fn lose_or_misdirect(&mut self, file: FileId, offset: u64, data: &[Bytes], durable: bool, misdirect: bool) {
         let opened = self.opened(file);
-        let (inode, cached, block) = (opened.inode, !opened.mode.direct, self.block as u64);
-        let (bytes, now) = (data.concat(), self.clock);
+        let inode = opened.inode;
+        let cached = !opened.mode.direct;
+        let block = self.block as u64;
+        let bytes = data.concat();
+        let now = self.clock;
         let first = offset.next_multiple_of(block);
         let blocks = (offset + bytes.len() as u64).saturating_sub(first) / block;
-        let (mut from, mut to) = (0, 0);
+        let mut from = 0;
+        let mut to = 0;
         if blocks > 0 {
             let run = 1 + self.faults.random.below(blocks as usize) as u64;
             let skipped = self.faults.random.below((blocks - run + 1) as usize) as u64;

@@ -85,9 +85,11 @@ impl FaultDisk {
             self.cache.stale.clear();
         }
         let mut bytes = self.files[inode].read(offset, len);
-        let (first, end) = (offset - offset % self.block as u64, offset + bytes.len() as u64);
+        let first = offset - offset % self.block as u64;
+        let end = offset + bytes.len() as u64;
         for (&(_, start), page) in self.cache.stale.range((inode, first)..(inode, end.max(first))) {
-            let (from, to) = (start.max(offset), (start + page.len() as u64).min(end).max(offset));
+            let from = start.max(offset);
+            let to = (start + page.len() as u64).min(end).max(offset);
             let page = &page[(from - start) as usize..(to - start) as usize];
             bytes[(from - offset) as usize..][..page.len()].copy_from_slice(page);
             self.faults.count("stale page read", 1);
@@ -101,7 +103,10 @@ impl FaultDisk {
         let has_reader =
             self.cache.leases.keys().map(|file| self.opened(*file)).any(|it| it.inode == inode && !it.mode.direct);
         let is_stale = has_reader && self.random.chance(STALE_PERCENT);
-        for start in (offset..offset + len as u64).step_by(self.block).filter(|_| is_stale) {
+        if !is_stale {
+            return;
+        }
+        for start in (offset..offset + len as u64).step_by(self.block) {
             let mut page = self.files[inode].read(start, self.block);
             page.resize(self.block, 0);
             self.cache.stale.entry((inode, start)).or_insert(page);

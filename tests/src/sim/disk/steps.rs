@@ -117,7 +117,8 @@ impl FaultDisk {
     /// Performs a vectored write.
     pub(super) fn write(&mut self, file: FileId, offset: u64, data: &[Bytes], durable: bool) -> Result<(), i32> {
         let opened = self.opened_for_writing(file);
-        let (inode, direct) = (opened.inode, opened.mode.direct);
+        let inode = opened.inode;
+        let direct = opened.mode.direct;
         if direct {
             self.before_direct_write(inode, offset, data.iter().map(Bytes::len).sum());
         }

@@ -70,8 +70,8 @@ fn misdirected_write_hits_same_file_type() {
     let mut elsewhere = 0;
     for seed in 0..50 {
         let (mut disk, file) = written(seed);
-        let (other, foreign) =
-            (open(&mut disk, 2, "file-1", OpenMode::WRITE), open(&mut disk, 3, "file-0.index", OpenMode::WRITE));
+        let other = open(&mut disk, 2, "file-1", OpenMode::WRITE);
+        let foreign = open(&mut disk, 3, "file-0.index", OpenMode::WRITE);
         write(&mut disk, other, 0, bytes(8, 1), true).unwrap();
         write(&mut disk, foreign, 0, bytes(8, 1), true).unwrap();
         disk.add_fault_rate(always(FaultKind::MisdirectedWrite, StepKind::Write));
@@ -179,7 +179,8 @@ fn steps_complete_in_time_order() {
     for op in 0..100 {
         disk.submit_at(begin_us, OpId(op), vec![step(op % 8), Step::Sync { file }]);
     }
-    let (mut ended, mut last_us) = (Vec::new(), begin_us);
+    let mut ended = Vec::new();
+    let mut last_us = begin_us;
     while let Some(at_us) = disk.next_completion_us() {
         assert!(at_us >= last_us);
         last_us = at_us;

@@ -59,7 +59,9 @@ impl History {
     /// Checks that the offsets below `end`, which a client has seen, are committed.
     pub fn check_committed(&mut self, topic: &str, partition: i32, end: i64, action: &str) {
         let is_checked = self.is_cluster && !self.is_lossy(topic, partition);
-        if let Some(committed) = self.partition(topic, partition).map(|it| it.committed).filter(|_| is_checked) {
+        if let Some(committed) = self.partition(topic, partition).map(|it| it.committed)
+            && is_checked
+        {
             self.check(end <= committed, || {
                 format!("{topic}-{partition}: offsets below {end} were {action}, but only {committed} are committed")
             });

@@ -32,7 +32,9 @@ impl History {
             format!("group {group}: {topic}-{partition} is owned by both {other} and {member}")
         });
         claims.insert(member.to_owned(), claim);
-        if let Some(violation) = violation.filter(|_| !self.lossy.contains_key(OFFSETS_TOPIC)) {
+        if let Some(violation) = violation
+            && !self.lossy.contains_key(OFFSETS_TOPIC)
+        {
             self.fail(violation);
         }
     }

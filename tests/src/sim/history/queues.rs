@@ -95,7 +95,8 @@ impl History {
 
     /// Checks the records that `member` has received.
     pub fn acquired(&mut self, rules: &QueueRules, member: u32, acquired: &Acquired, now: Duration) {
-        let (source, mut violation) = (acquired.source, None);
+        let source = acquired.source;
+        let mut violation = None;
         let assignment = self.metadata.partition(source.topic_id, PartitionIndex(source.partition));
         let had_election = self.is_cluster && assignment.is_none_or(|it| it.leader_epoch.0 > 0);
         // The broker's clock may be fast.
@@ -109,7 +110,8 @@ impl History {
             }
             let held =
                 record.lock.replace(Lock { member, until }).filter(|held| now < held.until.min(until) && !had_election);
-            (record.rivals, record.has_survivor) = (held.map_or(Vec::new(), |held| vec![held.member, member]), false);
+            record.rivals = held.map_or(Vec::new(), |held| vec![held.member, member]);
+            record.has_survivor = false;
             let (highest, arrived_at) = partition.highest;
             if rules.is_ordered && (offsets.len() > 1 || offset < highest && arrived_at < acquired.requested_at) {
                 violation = Some(format!("offsets {offsets:?} were delivered after {highest}"));

@@ -209,7 +209,8 @@ impl History {
 
     /// Checks which records a `read_committed` fetch returned. Call this after [`Self::fetched`].
     pub fn check_isolation(&mut self, fetched: &Fetched) {
-        let (topic, partition) = (&*fetched.topic, fetched.partition);
+        let topic = &*fetched.topic;
+        let partition = fetched.partition;
         if !self.is_transactional(topic) || self.is_lossy(topic, partition) || self.violation.is_some() {
             return;
         }
@@ -227,7 +228,8 @@ impl History {
         let is_compacted = self.topics[topic].rules.is_compacted;
         for (at, &(offset, record)) in known.iter().enumerate().filter(|(_, it)| it.0 < fetched.next && result.is_ok())
         {
-            let (sent, is_returned) = (self.sent[record as usize], returned.contains(&offset));
+            let sent = self.sent[record as usize];
+            let is_returned = returned.contains(&offset);
             let replaces = |(_, later): &(i64, u32)| {
                 let later = self.sent[*later as usize];
                 later.key == sent.key && self.transactions.may_commit(later.transaction)
@@ -248,7 +250,10 @@ impl History {
     /// Returns the offsets and numbers of the known records in a range. There are none in a lossy partition.
     fn known_records(&self, topic: &str, partition: i32, offsets: std::ops::Range<i64>) -> Vec<(i64, u32)> {
         let known = self.topics.get(topic).and_then(|it| it.partitions.get(partition as usize));
-        let records = known.filter(|_| !self.is_lossy(topic, partition)).map_or(&[][..], |it| &it.records);
+        let records = match known {
+            Some(known) if !self.is_lossy(topic, partition) => &known.records[..],
+            _ => &[],
+        };
         let offsets = offsets.start.max(0)..offsets.end.min(records.len() as i64);
         offsets.map(|offset| (offset, records[offset as usize])).filter(|(_, record)| *record != UNKNOWN).collect()
     }

@@ -276,7 +276,8 @@ fn clients(random: &mut Random, topics: &[TopicSpec], theme: Theme) -> Vec<Clien
 }
 
 pub(super) fn fault(random: &mut Random, nodes: usize, clients: usize) -> (Target, Fault) {
-    let (any, some) = (Target::Node(random.below(nodes)), Target::Nodes(random.next_u64() as u8));
+    let any = Target::Node(random.below(nodes));
+    let some = Target::Nodes(random.next_u64() as u8);
     let follower = Target::Follower(random.below(2));
     let target = *random.one_of(&[
         any,

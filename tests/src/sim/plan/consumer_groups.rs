@@ -46,7 +46,8 @@ impl Plan {
         let percent = *random.one_of(&[40, 75, 100]);
         for (_, client) in &mut self.clients {
             let ClientPlan::Member(config) = client else { continue };
-            (config.session_timeout, config.heartbeat_interval) = (session, session / 8);
+            config.session_timeout = session;
+            config.heartbeat_interval = session / 8;
             // A member that is not cut off revokes its partitions well within this time.
             config.rebalance_timeout = session + Duration::from_secs(6);
             if random.chance(percent) {
@@ -58,7 +59,8 @@ impl Plan {
 
     /// Returns a [dense plan](Self::dense_consumer_groups) whose members use the streams protocol (KIP-1071).
     pub(super) fn dense_streams_groups(seed: u64) -> Self {
-        let (mut plan, mut random) = (Self::dense_consumer_groups(seed), Random::for_stream(seed, 88));
+        let mut plan = Self::dense_consumer_groups(seed);
+        let mut random = Random::for_stream(seed, 88);
         let settings = [
             ("group.streams.session.timeout.ms", "2000"),
             ("group.streams.heartbeat.interval.ms", "250"),
@@ -82,7 +84,8 @@ impl Plan {
         let mut random = Random::for_stream(seed, 9);
         let mut plan = Self::with_nodes(seed, &mut random, &[Roles::Both; 3]);
         plan.nodes.iter_mut().for_each(|node| node.config.set("offsets.topic.num.partitions", "1").expect("valid"));
-        (plan.topics, plan.length) = (vec![topic("plain", 6, &[])], DENSE_LENGTH);
+        plan.topics = vec![topic("plain", 6, &[])];
+        plan.length = DENSE_LENGTH;
         let assignor = *random.one_of(&[Assignor::Range, Assignor::CooperativeSticky]);
         let mut clients = vec![producer(&plan.topics[0], 100, true)];
         clients.extend((0..2 + random.below(3)).map(|member| {
@@ -96,8 +99,8 @@ impl Plan {
         let mut faults = Vec::new();
         for _ in 0..8 {
             let at = Duration::from_micros(random.below(DENSE_LENGTH.as_micros() as usize) as u64);
-            let (member, duration) =
-                (1 + random.below(clients.len() - 1), Duration::from_millis(random.within(&(100..3_500)) as u64));
+            let member = 1 + random.below(clients.len() - 1);
+            let duration = Duration::from_millis(random.within(&(100..3_500)) as u64);
             let restart = Fault::Restart {
                 end: ShutdownKind::PowerCut,
                 shards: 2,

@@ -38,7 +38,8 @@ impl Plan {
         for (node, (key, value)) in (0..self.nodes.len()).flat_map(|node| settings.map(|setting| (node, setting))) {
             self.nodes[node].config.set(key, value).unwrap_or_else(|error| panic!("{error}"));
         }
-        let (mut queues, mut clients) = (Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut clients = Vec::new();
         for (name, partitions, interval_ms, members) in [("jobs", 2, 50, 4), ("steps", 1, 300, 2)] {
             let backoff_ms = *random.one_of(&[0, 0, 30, 300]);
             let rules = QueueRules { name: name.to_owned(), is_ordered: name == "steps", backoff_ms };

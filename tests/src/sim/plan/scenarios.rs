@@ -161,10 +161,12 @@ impl Plan {
         for node in &mut plan.nodes {
             node.disk_slowdown = ("", 1);
             let replication = &mut node.config.replication;
-            (replication.session_timeout_ms, replication.replica_lag_time_max_ms) = (1_000, 500);
+            replication.session_timeout_ms = 1_000;
+            replication.replica_lag_time_max_ms = 500;
             replication.leader_imbalance_check_ms = 1_000;
             if scenario == Scenario::AllReplicasCorrupt {
-                (node.config.segment_reads, node.config.scrub.interval_ms) = (SegmentReads::Direct, 1_000);
+                node.config.segment_reads = SegmentReads::Direct;
+                node.config.scrub.interval_ms = 1_000;
             }
         }
         let configs: &[_] = match scenario {
@@ -185,7 +187,9 @@ impl Plan {
             operator,
         ];
         let last_ms = faults.iter().map(|(at, ..)| *at).max().unwrap_or(0);
-        (plan.topics, plan.length, plan.scenario) = (vec![topic], ms(last_ms + 4_500), Some(scenario));
+        plan.topics = vec![topic];
+        plan.length = ms(last_ms + 4_500);
+        plan.scenario = Some(scenario);
         plan.request_timeout = ms(2_000);
         plan.set_workload(clients, faults.into_iter().map(|(at, target, fault)| (ms(at), target, fault)).collect());
         plan

@@ -56,7 +56,8 @@ impl Plan {
 }
 
 fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
-    let (is_compacted, has_retention) = (name == "keyed", name == "short");
+    let is_compacted = name == "keyed";
+    let has_retention = name == "short";
     let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, has_retention };
     let configs = [("segment.bytes", "262144"), setting].map(|(key, value)| (key.to_owned(), value.to_owned()));
     TopicSpec { rules, partitions: 2, replication_factor: None, configs: configs.to_vec() }

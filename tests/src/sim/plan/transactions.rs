@@ -58,7 +58,8 @@ impl Plan {
         plan.disk =
             *random.one_of(&[DiskPlan::Healthy, DiskPlan::Healthy, DiskPlan::Healthy, DiskPlan::TransientErrors]);
         plan.fault_rates = fault_rates(&mut random, plan.disk);
-        (plan.length, plan.is_probed) = (DENSE_LENGTH, !is_cluster && plan.disk == DiskPlan::Healthy);
+        plan.length = DENSE_LENGTH;
+        plan.is_probed = !is_cluster && plan.disk == DiskPlan::Healthy;
         plan.nodes.iter_mut().for_each(|node| node.config.groups.topic_segment_bytes = 4_096);
         let mut clients = configure(&mut plan, &mut random);
         if is_cluster {
@@ -77,8 +78,8 @@ impl Plan {
         // A leader or coordinator loses the end of its log.
         for _ in 0..2 {
             let at = Duration::from_micros(random.below(DENSE_LENGTH.as_micros() as usize) as u64);
-            let (stall, downtime) =
-                (Duration::from_millis(random.within(&(20..400)) as u64), Duration::from_millis(200));
+            let stall = Duration::from_millis(random.within(&(20..400)) as u64);
+            let downtime = Duration::from_millis(200);
             let mut target = Target::Node(0);
             if is_cluster {
                 target = *random.one_of(&[Target::Leader, coordinator]);
@@ -102,7 +103,8 @@ impl Plan {
         let id_expiration_ms = if self.is_cluster() { i32::MAX } else { *random.one_of(&[700, i32::MAX, i32::MAX]) };
         for node in &mut self.nodes {
             let config = &mut node.config.transactions;
-            (config.topic_partitions, config.topic_segment_bytes) = (2, 4_096);
+            config.topic_partitions = 2;
+            config.topic_segment_bytes = 4_096;
             config.id_expiration_ms = id_expiration_ms.into();
         }
         let compaction = [
@@ -115,7 +117,8 @@ impl Plan {
         for (partitions, (name, configs)) in
             [(2, (PLAIN_TOPIC, &[][..])), (1, ("txn-keyed", &compaction)), (1, deleting)]
         {
-            let (is_compacted, has_retention) = (name == "txn-keyed", name == "txn-short");
+            let is_compacted = name == "txn-keyed";
+            let has_retention = name == "txn-short";
             let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, has_retention };
             let configs = [("segment.bytes", "16384"), ("segment.ms", "400")].iter().chain(configs);
             let configs = configs.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

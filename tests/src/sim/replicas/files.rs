@@ -43,7 +43,8 @@ impl ReplicaChecker {
             for assignment in topic.partitions() {
                 let dir = partition_dir(topic.name(), assignment.index.0);
                 let key = (topic.id(), assignment.index.0);
-                let (from, end) = (self.partitions[&key].log_start.0, ends[&key].0);
+                let from = self.partitions[&key].log_start.0;
+                let end = ends[&key].0;
                 let mut replicas = Vec::new();
                 for id in assignment.replicas.iter() {
                     match read(disk(*id), &dir, from..end, is_compacted) {
@@ -79,7 +80,8 @@ fn read(disk: &FaultDisk, dir: &str, compared: Range<i64>, is_compacted: bool) -
     for path in disk.paths().into_iter().filter(|path| path.starts_with(&prefix) && path.ends_with(".log")) {
         let bytes = disk.bytes(&path).expect("listed file exists");
         for batch in batches_of(&bytes).into_iter().filter(|batch| batch.last_offset() >= compared.start) {
-            let (offset, epoch) = (batch.base_offset(), batch.partition_leader_epoch());
+            let offset = batch.base_offset();
+            let epoch = batch.partition_leader_epoch();
             if !batch.has_valid_crc() {
                 return Err(format!("{path}: CRC mismatch at offset {offset}"));
             }
@@ -88,16 +90,21 @@ fn read(disk: &FaultDisk, dir: &str, compared: Range<i64>, is_compacted: bool) -
                 continue;
             }
             if batch.attributes().is_control() {
-                let ended =
-                    records.remove(&batch.producer_id()).filter(|_| matches!(marker_of(&batch), Some((true, _))));
-                records.entry(-1).or_default().extend(ended.into_iter().flatten());
+                let ended = records.remove(&batch.producer_id());
+                let committed = records.entry(-1).or_default();
+                if let Some(ended) = ended
+                    && matches!(marker_of(&batch), Some((true, _)))
+                {
+                    committed.extend(ended);
+                }
                 continue;
             }
             let payload = batch.decompressed_payload(PAYLOAD_BYTES_MAX).map_err(|error| format!("{path}: {error}"))?;
             let producer_id = if batch.attributes().is_transactional() { batch.producer_id() } else { -1 };
             for record in batch.records(&payload) {
                 let record = record.map_err(|error| format!("{path}: {error}"))?;
-                let (key, value) = (record.key.unwrap_or_default().to_vec(), record.value.map(<[u8]>::to_vec));
+                let key = record.key.unwrap_or_default().to_vec();
+                let value = record.value.map(<[u8]>::to_vec);
                 records.entry(producer_id).or_default().push((record.offset, epoch, key, value));
             }
         }

@@ -109,7 +109,8 @@ impl AclProber {
         if !is_changing && cx.random.chance(if self.acknowledged.is_some() { 15 } else { 60 }) {
             // Otherwise the change is repeated, through what may be another broker.
             if self.acknowledged.is_some() && cx.random.chance(30) {
-                (self.phase, self.acknowledged) = (self.phase + 1, None);
+                self.phase += 1;
+                self.acknowledged = None;
             }
             let acl = denial(self.phase.div_ceil(2));
             return (Request::Change, if self.is_denied() { acls::create_acls(acl) } else { acls::delete_acls(acl) });
@@ -122,7 +123,8 @@ impl AclProber {
             return (Request::Probe { is_enforced, record: None }, fetch(partitions));
         }
         // Each record has its own sender, because requests to different brokers are not ordered.
-        let (record, partition) = (cx.history.next_record(), cx.random.below(partitions as usize) as i32);
+        let record = cx.history.next_record();
+        let partition = cx.random.below(partitions as usize) as i32;
         let call = Batch::new(cx, u32::MAX - record, 1, None).produce(&Arc::from(TOPIC), partition, false);
         (Request::Probe { is_enforced, record: Some(record) }, call)
     }
@@ -157,12 +159,12 @@ impl AclProber {
         };
         for error in errors {
             let was_denied = error == ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            cx.history.denied_records.extend(record.filter(|_| was_denied));
+            if was_denied {
+                cx.history.denied_records.extend(record);
+            }
             if is_enforced && was_denied != self.is_denied() && (self.is_denied() || !self.may_stay_denied) {
-                let (api, state) = (
-                    if record.is_some() { "Produce" } else { "Fetch" },
-                    if was_denied { "restored" } else { "revoked" },
-                );
+                let api = if record.is_some() { "Produce" } else { "Fetch" };
+                let state = if was_denied { "restored" } else { "revoked" };
                 cx.history.fail(format!("broker {broker} responded to {api} with {error} after access was {state}"));
             }
         }

@@ -113,7 +113,8 @@ impl Admin {
             (3, Some(index)) => {
                 let (name, partitions) = &mut self.topics[index];
                 *partitions += 1;
-                let (name, partitions) = (name.clone(), *partitions);
+                let name = name.clone();
+                let partitions = *partitions;
                 cx.history.begin_extend(&name, partitions);
                 let call = admin::create_partitions(vec![(name.clone(), partitions)], false);
                 self.send(Operation::CreatePartitions(name, partitions), call, cx);
@@ -170,7 +171,8 @@ impl Admin {
         let Some((topic, partitions)) = &self.trimmed else { return };
         let partition = cx.random.below(*partitions as usize) as i32;
         // Usually advance the log start offset only slightly.
-        let (log_start, visible) = (cx.history.known_log_start(topic, partition), cx.history.visible(topic, partition));
+        let log_start = cx.history.known_log_start(topic, partition);
+        let visible = cx.history.visible(topic, partition);
         let first = if cx.random.chance(80) { log_start } else { 0 };
         let left = (visible - first).max(0) as usize;
         let offset = first + cx.random.below(if first > 0 { left / 8 } else { left } + 1) as i64;

@@ -73,7 +73,9 @@ impl Batch {
         key: u32,
         register: impl Fn(&mut History, i64),
     ) -> Self {
-        let (mut records, mut value, key_bytes) = (Vec::new(), Vec::new(), values::key(key));
+        let mut records = Vec::new();
+        let mut value = Vec::new();
+        let key_bytes = values::key(key);
         for _ in 0..count {
             let number = cx.history.next_record();
             values::write_value(number, &mut value);
@@ -98,7 +100,8 @@ impl Batch {
 
     /// Builds an `acks=all` request. With `twice`, an `acks=0` copy immediately precedes it.
     pub(super) fn produce(&self, topic: &Arc<str>, partition: i32, twice: bool) -> Call {
-        let (name, bytes) = (topic.clone(), self.bytes.clone());
+        let name = topic.clone();
+        let bytes = self.bytes.clone();
         let call = Call::new(ApiKey::Produce, move |header| {
             let data = [PartitionProduceData { index: partition, records: Some(&bytes) }];
             let topics = [TopicProduceData { name: &name, partition_data: (&data).into(), ..Default::default() }];

@@ -60,7 +60,7 @@ impl DuplicateProducer {
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.call.is_none())
+        if self.call.is_none() { self.next_at } else { None }
     }
 
     pub(super) fn finish(&mut self) {
@@ -132,7 +132,9 @@ impl DuplicateProducer {
                 (error, _) => {
                     cx.history.rejected(&self.topic, 0, &format!("{error} for an in-sequence batch"));
                     // Silent disk corruption may have destroyed the producer state.
-                    (self.id, self.sequence, self.is_known) = (None, 0, false);
+                    self.id = None;
+                    self.sequence = 0;
+                    self.is_known = false;
                 }
             },
             Operation::WriteAfterGap => {

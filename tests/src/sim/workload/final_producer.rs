@@ -25,7 +25,8 @@ impl FinalProducer {
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
-        let (key, mut value) = (values::key(1), Vec::new());
+        let key = values::key(1);
+        let mut value = Vec::new();
         self.unsent.retain(|(topic, partition)| {
             let number = cx.history.next_record();
             values::write_value(number, &mut value);
@@ -39,7 +40,8 @@ impl FinalProducer {
         });
         while let Some(delivery) = cx.client.take_delivery() {
             self.pending -= delivery.tokens.len();
-            let (topic, partition) = (&delivery.topic, delivery.partition);
+            let topic = &delivery.topic;
+            let partition = delivery.partition;
             match delivery.result {
                 Ok(first) => cx.history.acknowledged(topic, partition, first, &delivery.tokens),
                 Err(error) => cx.history.fail(format!("{topic}-{partition}: produce failed after healing: {error}")),

@@ -34,13 +34,16 @@ const INTERVAL_US_MAX: usize = 60_000;
 
 /// Returns the batches of a source log, each with whether it is aborted.
 fn generate(random: &mut Random, timestamp: i64) -> Vec<(Vec<u8>, bool)> {
-    let (mut log, mut offset) = (Vec::<(Vec<u8>, bool)>::new(), random.below(2) as i64 * 500);
-    let (mut open, mut sequences): ([Vec<usize>; PRODUCERS], _) = (Default::default(), [0; PRODUCERS]);
+    let mut log = Vec::<(Vec<u8>, bool)>::new();
+    let mut offset = random.below(2) as i64 * 500;
+    let mut open: [Vec<usize>; PRODUCERS] = Default::default();
+    let mut sequences = [0; PRODUCERS];
     for step in 0..SOURCE_BATCHES {
         // Each generation ends with a marker of every producer.
         let last = (step % BATCHES_PER_GENERATION + PRODUCERS).checked_sub(BATCHES_PER_GENERATION);
         let last = last.or((step + PRODUCERS).checked_sub(SOURCE_BATCHES));
-        let (producer, kind) = (last.unwrap_or_else(|| random.below(PRODUCERS)), random.below(10));
+        let producer = last.unwrap_or_else(|| random.below(PRODUCERS));
+        let kind = random.below(10);
         let producer_id = (step / BATCHES_PER_GENERATION * PRODUCERS + producer) as i64;
         let mut bytes = if last.is_some() || kind < 2 {
             let is_abort = random.chance(40);
@@ -50,7 +53,8 @@ fn generate(random: &mut Random, timestamp: i64) -> Vec<(Vec<u8>, bool)> {
         } else if kind == 2 {
             empty_batch(0, 9).to_vec()
         } else {
-            let (mut builder, records) = (BatchBuilder::new().leader_epoch(9), 1 + random.below(4) as i32);
+            let mut builder = BatchBuilder::new().leader_epoch(9);
+            let records = 1 + random.below(4) as i32;
             if kind < 7 {
                 builder = builder.producer(producer_id, 0, sequences[producer]).transactional(true);
                 sequences[producer] += records;
@@ -213,7 +217,8 @@ impl Log {
             let options = FetchOptions { max_bytes: 4_000, max_wait_ms: 0, read_committed: true };
             (log_copy::fetch(vec![(partition.clone(), offset)], options), Operation::Read(offset))
         };
-        let (readable, mut is_empty) = (self.acknowledged_end - self.source_start, false);
+        let readable = self.acknowledged_end - self.source_start;
+        let mut is_empty = false;
         match cx.random.below(100) {
             _ if is_finishing && self.is_complete() => return read(self.audited_end.max(self.source_start)),
             _ if is_finishing => {}
@@ -262,7 +267,8 @@ impl Log {
         response: &Response,
         cx: &mut WorkloadContext<'_>,
     ) -> Result<(), String> {
-        let (requested, now_us) = (std::slice::from_ref(partition), cx.now.as_micros() as u64);
+        let requested = std::slice::from_ref(partition);
+        let now_us = cx.now.as_micros() as u64;
         let error = match operation {
             Operation::Produce => match parse_produce_response(response).map_err(|error| error.to_string())?.0 {
                 ErrorCode::POLICY_VIOLATION => return Ok(()),
@@ -273,7 +279,8 @@ impl Log {
                     Ok(copied) => {
                         trace::record_at(Level::Replicas, now_us, || format!("{partition}: copied {copied:?}"));
                         let allowed = self.acknowledged_end..=self.sent_end;
-                        (self.acknowledged_end, self.copied) = (copied.end, Some(copied.clone()));
+                        self.acknowledged_end = copied.end;
+                        self.copied = Some(copied.clone());
                         let is_valid = allowed.contains(&copied.end) && copied.start <= self.source_start;
                         return if is_valid {
                             Ok(())
@@ -288,7 +295,8 @@ impl Log {
                 match log_copy::decode_fetch(response, requested).map_err(|error| error.to_string())?.remove(0) {
                     Ok(chunk) => {
                         trace::record_at(Level::Replicas, now_us, || {
-                            let (bytes, stable) = (chunk.records.len(), chunk.last_stable);
+                            let bytes = chunk.records.len();
+                            let stable = chunk.last_stable;
                             format!("{partition}: read {bytes} bytes at {offset}, stable up to {stable}")
                         });
                         return self.check_read(offset, chunk);
@@ -306,7 +314,8 @@ impl Log {
     }
 
     fn check_read(&mut self, offset: i64, mut chunk: Chunk) -> Result<(), String> {
-        let (mut expected, mut end) = (self.from(offset).iter(), offset);
+        let mut expected = self.from(offset).iter();
+        let mut end = offset;
         while let Some((bytes, is_aborted)) = chunk.take_batch().map_err(|error| error.to_string())? {
             let found = view(&bytes);
             end = found.next_offset();

@@ -75,7 +75,9 @@ impl Member {
             match event {
                 ReadEvent::Fetched(fetched) => {
                     cx.history.fetched(&fetched);
-                    let (topic, partition, next) = (&fetched.topic, fetched.partition, fetched.next);
+                    let topic = &fetched.topic;
+                    let partition = fetched.partition;
+                    let next = fetched.next;
                     let is_fresh =
                         !self.newly_assigned.is_empty() && self.newly_assigned.remove(&(topic.to_string(), partition));
                     let from = if is_fresh { fetched.from } else { 0 };

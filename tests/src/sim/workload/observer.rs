@@ -111,7 +111,8 @@ impl Observer {
             call.version_max = 3;
             return Some((Request::FindCoordinator, call));
         };
-        let (leader, group) = (assignment.leader?.0, OBSERVED_GROUP.into());
+        let leader = assignment.leader?.0;
+        let group = OBSERVED_GROUP.into();
         if cx.random.chance(50) {
             let request = Request::FetchCommitted { epoch: assignment.leader_epoch };
             return Some((request, groups::committed_offsets(leader, group)));
@@ -174,7 +175,8 @@ fn partition_request(cx: &mut WorkloadContext<'_>) -> Option<(Request, Call)> {
     let names: Vec<Arc<str>> = cx.history.topics().map(|(rules, _)| rules.name.as_str().into()).collect();
     let topic = cx.random.one_of(&names).clone();
     let assignment = cx.random.one_of(cx.history.metadata.topic_by_name(&topic)?.partitions());
-    let (partition, epoch) = (assignment.index.0, assignment.leader_epoch);
+    let partition = assignment.index.0;
+    let epoch = assignment.leader_epoch;
     let visible = cx.history.visible(&topic, partition);
     let (timestamp, name, floor) = match cx.random.below(5) {
         0 | 1 => (LATEST_TIMESTAMP, "latest", visible),

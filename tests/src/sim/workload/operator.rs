@@ -147,7 +147,8 @@ impl Operator {
         let image = cx.history.metadata.clone();
         let topics: Vec<_> = image.topics().collect();
         let topic = *cx.random.one_of(&topics);
-        let (name, assignment) = (topic.name(), cx.random.one_of(topic.partitions()));
+        let name = topic.name();
+        let assignment = cx.random.one_of(topic.partitions());
         let index = assignment.index.0;
         match *cx.random.one_of(&self.operations) {
             Operation::Reassign if self.pinned.as_deref() == Some(name) || name == TOMBSTONE_TOPIC => {}
@@ -185,7 +186,8 @@ impl Operator {
         let image = cx.history.metadata.clone();
         for topic in image.topics() {
             let retention_ms = topic.configs().get("delete.retention.ms").and_then(|it| it.parse::<i64>().ok());
-            let (name, assignment) = (topic.name(), &topic.partitions()[0]);
+            let name = topic.name();
+            let assignment = &topic.partitions()[0];
             let Some(leader) = assignment.leader else { continue };
             if retention_ms.is_none_or(|ms| ms > 1_000) || !assignment.adding.is_empty() {
                 continue;
@@ -223,7 +225,8 @@ impl Operator {
     }
 
     fn reassign(&mut self, topic: &str, partition_index: i32, target: Option<Vec<i32>>, cx: &mut WorkloadContext<'_>) {
-        let (name, description) = (topic.to_owned(), format!("reassign {topic}-{partition_index} to {target:?}"));
+        let name = topic.to_owned();
+        let description = format!("reassign {topic}-{partition_index} to {target:?}");
         let call = Call::new(ApiKey::AlterPartitionReassignments, move |header| {
             let partitions = [ReassignablePartition { partition_index, replicas: target.as_ref().map(Into::into) }];
             let topics = [ReassignableTopic { name: &name, partitions: (&partitions).into() }];
@@ -303,7 +306,8 @@ impl Operator {
     fn change_voters(&mut self, cx: &mut WorkloadContext<'_>) {
         let nodes: Vec<_> = cx.history.metadata.nodes().values().filter(|node| node.is_controller).cloned().collect();
         let node = cx.random.one_of(&nodes).clone();
-        let (voter_id, voter_directory_id) = (node.id.0, node.directory_id);
+        let voter_id = node.id.0;
+        let voter_directory_id = node.directory_id;
         if !node.is_voter_excluded && cx.random.chance(50) {
             let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
             let call = Call::new(ApiKey::RemoveRaftVoter, move |header| encode_request(header, &request));

@@ -26,12 +26,13 @@ pub struct PipelinedProducer {
 impl PipelinedProducer {
     /// Creates a producer for one partition.
     pub fn new(topic: &str, partition: i32, interval: Duration, requests_max: usize, sender: u32) -> Self {
-        let (calls, next_at) = (VecDeque::new(), Some(Duration::ZERO));
+        let calls = VecDeque::new();
+        let next_at = Some(Duration::ZERO);
         Self { topic: topic.into(), partition, sender, interval, requests_max, calls, next_at }
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.calls.len() < self.requests_max)
+        if self.calls.len() < self.requests_max { self.next_at } else { None }
     }
 
     pub(super) fn finish(&mut self) {

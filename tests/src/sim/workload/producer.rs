@@ -84,7 +84,8 @@ impl Producer {
 /// Records delivery reports in the history.
 pub(super) fn take_deliveries(cx: &mut WorkloadContext<'_>) {
     while let Some(delivery) = cx.client.take_delivery() {
-        let (topic, partition) = (&delivery.topic, delivery.partition);
+        let topic = &delivery.topic;
+        let partition = delivery.partition;
         match delivery.result {
             Ok(first) if first >= 0 => cx.history.acknowledged(topic, partition, first, &delivery.tokens),
             // The offsets are unknown.

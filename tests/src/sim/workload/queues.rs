@@ -66,7 +66,8 @@ impl QueueMember {
         if self.start_at.is_some() {
             return;
         }
-        let (queue, member) = (self.rules.name.clone(), self.number);
+        let queue = self.rules.name.clone();
+        let member = self.number;
         while let Some(event) = self.consumer.take_event(cx.now, cx.client) {
             match event {
                 ShareEvent::Acquired(acquired) => {
@@ -159,12 +160,13 @@ impl QueueObserver {
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.call.is_none())
+        if self.call.is_none() { self.next_at } else { None }
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
         if let Some(result) = self.call.and_then(|id| cx.client.take_response(id)) {
-            (self.call, self.next_at) = (None, Some(cx.now + SETUP_INTERVAL));
+            self.call = None;
+            self.next_at = Some(cx.now + SETUP_INTERVAL);
             if !self.has_topic {
                 let created = result.ok().and_then(|response| admin::decode_create_topics(&response).ok()?.pop());
                 self.has_topic = created
@@ -200,7 +202,8 @@ impl QueueObserver {
     fn request(&self, is_cluster: bool) -> Call {
         if !self.has_topic {
             let configs = vec![("errors.deadletterqueue.group.enable".to_owned(), "true".to_owned())];
-            let (name, replication_factor) = (DEAD_LETTER_TOPIC.to_owned(), is_cluster.then_some(3));
+            let name = DEAD_LETTER_TOPIC.to_owned();
+            let replication_factor = is_cluster.then_some(3);
             return admin::create_topics(
                 vec![NewTopic { name, partitions: Some(1), replication_factor, configs }],
                 false,
@@ -234,7 +237,8 @@ fn check_dead_letter(history: &mut History, record: &Record<'_>) -> Option<()> {
             { record.headers }.find(|(key, _)| key.strip_prefix(b"__dlq.errors.") == Some(name.as_bytes()))?;
         str::from_utf8(value?).ok()
     };
-    let (partition, offset) = (header("partition")?.parse().ok()?, header("offset")?.parse().ok()?);
+    let partition = header("partition")?.parse().ok()?;
+    let offset = header("offset")?.parse().ok()?;
     history.dead_lettered(header("group")?, partition, offset, header("delivery.count")?.parse().ok()?);
     Some(())
 }

@@ -63,7 +63,9 @@ impl Reader {
                 ReadEvent::Fetched(fetched) => {
                     let position = self.positions.entry(fetched.partition).or_insert(fetched.from);
                     if *position >= 0 && *position != fetched.from {
-                        let (topic, partition, from) = (&fetched.topic, fetched.partition, fetched.from);
+                        let topic = &fetched.topic;
+                        let partition = fetched.partition;
+                        let from = fetched.from;
                         cx.history.fail(format!("{topic}-{partition}: read from {from} instead of {position}"));
                     }
                     *position = fetched.next;

@@ -77,7 +77,8 @@ impl SessionReader {
 
     /// Builds the next full or incremental request.
     fn fetch(&mut self) -> Call {
-        let (topic, (session_id, session_epoch)) = (self.topic.clone(), self.session);
+        let topic = self.topic.clone();
+        let (session_id, session_epoch) = self.session;
         let partition = |partition: i32| FetchPartition {
             partition,
             fetch_offset: self.positions[&partition],
@@ -127,7 +128,8 @@ impl SessionReader {
     }
 
     fn read(&mut self, response: &Response, data: &PartitionData<'_>, cx: &mut WorkloadContext<'_>) {
-        let (topic, partition) = (&self.topic, data.partition_index);
+        let topic = &self.topic;
+        let partition = data.partition_index;
         let Some(position) = self.positions.get_mut(&partition) else {
             return cx.history.fail(format!("{topic}-{partition} was returned but is not in the fetch session"));
         };

@@ -84,7 +84,7 @@ impl SingleMemberGroup {
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.call.is_none())
+        if self.call.is_none() { self.next_at } else { None }
     }
 
     pub(super) fn finish(&mut self) {
@@ -107,7 +107,9 @@ impl SingleMemberGroup {
     }
 
     fn request(&self) -> Call {
-        let (group, topic, member) = (self.group.clone(), self.topic.clone(), self.member.clone());
+        let group = self.group.clone();
+        let topic = self.topic.clone();
+        let member = self.member.clone();
         let generation = self.generation;
         match self.stage {
             Stage::Find => {
@@ -144,7 +146,8 @@ impl SingleMemberGroup {
                 encode_request(header, &request)
             }),
             Stage::Heartbeat(_) => Call::new(ApiKey::Heartbeat, move |header| {
-                let (group_id, member_id) = (&*group, &*member);
+                let group_id = &*group;
+                let member_id = &*member;
                 let request = HeartbeatRequest { group_id, generation_id: generation, member_id, ..Default::default() };
                 encode_request(header, &request)
             }),
@@ -215,8 +218,9 @@ impl SingleMemberGroup {
                 let response: OffsetCommitResponse<'_> = raw_response.decode()?;
                 let error = response.topics.iter().flat_map(|topic| topic.partitions).next().map(|one| one.error_code);
                 if error == Some(ErrorCode::NONE) {
-                    let (group, previous_generation, generation) =
-                        (&self.group, self.previous_generation, self.generation);
+                    let group = &self.group;
+                    let previous_generation = self.previous_generation;
+                    let generation = self.generation;
                     let message = format!("group {group} is in generation {generation}");
                     cx.history
                         .fail(format!("{message}, but accepted a commit from generation {previous_generation:?}"));
@@ -246,8 +250,10 @@ impl SingleMemberGroup {
                     let message = format!("the only member of group {} was evicted", self.group);
                     cx.history.fail(format!("{message} with {error}, {elapsed:?} after a heartbeat"));
                 }
-                (self.member, self.is_member) = (String::new(), false);
-                (self.previous_generation, self.stage) = (None, Stage::Join);
+                self.member = String::new();
+                self.is_member = false;
+                self.previous_generation = None;
+                self.stage = Stage::Join;
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.stage = Stage::Join,
             // Retry, with the assigned member id if there is one.

@@ -39,7 +39,7 @@ impl TimestampLookup {
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.lookup.is_none())
+        if self.lookup.is_none() { self.next_at } else { None }
     }
 
     pub(super) fn finish(&mut self) {

@@ -27,7 +27,7 @@ pub struct TopicCreationRacer {
 
 impl TopicCreationRacer {
     pub(super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.call.is_none())
+        if self.call.is_none() { self.next_at } else { None }
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {

@@ -80,7 +80,8 @@ impl World {
     /// Returns the id of the node's current disk.
     pub(super) fn directory_id(&self, node: usize) -> [u8; 16] {
         let mut id = [8; 16];
-        (id[0], id[1]) = (8 + node as u8, 8 + self.nodes[node].wipes);
+        id[0] = 8 + node as u8;
+        id[1] = 8 + self.nodes[node].wipes;
         id
     }
 
@@ -108,7 +109,8 @@ impl World {
         let machine = &mut self.nodes[node];
         machine.incarnations += 1;
         machine.disk = Some(disk);
-        let (incarnation, last_shutdown) = (machine.incarnations, machine.last_shutdown);
+        let incarnation = machine.incarnations;
+        let last_shutdown = machine.last_shutdown;
         let mut process = Process::new(shards, incarnation);
         process.cores.iter_mut().for_each(|core| core.stalled_until = ready_at);
         let cores = process.cores.len();
@@ -254,9 +256,11 @@ impl World {
 
     /// Schedules an iteration of `core` for time `at` or earlier.
     pub(super) fn wake(&mut self, node: usize, core: usize, at: u64) {
-        let (at, soon_us) = (at.max(self.now_us), self.now_us + self.plan.poll_delay_us as u64);
+        let at = at.max(self.now_us);
+        let soon_us = self.now_us + self.plan.poll_delay_us as u64;
         let Some(process) = &mut self.nodes[node].process else { return };
-        let (incarnation, this) = (process.incarnation, &mut process.cores[core]);
+        let incarnation = process.incarnation;
+        let this = &mut process.cores[core];
         // Coalesce with an iteration that is already due soon.
         if this.poll_timer.deadline().is_none_or(|wanted| wanted > soon_us)
             && let Some(at) = this.poll_timer.wake_at(at.max(this.stalled_until))
@@ -283,7 +287,8 @@ impl World {
     }
 
     pub(super) fn poll_core(&mut self, node: usize, incarnation: u32, core: usize) {
-        let (now, now_us) = (self.now(node), self.now_us);
+        let now = self.now(node);
+        let now_us = self.now_us;
         let process = self.nodes[node].process.as_mut();
         let Some(process) = process.filter(|process| process.incarnation == incarnation && !process.has_stopped())
         else {
@@ -423,7 +428,8 @@ impl World {
         let Some(process) = self.process(node, incarnation) else { return };
         let cores = process.cores.len();
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
-        let (bytes, total_bytes) = (disk.free_bytes(), disk.total_bytes());
+        let bytes = disk.free_bytes();
+        let total_bytes = disk.total_bytes();
         if disk.counts().contains_key(SEND_OVERWRITTEN) && !self.history.may_lose_committed() {
             self.history.fail(format!("node {node} changed a file range that it was sending"));
         }
@@ -461,7 +467,8 @@ impl World {
                 continue;
             }
             for partition in logs.iter() {
-                let (log_start, high_watermark) = (partition.log_start.0, partition.durable_end.0);
+                let log_start = partition.log_start.0;
+                let high_watermark = partition.durable_end.0;
                 self.history.observe_offsets(&partition.topic, partition.index, log_start, high_watermark);
             }
             for group in shard.groups() {
@@ -541,23 +548,27 @@ impl World {
     fn resume(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&super::link_of(connection)) else { return };
         link.is_paused = false;
-        let (node, unread) = (link.node, std::mem::take(&mut link.unread));
+        let node = link.node;
+        let unread = std::mem::take(&mut link.unread);
         for frame in unread {
             self.deliver(node, core_of(connection.shard()), Event::Frame { connection, frame });
         }
     }
 
     fn move_connection(&mut self, node: usize, incarnation: u32, old: ConnectionId, to: ShardId) {
-        let (link, from) = (super::link_of(old), core_of(old.shard()));
+        let link = super::link_of(old);
+        let from = core_of(old.shard());
         let Some(process) = self.nodes[node].process.as_mut().filter(|it| it.incarnation == incarnation) else {
             return;
         };
-        let (state, mut frames) = (process.cores[from].machine.take_message(), process.cores[from].take_frames(old));
+        let state = process.cores[from].machine.take_message();
+        let mut frames = process.cores[from].take_frames(old);
         let Some(found) = self.links.get_mut(&link) else { return };
         assert!(found.is_paused, "only a paused connection moves");
         let connection = ConnectionId(u64::from(to.0) << 48 | (old.0 + (1 << 40)) & 0xffff_ffff_ffff);
         frames.append(&mut found.unread);
-        (found.broker_connection, found.unread) = (connection, frames);
+        found.broker_connection = connection;
+        found.unread = frames;
         process.cores[from].connections -= 1;
         process.cores[core_of(to)].connections += 1;
         self.report.increment(CONNECTION_MOVED);

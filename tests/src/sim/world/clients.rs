@@ -66,7 +66,9 @@ impl World {
     fn spawn_client(&mut self, number: Option<usize>, plan: Option<ClientPlan>, config: ClientConfig, role: Role) {
         let random = Random::for_stream(self.plan.seed, 1_000 + self.actors.len() as u64);
         let client = Client::new(config);
-        let (next_step, actions, links) = (Timer::default(), Vec::new(), BTreeMap::new());
+        let next_step = Timer::default();
+        let actions = Vec::new();
+        let links = BTreeMap::new();
         self.actors.push(Actor {
             number,
             plan,
@@ -310,7 +312,8 @@ impl World {
         if self.actors[client].is_stopped {
             return;
         }
-        let (now, wall_ms) = (Duration::from_micros(self.now_us), self.wall_ms());
+        let now = Duration::from_micros(self.now_us);
+        let wall_ms = self.wall_ms();
         let mut actions = std::mem::take(&mut self.actors[client].actions);
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "client livelock");
@@ -334,7 +337,8 @@ impl World {
             }
         }
         self.actors[client].actions = actions;
-        let (changes, acknowledged) = (self.history.take_topic_changes(), self.history.take_acknowledged());
+        let changes = self.history.take_topic_changes();
+        let acknowledged = self.history.take_acknowledged();
         if !self.plan.is_cluster() {
             changes.into_iter().for_each(|(topic, partitions)| self.check_metadata(&topic, partitions));
             acknowledged
@@ -431,14 +435,16 @@ impl World {
 
     pub(super) fn handle_connected(&mut self, link: u64) {
         let Some(entry) = self.links.get(&link).filter(|link| link.state != State::Blackholed) else { return };
-        let (client, client_connection) = (entry.client, entry.client_connection);
+        let client = entry.client;
+        let client_connection = entry.client_connection;
         self.actors[client].client.handle_connected(Duration::from_micros(self.now_us), client_connection);
         self.poll_client(client);
     }
 
     pub(super) fn deliver_request(&mut self, link: u64) {
         let Some(entry) = self.links.get_mut(&link).filter(|link| link.state == State::Open) else { return };
-        let (node, frame) = (entry.node, entry.to_broker.pop_front().expect("one event per queued request"));
+        let node = entry.node;
+        let frame = entry.to_broker.pop_front().expect("one event per queued request");
         let frame = self.observe_request(link, node, frame);
         if let Some(latencies) = &mut self.latencies {
             latencies.handle_request(self.now_us, link, &frame);
@@ -463,8 +469,12 @@ impl World {
             return self.schedule_at(reads_paused_until, SimEvent::ToClient { link });
         }
         let pieces = entry.to_client.pop_front().expect("one event per queued response");
-        let (client, client_connection, is_last) = (entry.client, entry.client_connection, entry.to_client.is_empty());
-        let (node, connection, state) = (entry.node, entry.broker_connection, entry.state);
+        let client = entry.client;
+        let client_connection = entry.client_connection;
+        let is_last = entry.to_client.is_empty();
+        let node = entry.node;
+        let connection = entry.broker_connection;
+        let state = entry.state;
         self.feed_client(client, client_connection, &pieces);
         if is_last {
             self.deliver_lazily(node, usize::from(connection.shard().0), Event::Drained { connection });
@@ -486,7 +496,8 @@ impl World {
                 let count = buffer.len().min(left.len()).min(part);
                 buffer[..count].copy_from_slice(&left[..count]);
                 self.actors[client].client.handle_read(now, client_connection, count);
-                (left, part) = (&left[count..], usize::MAX);
+                left = &left[count..];
+                part = usize::MAX;
             }
         }
     }

@@ -119,9 +119,11 @@ impl World {
     fn pending_voters(&self) -> Option<String> {
         let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
         let control = self.nodes[controller].process.as_ref()?.control()?;
-        let (mut eligible, mut voters) = (0, 0);
+        let mut eligible = 0;
+        let mut voters = 0;
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled) {
-            let (id, directory) = (BrokerId(node as i32), self.directory_id(node));
+            let id = BrokerId(node as i32);
+            let directory = self.directory_id(node);
             let member = control.image().nodes().get(&id).filter(|it| it.directory_id.0 == directory);
             let (Some(member), Some(role)) = (member, control.membership().role(id)) else {
                 return Some(format!("node {node} is not a member of the quorum"));
@@ -149,7 +151,8 @@ impl World {
 
     fn unrepaired_segment(&self, id: BrokerId) -> Option<String> {
         let dir = &paths::partition_dir(TARGET_TOPIC, 0);
-        let (node, topic) = (&self.nodes[id.0 as usize], self.history.metadata.topic_by_name(TARGET_TOPIC)?);
+        let node = &self.nodes[id.0 as usize];
+        let topic = self.history.metadata.topic_by_name(TARGET_TOPIC)?;
         let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
         let log = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0))?;
         let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
@@ -311,7 +314,8 @@ impl World {
     /// Kills a node and replaces its disk with an empty one.
     pub(super) fn wipe(&mut self, node: usize, downtime: Duration) {
         let machine = &mut self.nodes[node];
-        (machine.downtime_us, machine.is_wiped) = (downtime.as_micros() as u64, true);
+        machine.downtime_us = downtime.as_micros() as u64;
+        machine.is_wiped = true;
         self.end(node, ShutdownKind::Killed);
     }
 

@@ -117,7 +117,8 @@ impl World {
             Trigger::Now => self.restart(node, index),
             Trigger::Writing(path) => self.nodes[node].crash_trigger = Some((path, index)),
             Trigger::AfterDiskStall(duration) => {
-                let (us, incarnation) = (duration.as_micros() as u64, self.nodes[node].incarnations);
+                let us = duration.as_micros() as u64;
+                let incarnation = self.nodes[node].incarnations;
                 self.nodes[node].disk.as_mut().expect("a process has a disk").stall("", self.now_us + us);
                 self.schedule_in(us.saturating_sub(1), SimEvent::Shutdown { node, incarnation, index });
             }
@@ -130,7 +131,8 @@ impl World {
             unreachable!("not a restart fault")
         };
         self.report.increment(self.plan.faults[index].3.label());
-        (self.nodes[node].shards, self.nodes[node].recovery_power_cuts) = (shards, cuts);
+        self.nodes[node].shards = shards;
+        self.nodes[node].recovery_power_cuts = cuts;
         self.nodes[node].downtime_us = downtime.as_micros() as u64;
         match end {
             ShutdownKind::Stopped => self.request_stop(node),
@@ -173,7 +175,8 @@ impl World {
         let seed = self.random.next_u64();
         let machine = &mut self.nodes[node];
         assert!(machine.process.take().is_some(), "process is not running");
-        (machine.is_stopping, machine.crash_trigger) = (false, None);
+        machine.is_stopping = false;
+        machine.crash_trigger = None;
         machine.last_shutdown = end;
         let disk = machine.disk.take().expect("a process has a disk");
         let is_wiped = std::mem::take(&mut machine.is_wiped);
@@ -266,7 +269,8 @@ impl World {
         for node in 0..self.nodes.len() {
             let machine = &mut self.nodes[node];
             machine.recovery_power_cuts = 0;
-            (machine.full_until, machine.crash_trigger) = (machine.full_until.min(self.now_us), None);
+            machine.full_until = machine.full_until.min(self.now_us);
+            machine.crash_trigger = None;
             if let Some(disk) = &mut machine.disk {
                 disk.heal();
                 for (label, times) in disk.counts() {

@@ -99,7 +99,8 @@ impl World {
 
     /// Starts a connection attempt.
     pub(super) fn connect_peer(&mut self, node: usize, core: usize, id: ConnectId, address: PeerAddress) {
-        let (attempt, incarnation) = (self.new_link(), self.nodes[node].incarnations);
+        let attempt = self.new_link();
+        let incarnation = self.nodes[node].incarnations;
         let deadline_us = self.now_us + CONNECT_TIMEOUT_US;
         self.peers.attempts.insert(attempt, Attempt { id, node, incarnation, core, address, deadline_us });
         let us = self.latency() + self.latency();
@@ -127,7 +128,8 @@ impl World {
 
     /// Runs the handshake's checks and returns the accepting node and core.
     fn accept(&self, attempt: &Attempt) -> Result<(usize, usize), ConnectError> {
-        let (from, to) = (attempt.node, node_of(&attempt.address.endpoint.host));
+        let from = attempt.node;
+        let to = node_of(&attempt.address.endpoint.host);
         if self.now_us < self.blocked_until(from, to).max(self.blocked_until(to, from)) {
             return Err(ConnectError::Unreachable);
         }
@@ -147,7 +149,8 @@ impl World {
     }
 
     fn open_peer_link(&mut self, attempt: &Attempt, node: usize, core: usize) {
-        let (outbound, inbound) = (self.new_link(), self.new_link());
+        let outbound = self.new_link();
+        let inbound = self.new_link();
         for (link, node, core, other) in
             [(outbound, attempt.node, attempt.core, inbound), (inbound, node, core, outbound)]
         {
@@ -162,7 +165,8 @@ impl World {
             )
         });
         self.send_packet(inbound, Packet::Accepted(attempt.id, self.identity(node)));
-        let (connection, peer) = (self.peers.ends[&inbound].connection(inbound), self.identity(attempt.node));
+        let connection = self.peers.ends[&inbound].connection(inbound);
+        let peer = self.identity(attempt.node);
         self.deliver(node, core, Event::PeerConnected { connection, attempt: None, peer });
     }
 
@@ -188,7 +192,8 @@ impl World {
         end.queued_bytes += frames.iter().map(Bytes::len).sum::<usize>();
         end.awaits_drained = true;
         if end.queued_bytes > QUEUED_BYTES_MAX {
-            let (node, bytes) = (end.node, end.queued_bytes);
+            let node = end.node;
+            let bytes = end.queued_bytes;
             self.history.fail(format!("node {node} queued {bytes} bytes on a peer connection"));
         }
         for frame in frames {
@@ -201,7 +206,9 @@ impl World {
     fn report_drained(&mut self, link: u64) {
         let Some(end) = self.peers.ends.get_mut(&link) else { return };
         if end.is_open && end.queued_bytes <= SOCKET_BYTES && std::mem::take(&mut end.awaits_drained) {
-            let (node, core, connection) = (end.node, end.core, end.connection(link));
+            let node = end.node;
+            let core = end.core;
+            let connection = end.connection(link);
             self.deliver_lazily(node, core, Event::Drained { connection });
         }
     }
@@ -209,9 +216,13 @@ impl World {
     /// Delivers the oldest packet that `link` has sent.
     pub(super) fn deliver_packet(&mut self, link: u64) {
         let Some(from) = self.peers.ends.get(&link) else { return };
-        let (other, to) = (from.other, &self.peers.ends[&from.other]);
-        let (node, core, connection, is_open) = (to.node, to.core, to.connection(other), to.is_open);
-        let process = self.nodes[node].process.as_ref().filter(|_| is_open);
+        let other = from.other;
+        let to = &self.peers.ends[&from.other];
+        let node = to.node;
+        let core = to.core;
+        let connection = to.connection(other);
+        let is_open = to.is_open;
+        let process = if is_open { self.nodes[node].process.as_ref() } else { None };
         let until = self.blocked_until(from.node, node).max(process.map_or(0, |it| it.cores[core].stalled_until));
         if self.now_us < until {
             let us = self.latency();
@@ -245,7 +256,9 @@ impl World {
     /// Tells the state machine that its end is closed.
     fn close_end(&mut self, link: u64) -> bool {
         let end = self.peers.ends.get_mut(&link).expect("the connection exists");
-        let (node, core, connection) = (end.node, end.core, end.connection(link));
+        let node = end.node;
+        let core = end.core;
+        let connection = end.connection(link);
         let was_open = std::mem::take(&mut end.is_open);
         if was_open {
             trace::record_at(Level::Replicas, self.now_us, || format!("node {node}.{core}: link {link} is closed"));

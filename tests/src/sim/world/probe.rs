@@ -67,7 +67,8 @@ impl World {
     }
 
     fn probe(&mut self, node: usize) -> Result<(), String> {
-        let (seed, is_killed_first) = (self.random.next_u64(), self.random.chance(KILL_FIRST_PERCENT));
+        let seed = self.random.next_u64();
+        let is_killed_first = self.random.chance(KILL_FIRST_PERCENT);
         let process = self.nodes[node].process.as_ref().expect("checked by the caller");
         let mut options = self.start_options(node, seed);
         // Keep each partition on its current shard.
@@ -102,7 +103,8 @@ impl World {
                         false => return Err(format!("{what} would be lost")),
                     }
                 };
-                let (log_start, end) = (after.logs().log_start_offset(id), after.logs().durable_end_offset(id));
+                let log_start = after.logs().log_start_offset(id);
+                let end = after.logs().durable_end_offset(id);
                 if end < live.durable_end || log_start < live.log_start {
                     return Err(format!(
                         "{what} would recover offsets {log_start}..{end}, but {}..{} are visible",

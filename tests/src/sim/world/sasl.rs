@@ -58,11 +58,15 @@ impl Plan {
                 ("connections.max.reauth.ms", &lifetime_ms.to_string()),
             ] {
                 // Setting a key would recompute the limits that the plan has overridden.
-                let (memory, request_bytes_max) = (config.memory, config.request_bytes_max);
-                let (journal, topic_defaults) = (config.journal, config.topic_defaults.clone());
+                let memory = config.memory;
+                let request_bytes_max = config.request_bytes_max;
+                let journal = config.journal;
+                let topic_defaults = config.topic_defaults.clone();
                 config.set(key, value).expect("the setting is valid");
-                (config.memory, config.request_bytes_max) = (memory, request_bytes_max);
-                (config.journal, config.topic_defaults) = (journal, topic_defaults);
+                config.memory = memory;
+                config.request_bytes_max = request_bytes_max;
+                config.journal = journal;
+                config.topic_defaults = topic_defaults;
             }
             config.authorizer = authorizer;
         }
@@ -147,18 +151,22 @@ impl World {
             return frame;
         }
         let api_of = |frame: &[u8]| ApiKey::from_key(i16::from_be_bytes([frame[0], frame[1]])).expect("a known API");
-        let (api, mut frame) = (api_of(&frame), frame.to_vec());
+        let api = api_of(&frame);
+        let mut frame = frame.to_vec();
         let find = |frame: &[u8], text: &str| frame.windows(text.len()).position(|window| window == text.as_bytes());
         let secret = [PASSWORD, SIGNATURE, ",p="].iter().find_map(|text| find(&frame, text)).map(|at| at + 4);
-        let secret = secret.filter(|_| api == ApiKey::SaslAuthenticate && self.misbehaves(Misbehaviour::Falsifies));
-        if let Some(at) = secret {
+        if let Some(at) = secret
+            && api == ApiKey::SaslAuthenticate
+            && self.misbehaves(Misbehaviour::Falsifies)
+        {
             frame[at] = if frame[at] == b'A' { b'B' } else { b'A' };
         } else if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
             && self.misbehaves(Misbehaviour::Intrudes)
         {
             frame = INTRUSION.into();
         }
-        let (now, wall_ms) = (self.now(node), self.wall_ms());
+        let now = self.now(node);
+        let wall_ms = self.wall_ms();
         let sasl = self.sasl.as_mut().expect("checked above");
         sasl.wall_ms.store(wall_ms, Ordering::Relaxed);
         let observed = sasl.links.entry(link).or_default();
@@ -205,14 +213,16 @@ impl World {
             return pieces;
         }
         // The lifetime is the last field before the empty tagged fields.
-        let (mut frame, length) = (pieces[0].to_vec(), pieces[0].len());
+        let mut frame = pieces[0].to_vec();
+        let length = pieces[0].len();
         frame[length - 9..].fill(0);
         vec![frame.into()]
     }
 
     /// Plays the verification thread.
     pub(super) fn verify(&mut self, connection: ConnectionId, verification: Verification) {
-        let (link, delay_us) = (link_of(connection), self.latency());
+        let link = link_of(connection);
+        let delay_us = self.latency();
         let Some(observed) = self.sasl.as_mut().and_then(|sasl| sasl.links.get_mut(&link)) else { return };
         let Verification::Jwt { token, .. } = verification else { panic!("no client uses a delegation token") };
         let expiry_ms = str::from_utf8(token.expose()).ok().and_then(|it| it.strip_suffix(SIGNATURE)?.parse().ok());
@@ -225,7 +235,8 @@ impl World {
     pub(super) fn deliver_verified(&mut self, link: u64) {
         let result = self.sasl.as_mut().and_then(|sasl| sasl.links.get_mut(&link)?.verified.take());
         if let Some((result, entry)) = result.zip(self.links.get(&link)) {
-            let (node, connection) = (entry.node, entry.broker_connection);
+            let node = entry.node;
+            let connection = entry.broker_connection;
             self.deliver(node, usize::from(connection.shard().0), Event::Verified { connection, result });
         }
     }

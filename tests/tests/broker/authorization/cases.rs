@@ -99,7 +99,8 @@ fn records(&Fixture { t, .. }: &Fixture) -> Vec<Case> {
         builder.append(&NewRecord { timestamp: 1_700_000_000_000, value: Some(b"v"), ..NewRecord::default() });
         Some(&*builder.build().leak())
     };
-    let (plain, transactional) = (batch(BatchBuilder::new()), batch(BatchBuilder::new().producer(999, 0, 0).transactional(true)));
+    let plain = batch(BatchBuilder::new());
+let transactional = batch(BatchBuilder::new().producer(999, 0, 0).transactional(true));
     let produced = |name, topic_id, records| produce::TopicProduceData {
         name, topic_id, partition_data: a![produce::PartitionProduceData { index: 0, records }, produce::PartitionProduceData { index: 1, records }],
     };
@@ -107,7 +108,8 @@ fn records(&Fixture { t, .. }: &Fixture) -> Vec<Case> {
         let partition = |partition| m!(fetch::FetchPartition { partition: partition, partition_max_bytes: 1_000 });
         fetch::FetchTopic { topic, topic_id, partitions: a![partition(0), partition(1)] }
     };
-    let (none, unknown) = (TopicId::ZERO, TopicId([9; 16]));
+    let none = TopicId::ZERO;
+let unknown = TopicId([9; 16]);
     let listed = |name| list_offsets::ListOffsetsTopic { name, partitions: a![m!(list_offsets::ListOffsetsPartition { timestamp: -1 })] };
     vec![
         case!(9, produce::ProduceRequest { acks: 1, timeout_ms: 30_000, topic_data: a![produced("t", none, plain), produced("absent", none, plain)] },

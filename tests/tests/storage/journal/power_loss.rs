@@ -12,7 +12,11 @@ fn empty_journal(seed: u64) -> World {
 
 #[test]
 fn power_loss_during_writes() {
-    let (mut cuts, mut max_in_flight, mut files, mut syncs, mut closings) = (0, 0, 0, 0, 0);
+    let mut cuts = 0;
+    let mut max_in_flight = 0;
+    let mut files = 0;
+    let mut syncs = 0;
+    let mut closings = 0;
     for workload_seed in 0..seeds(10) {
         let mut world = empty_journal(workload_seed);
         world.run(80, &mut |world| {

@@ -85,7 +85,8 @@ fn tolerates_one_corrupt_slot() {
 
 #[test]
 fn rejects_mismatched_directory() {
-    let (mut disk, mut ids) = (FaultDisk::new(BLOCK, 0), Ids::new());
+    let mut disk = FaultDisk::new(BLOCK, 0);
+    let mut ids = Ids::new();
     for path in ["topics", "topics/lost+found"] {
         disk.run(Step::CreateDir { path: path.to_owned(), is_new: true }).unwrap();
     }

@@ -362,7 +362,8 @@ fn dump_accepts_interrupted_compaction() {
     for seed in (22..).take(env_number("CORELOG_SEEDS").unwrap_or(1) as usize) {
         let mut broker = dirty(seed, COMPACT, |_| ());
         run_until_cleaned_file(&mut broker);
-        let (mut unfinished, mut cleaned) = (0, 0);
+        let mut unfinished = 0;
+        let mut cleaned = 0;
         for cut in 0..80 {
             let stdout =
                 dump(&broker.node.disk.restart(cut)).unwrap_or_else(|what| panic!("seed {seed} cut {cut}: {what}"));
@@ -418,7 +419,8 @@ fn corrupt_segment_is_reported_and_left_unchanged() {
 #[test]
 #[ignore = "full tier"]
 fn older_checkpoint_recovers_or_fails_startup() {
-    let (mut recovered, mut rejected) = (0, 0);
+    let mut recovered = 0;
+    let mut rejected = 0;
     let mut number = 0;
     let mut probe = |disk: &FaultDisk, model: &Model| {
         number += 1;
@@ -494,7 +496,8 @@ fn compact_and_delete_policy() {
     }
     let stats = broker.node.shard().logs().cleaner_stats();
     let disk = broker.node.disk.restart(1);
-    let (model, random) = (broker.model.clone(), Random::new(1));
+    let model = broker.model.clone();
+    let random = Random::new(1);
     let mut broker = Broker { random, ..Broker::start(disk, model, 1) };
     for index in 0..PARTITIONS {
         let logs = broker.node.logs_of(TOPIC, index as i32);

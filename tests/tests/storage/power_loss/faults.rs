@@ -261,7 +261,8 @@ fn startup_on_full_disk_is_read_only() {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 8, 14_000);
     world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
     world.run_until_idle(&mut |_, _| {});
-    let (connection, target) = (world.node.connect(), world.random_partition().unwrap());
+    let connection = world.node.connect();
+    let target = world.random_partition().unwrap();
     for _ in 0..JOURNAL_FILE / 5_000 {
         let batch = world.model.batch(5_000, None);
         let pending = world.model.produce(&mut world.node, connection, target, batch, None);
@@ -294,7 +295,8 @@ fn metadata_writes_need_no_free_space() {
         let started = Node::start(disk, &config, now, false);
         let (mut node, _) = started.unwrap_or_else(|(_, error)| panic!("start {start}: {}", error.message));
         for change in 0..200 {
-            let (key, value) = ("log.retention.ms".to_owned(), Some((1_000 + change).to_string()));
+            let key = "log.retention.ms".to_owned();
+            let value = Some((1_000 + change).to_string());
             node.propose(&[MetadataRecord::BrokerConfig { key, value }]);
         }
         node.run_until_idle();
@@ -374,7 +376,8 @@ fn flips(disk: &FaultDisk, model: &NodeModel, path: &str, times: usize, random: 
 
 #[test]
 fn journal_bit_flips_are_reported_or_harmless() {
-    let (mut rejected, mut harmless) = (0, 0);
+    let mut rejected = 0;
+    let mut harmless = 0;
     for seed in 0..4 * scale() {
         let (disk, model) = idle_disk(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
         let mut random = Random::new(seed);
@@ -427,7 +430,8 @@ fn corrupt_segment_data_is_never_served() {
         // The broker does not verify the CRCs of spliced reads.
         model.config.set("corelog.segment.reads", "direct").expect("valid config");
         let mut random = Random::new(seed);
-        let (mut served, mut reported) = (0, 0);
+        let mut served = 0;
+        let mut reported = 0;
         for path in disk.paths().iter().filter(|path| path.starts_with("topics/")) {
             let bits = disk.bytes(path).unwrap().len() * 8;
             if bits == 0 || path.ends_with(".metadata") {

@@ -168,7 +168,8 @@ fn check(disk: FaultDisk, world: &World, shards: u32) {
 fn run_with_crashes(seed: u64, shards: u32, other_shards: u32) {
     let mut random = Random::new(seed);
     let mut world = World::new(seed, shards);
-    let (mut cuts, mut boundary) = (0, 0_u64);
+    let mut cuts = 0;
+    let mut boundary = 0_u64;
     for _ in 0..220 {
         for _ in 0..random.below(3) {
             let at = random.below(GROUPS);

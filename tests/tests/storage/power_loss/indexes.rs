@@ -76,7 +76,8 @@ fn active_index_memory_is_bounded() {
         let p = logs.partition(logs.find(target.0, 0).unwrap());
         let segment = p.active();
         assert_eq!(p.segments.len(), 1, "one segment takes everything");
-        let (all, kept) = (segment.index_entries(), segment.index.offsets_from(0).len());
+        let all = segment.index_entries();
+        let kept = segment.index.offsets_from(0).len();
         assert!(all as i64 + 10 > round * 500, "{all} entries");
         let unflushed = p.unflushed().count();
         assert!(kept <= unflushed + 256, "{kept} of {all} entries in memory, {unflushed} batches are dirty");
@@ -112,7 +113,8 @@ fn index_files(disk: &FaultDisk) -> BTreeMap<String, Vec<u8>> {
 fn fetch_backwards(model: &mut NodeModel, node: &mut Node, target: (TopicId, usize)) {
     let logs = node.shard().logs();
     let id = logs.find(target.0, 0).unwrap();
-    let (begin, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
+    let begin = logs.log_start_offset(id).0;
+    let end = logs.durable_end_offset(id).0;
     for from in (begin..end).rev() {
         fetch_one(model, node, target, from);
     }

@@ -253,7 +253,8 @@ impl NodeModel {
                 let mut next = None;
                 for batch in batches(&bytes) {
                     let batch = batch.unwrap_or_else(|error| panic!("{name} from {from}: {error}"));
-                    let (base, end) = (batch.base_offset(), batch.next_offset());
+                    let base = batch.base_offset();
+                    let end = batch.next_offset();
                     assert!(next.is_none_or(|next| next == base), "{name}: {base} does not follow {next:?}");
                     assert!(next.is_some() || (base <= from && end > from), "{name} from {from}: it begins at {base}");
                     assert!(end <= result.high_watermark, "{name}: {end} is not visible yet");
@@ -318,7 +319,8 @@ impl NodeModel {
                 }
                 let logs = node.logs_of(*id, index as i32);
                 let found = logs.find(*id, index as i32).expect("a topic has its partitions");
-                let (log_start, high_watermark) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
+                let log_start = logs.log_start_offset(found).0;
+                let high_watermark = logs.durable_end_offset(found).0;
                 let log_end = logs.log_end_offset(found).0;
                 let context = format!("{}-{index} after {end:?}", topic.name);
                 assert!(
@@ -340,7 +342,8 @@ impl NodeModel {
                 } else {
                     partition.producers.clear();
                 }
-                (partition.log_start, partition.high_watermark) = (log_start, high_watermark);
+                partition.log_start = log_start;
+                partition.high_watermark = high_watermark;
             }
         }
         let connection = node.connect();
@@ -367,7 +370,8 @@ impl NodeModel {
         for target in targets {
             let logs = node.logs_of(target.0, target.1 as i32);
             let found = logs.find(target.0, target.1 as i32).unwrap();
-            let (mut at, end) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
+            let mut at = logs.log_start_offset(found).0;
+            let end = logs.durable_end_offset(found).0;
             while at < end {
                 let pending = self.fetch(&mut node, connection, target, at, 30_000);
                 let reply = wait_for(&mut node, connection);
@@ -514,7 +518,9 @@ impl Topic {
             for (base, crc) in partition.observed.range(first..) {
                 assert_eq!(found.get(base), Some(crc), "{context}: acknowledged offset {base}");
             }
-            if let Some(retention_bytes) = self.retention_bytes.filter(|_| partition.log_start > 0) {
+            if let Some(retention_bytes) = self.retention_bytes
+                && partition.log_start > 0
+            {
                 let bytes: usize = all.iter().map(|(.., batch)| batch.len()).sum();
                 assert!(
                     bytes as u64 >= retention_bytes,

@@ -42,7 +42,8 @@ fn restart_cleanly(mut store: Store) -> Store {
 #[test]
 fn reads_and_lookups_respect_any_bound() {
     for seed in 0..by_tier(2, 6, 40) {
-        let (mut store, mut random) = (Store::new(seed, 32 << 10), Random::new(seed));
+        let mut store = Store::new(seed, 32 << 10);
+        let mut random = Random::new(seed);
         let id = store.id(0);
         let mut records = append_unordered(&mut store, id, &mut random, 35);
         let start = random.below(30) as i64;
@@ -200,7 +201,8 @@ fn accepted_loss_is_reported_until_the_marker_is_removed() {
     let (intact, now) = killed_disk(true);
     assert_eq!(recover_in_cluster(&mut intact.clone(), &Store::options(now, 1)), Ok(false));
     for ((name, lose), shards) in LOSSES.into_iter().flat_map(|loss| [(loss, 1), (loss, 2)]) {
-        let (mut damaged, options) = (intact.clone(), Store::options(now, shards));
+        let mut damaged = intact.clone();
+        let options = Store::options(now, shards);
         lose(&mut damaged);
         let damaged = damaged.restart(0);
         let mut disk = damaged.clone();

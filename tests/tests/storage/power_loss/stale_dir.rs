@@ -17,7 +17,8 @@ fn write_back_waits_for_stale_directory() {
     world.node.disk.run(Step::CreateDir { path: DIR.to_owned(), is_new: true }).unwrap();
     world.create("again", 1, Durability::Fsync, JOURNAL_FILE, None);
     world.run_until_idle(&mut |_, _| {});
-    let (target, connection) = (world.random_partition().unwrap(), world.node.connect());
+    let target = world.random_partition().unwrap();
+    let connection = world.node.connect();
     let mut acknowledged = 0;
     let mut waiting = None;
     for _ in 0..BATCHES {

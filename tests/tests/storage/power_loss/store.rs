@@ -91,7 +91,8 @@ impl Store {
     /// Like [`Self::new`], but partition 0 can have a follower.
     pub(super) fn create(seed: u64, segment_bytes: u64, is_replicated: bool) -> Self {
         let mut world = World::new(Self::config(), seed, 0);
-        let (local, other) = (BrokerId(world.model.config.node_id), BrokerId(77));
+        let local = BrokerId(world.model.config.node_id);
+        let other = BrokerId(77);
         let register = MetadataRecord::RegisterBroker {
             broker_id: other,
             incarnation: Incarnation(1),
@@ -104,7 +105,8 @@ impl Store {
         let first: &[BrokerId] = if is_replicated { &[local, other] } else { &[local] };
         let replicas: [&[BrokerId]; PARTITIONS] = [first, &[other], &[other, local]];
         let partitions = (0..).zip(replicas).map(|(i, on)| PartitionAssignment::new(PartitionIndex(i), on)).collect();
-        let (key, value) = ("segment.bytes".to_owned(), Some(segment_bytes.to_string()));
+        let key = "segment.bytes".to_owned();
+        let value = Some(segment_bytes.to_string());
         world.node.propose(&[
             register,
             MetadataRecord::Topic { name: "t".to_owned(), topic_id: TOPIC, partitions },
@@ -130,7 +132,8 @@ impl Store {
 
     /// Returns the store after a power loss or kill, and sometimes an interrupted recovery or a change of the shard count.
     pub(super) fn crash(&self, seed: u64) -> Self {
-        let (mut random, now) = (Random::new(seed), self.now);
+        let mut random = Random::new(seed);
+        let now = self.now;
         let mut disk = if random.chance(75) { self.disk.restart(seed) } else { self.disk.kill(seed) };
         if random.chance(30) {
             let options = Self::options(now, 1 + random.below(2) as u32);
@@ -267,7 +270,8 @@ impl Store {
     }
 
     pub(super) fn read_all(&mut self, id: PartitionId) -> Vec<u8> {
-        let (mut all, mut from) = (Vec::new(), self.logs.log_start_offset(id));
+        let mut all = Vec::new();
+        let mut from = self.logs.log_start_offset(id);
         loop {
             let bytes = self.read(id, from, self.logs.durable_end_offset(id)).expect("the read succeeds");
             let Some(last) = batches(&bytes).last() else { return all };

@@ -58,7 +58,8 @@ impl Model {
 
     /// Returns the transactions, and the offset and key of each record that is not aborted.
     fn evaluate(&self) -> (Vec<Transaction>, BTreeMap<i64, i64>) {
-        let (mut all, mut records) = (Vec::new(), BTreeMap::new());
+        let mut all = Vec::new();
+        let mut records = BTreeMap::new();
         let mut open: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
         for (offset, entry) in (0..).zip(&self.entries) {
             match *entry {
@@ -80,7 +81,9 @@ impl Model {
 
 /// Returns the offsets of the records that a consumer delivers from one fetch.
 fn deliver(bytes: &[u8], aborted: &[AbortedTransaction]) -> Vec<i64> {
-    let (mut ahead, mut aborting, mut offsets) = (aborted.to_vec(), BTreeSet::new(), Vec::new());
+    let mut ahead = aborted.to_vec();
+    let mut aborting = BTreeSet::new();
+    let mut offsets = Vec::new();
     for batch in batches(bytes).map(Result::unwrap) {
         aborting.extend(ahead.extract_if(.., |it| it.first_offset.0 <= batch.last_offset()).map(|it| it.producer_id));
         for record in batch.records(batch.payload()).map(Result::unwrap) {
@@ -126,7 +129,8 @@ impl Script {
         // Only an unclean truncation can lose the start of a transaction, and only if that was deleted.
         let is_exact = |first: i64| self.mode != Mode::Unclean || first >= model.start;
         for end in high_watermark.0.min(model.end())..=model.end() {
-            let (found, expected) = (log.last_stable_offset(Offset(end)).0, stable_end(end));
+            let found = log.last_stable_offset(Offset(end)).0;
+            let expected = stable_end(end);
             let is_known = transactions.iter().all(|it| it.end.is_some() || is_exact(it.first));
             assert!(found == expected || !is_known && found > expected, "{found} at {end}: {transactions:?}");
         }
@@ -134,7 +138,9 @@ impl Script {
             let first = log.producers.get(open.producer).and_then(|producer| producer.transaction_first_offset);
             assert_eq!(first, Some(Offset(open.first)));
         }
-        let (mut from, end, mut delivered) = (model.start, stable_end(model.end()), Vec::new());
+        let mut from = model.start;
+        let end = stable_end(model.end());
+        let mut delivered = Vec::new();
         while from < end {
             let (bytes, aborted) = store.read_committed(id, Offset(from), Offset(end));
             let Some(last) = batches(&bytes).last() else { break };
@@ -185,18 +191,22 @@ impl Script {
             .extend(log.segments.iter().any(|it| it.cleaned > 0 && it.aborted.count > 0).then_some("compacted"));
         let mut config = log.config.clone();
         config.cleanup_policy.compact = self.mode == Mode::Compacted;
-        (config.delete_retention_ms, config.min_cleanable_dirty_ratio) = (0, Ratio::new(0.05));
+        config.delete_retention_ms = 0;
+        config.min_cleanable_dirty_ratio = Ratio::new(0.05);
         store.logs.reconfigure(self.id, config);
         store.logs.set_replicated_end(self.id, store.committed);
         store.logs.set_producer_expiration(if self.random.chance(50) { 0 } else { u64::MAX });
-        (self.store, self.states) = (store, vec![(Some(AckPoint::NOW), model)]);
+        self.store = store;
+        self.states = vec![(Some(AckPoint::NOW), model)];
     }
 
     fn request(&mut self) {
         let Self { store, id, mode, random, states, coverage, .. } = self;
         let (Some(_), mut model) = states.last().unwrap().clone() else { return };
-        let (id, log) = (*id, store.logs.partition(*id));
-        let (epoch, high_watermark) = (log.leader_epoch, log.durable_end.min(store.committed));
+        let id = *id;
+        let log = store.logs.partition(id);
+        let epoch = log.leader_epoch;
+        let high_watermark = log.durable_end.min(store.committed);
         let lowest = if *mode == Mode::Unclean { model.start } else { store.committed.0 };
         let back = [3, 30][random.below(2)];
         let offset = (model.end() - 1 - random.below(back) as i64).max(lowest);
@@ -249,7 +259,8 @@ impl Script {
         let mode = [Mode::Unclean, Mode::Replicated, Mode::Compacted][seed as usize % 3];
         let mut store = Store::new(seed, if mode != Mode::Compacted && seed % 2 == 1 { 128 << 10 } else { 16 << 10 });
         store.committed = if mode == Mode::Unclean { Offset::MAX } else { Offset(0) };
-        let (id, states) = (store.id(0), vec![(Some(AckPoint::NOW), Model::default())]);
+        let id = store.id(0);
+        let states = vec![(Some(AckPoint::NOW), Model::default())];
         let mut script = Self { store, id, mode, random: Random::new(seed), states, stride, coverage: BTreeSet::new() };
         script.resume(script.store.crash(0));
         for number in 1..=600 {
@@ -292,7 +303,8 @@ fn encode(entry: Entry, offset: i64, epoch: LeaderEpoch, timestamp: i64, size: u
                 // Producer 1 has no sequences, like an offset commit.
                 builder = builder.producer(id, 0, if id == 1 { -1 } else { offset as i32 }).transactional(true);
             }
-            let (key, value) = (key.to_be_bytes(), vec![7; size]);
+            let key = key.to_be_bytes();
+            let value = vec![7; size];
             builder.append(&NewRecord { timestamp, key: Some(&key), value: Some(&value), headers: &[] });
             builder.build()
         }

@@ -120,10 +120,13 @@ impl Script {
 
     fn request(&mut self, index: usize, number: i64) {
         let Self { store, random, states, ids, coverage, .. } = self;
-        let (id, states) = (ids[index], &mut states[index]);
+        let id = ids[index];
+        let states = &mut states[index];
         let (Some(_), mut model) = states.last().unwrap().clone() else { return };
         let log = store.logs.partition(id);
-        let (epoch, mut config, durable_end) = (log.leader_epoch, log.config.clone(), log.durable_end);
+        let epoch = log.leader_epoch;
+        let mut config = log.config.clone();
+        let durable_end = log.durable_end;
         config.cleanup_policy.compact = index == COMPACTED;
         let near = model
             .batches
@@ -161,7 +164,8 @@ impl Script {
             11 => return self.recreate(index, number as u64),
             12..14 if offset <= durable_end.0 && offset > model.start => {
                 let Some(point) = store.logs.try_begin_log_start(id, Offset(offset)) else { return };
-                (model.start, ack) = (offset, Some(point));
+                model.start = offset;
+                ack = Some(point);
             }
             14..24 => return drop(store.begin_read(id, Offset(offset))),
             _ if !store.logs.has_capacity(8_000) => return,
@@ -206,10 +210,8 @@ impl Script {
     fn run(seed: u64, stride: usize) -> BTreeSet<&'static str> {
         println!("CORELOG_SEED={seed}");
         let store = Store::new(seed, [16 << 10, 1 << 20][seed as usize % 2]);
-        let (ids, states) = (
-            std::array::from_fn(|index| store.id(index)),
-            std::array::from_fn(|_| vec![(Some(AckPoint::NOW), Model::default())]),
-        );
+        let ids = std::array::from_fn(|index| store.id(index));
+        let states = std::array::from_fn(|_| vec![(Some(AckPoint::NOW), Model::default())]);
         let mut script = Self { store, random: Random::new(seed), states, ids, stride, coverage: BTreeSet::new() };
         for number in 1..=500 {
             let index = script.random.below(PARTITIONS);

@@ -248,20 +248,21 @@ impl World {
             if state.in_flight >= 2 {
                 return;
             }
-            let repeated = state.acknowledged.back().filter(|_| self.random.chance(25));
-            let sequence = match repeated {
-                Some((sequence, _, bytes)) => {
+            let sequence = match state.acknowledged.back() {
+                Some((sequence, _, bytes)) if self.random.chance(25) => {
                     batch = Some(bytes.clone());
                     *sequence
                 }
-                None => state.next,
+                _ => state.next,
             };
             state.in_flight += 1;
             producer = Some((*id, sequence));
         }
         let fresh = batch.is_none();
         let batch = batch.unwrap_or_else(|| self.model.batch(size, producer));
-        if let Some((id, sequence)) = producer.filter(|_| fresh) {
+        if let Some((id, sequence)) = producer
+            && fresh
+        {
             let (parsed, _) = corelog_wire::record_batch::RecordBatch::split_from(&batch).unwrap();
             let producers = &mut self.model.topics.get_mut(&target.0).unwrap().partitions[target.1].producers;
             producers.get_mut(&id).unwrap().next = sequence + parsed.record_count();

@@ -188,7 +188,8 @@ impl<'a> Planner<'a> {
     /// Keeps the relative order of retained replicas, so that a partition whose replicas all stay is unchanged.
     fn restore_order(&mut self) {
         for index in 0..self.targets.len() {
-            let (original, target) = (&self.partitions[index].replicas, &self.targets[index]);
+            let original = &self.partitions[index].replicas;
+            let target = &self.targets[index];
             let mut added = target.iter().filter(|id| !original.contains(id));
             let ordered = original.iter().filter_map(|id| if target.contains(id) { Some(id) } else { added.next() });
             self.assign(index, ordered.copied().collect());
@@ -237,7 +238,8 @@ impl<'a> Planner<'a> {
             };
             // Choose all steps before applying any: they are valid together because the path has no shortcut.
             let step = |pair: &[i32]| {
-                let (from, to) = (pair[0], pair[1]);
+                let from = pair[0];
+                let to = pair[1];
                 let best =
                     self.transferable(resource, from, to).min_by_key(|index| self.cost(resource, *index, from, to));
                 (best.expect("each step of a path has a transferable partition"), from, to)
@@ -254,7 +256,8 @@ impl<'a> Planner<'a> {
         let mut brokers: Vec<i32> = self.loads.keys().copied().collect();
         brokers.sort_by_key(count);
         let lowest = brokers.first().map(count).filter(|lowest| lowest + 2 <= count(&source))?;
-        let (mut previous, mut queue) = (BTreeMap::new(), VecDeque::from([source]));
+        let mut previous = BTreeMap::new();
+        let mut queue = VecDeque::from([source]);
         let mut best = source;
         'search: while let Some(from) = queue.pop_front() {
             for to in brokers.iter().copied().filter(|to| *to != source) {

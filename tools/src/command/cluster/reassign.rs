@@ -182,8 +182,8 @@ impl Plan {
             }
             let missing_from =
                 |all: &[i32], other: &[i32]| all.iter().copied().filter(|id| !other.contains(id)).collect();
-            let (adding, removing): (Vec<_>, Vec<_>) =
-                (missing_from(&target, &original), missing_from(&original, &target));
+            let adding: Vec<_> = missing_from(&target, &original);
+            let removing: Vec<_> = missing_from(&original, &target);
             if state.leader.is_none() && !adding.is_empty() {
                 return Err(Failure::new(format!(
                     "partition {}-{} is offline and cannot be copied; start one of its replicas ({}) or delete the topic",
@@ -220,7 +220,8 @@ impl Plan {
         let mut moves = Table::new(&["TOPIC", "PARTITION", "REPLICAS", "TARGET", "BYTES TO COPY"]);
         for one in &self.moves {
             let (topic, index) = &one.change.partition;
-            let (from, to) = (id_list(&one.original), id_list(&one.change.target()));
+            let from = id_list(&one.original);
+            let to = id_list(&one.change.target());
             moves.row([topic.clone(), index.to_string(), from, to, one.bytes_to_copy().to_string()]);
         }
         let mut loads = Table::new(&["NODE", "RACK", "REPLICAS", "PREFERRED LEADERS"]);
@@ -259,7 +260,8 @@ impl Plan {
                 self.load(broker.id).map(|[before, after]| json!({ "before": before, "after": after }));
             json!({ "id": broker.id, "replicas": replicas, "preferredLeaders": leaders })
         });
-        let (moves, nodes): (Vec<_>, Vec<_>) = (moves.collect(), nodes.collect());
+        let moves: Vec<_> = moves.collect();
+        let nodes: Vec<_> = nodes.collect();
         json!({ "executed": is_executed, "bytes": self.bytes_to_copy(), "moves": moves, "nodes": nodes })
     }
 

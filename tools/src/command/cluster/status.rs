@@ -71,7 +71,8 @@ impl Status {
         let reassignments = optional(admin, Admin::reassignments).unwrap_or_default();
         let mut nodes: BTreeMap<i32, Node> = BTreeMap::new();
         for broker in brokers {
-            let (id, node) = (broker.id, nodes.entry(broker.id).or_default());
+            let id = broker.id;
+            let node = nodes.entry(broker.id).or_default();
             if !broker.is_fenced {
                 let settings = optional(admin, |admin| Ok((admin.is_cordoned(id)?, admin.throttle(id)?)));
                 node.is_unreachable = settings.is_none();
@@ -170,7 +171,8 @@ impl Status {
         let mut table = Table::new(&["TOPIC", "PARTITION", "LEADER", "REPLICAS", "ISR", "STATE"]);
         for (((topic, index), state), label) in listed.iter().take(LISTED_MAX) {
             let leader = state.leader.map_or_else(|| "-".to_owned(), |id| id.to_string());
-            let (replicas, isr) = (id_list(&state.replicas), id_list(&state.isr));
+            let replicas = id_list(&state.replicas);
+            let isr = id_list(&state.isr);
             table.row([topic.clone(), index.to_string(), leader, replicas, isr, label.clone()]);
         }
         out.table(&table)?;

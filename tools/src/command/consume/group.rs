@@ -62,7 +62,8 @@ impl Consume {
         }
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let (flag, printer_waker) = (is_interrupted.clone(), waker.clone());
+        let flag = is_interrupted.clone();
+        let printer_waker = waker.clone();
         on_interrupt(move || {
             flag.store(true, Ordering::Release);
             waker.wake();
@@ -149,7 +150,8 @@ impl Consume {
                 continue;
             }
             if let Err(fault) = self.print(&fetched, end, &mut left, printer) {
-                let (topic, partition) = (&self.topic, fetched.partition);
+                let topic = &self.topic;
+                let partition = fetched.partition;
                 return Ok(Err(Failure::new(format!(
                     "partition {partition} of topic {topic}: {fault}; skip it with `corelog group \
                      reset-offsets {group} --topic {topic}:{partition} --to {} --execute`",
@@ -164,7 +166,9 @@ impl Consume {
     fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsError> {
         let Fetched { topic, partition, leader_epoch, .. } = fetched;
         let chunk = |text, next| {
-            let (topic, partition, leader_epoch) = (topic.clone(), *partition, *leader_epoch);
+            let topic = topic.clone();
+            let partition = *partition;
+            let leader_epoch = *leader_epoch;
             Chunk { text, offset: PrintedOffset { topic, partition, next, leader_epoch } }
         };
         let mut text = Vec::new();

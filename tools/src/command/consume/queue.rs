@@ -33,14 +33,19 @@ impl Consume {
         let mut consumer = ShareConsumer::new(ShareConfig { is_record_limit: true, ..config });
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let (flag, signal_waker) = (is_interrupted.clone(), waker.clone());
+        let flag = is_interrupted.clone();
+        let signal_waker = waker.clone();
         on_interrupt(move || {
             flag.store(true, Ordering::Release);
             signal_waker.wake();
         })?;
-        let (mut printer, mut printing) = (Printer::start(waker), VecDeque::<Acquired>::new());
-        let (mut remaining, mut stall_monitor) = (self.count.unwrap_or(u64::MAX), self.stall_monitor());
-        let (mut result, mut closing_since, mut is_output_open) = (Ok(()), None::<Instant>, true);
+        let mut printer = Printer::start(waker);
+        let mut printing = VecDeque::<Acquired>::new();
+        let mut remaining = self.count.unwrap_or(u64::MAX);
+        let mut stall_monitor = self.stall_monitor();
+        let mut result = Ok(());
+        let mut closing_since = None::<Instant>;
+        let mut is_output_open = true;
         loop {
             let is_reader_closed = driver.is_reader_closed();
             let (client, now) = driver.client_mut();
@@ -63,7 +68,8 @@ impl Consume {
                 }
             }
             if let Err(error) = accept_printed(&mut consumer, &mut printer, &mut printing) {
-                (result, is_output_open) = (result.and(error.result()), false);
+                result = result.and(error.result());
+                is_output_open = false;
             }
             if let Some(end) = &mut end
                 && closing_since.is_none()
@@ -99,7 +105,8 @@ impl Consume {
 
     /// Formats up to `remaining` records. The chunk ends before a corrupt batch, which is returned as a failure.
     fn format_acquired(&self, acquired: &Acquired, remaining: &mut u64) -> (Chunk, Result<(), Failure>) {
-        let (mut text, fetched) = (Vec::new(), &acquired.fetched);
+        let mut text = Vec::new();
+        let fetched = &acquired.fetched;
         let flow = acquired.records(|record| {
             let Some(left) = remaining.checked_sub(1) else { return ControlFlow::Break(record.offset) };
             *remaining = left;
@@ -122,7 +129,8 @@ fn accept_printed(
     while let Some(PrintedOffset { next, .. }) = printer.take_written()? {
         let acquired = printing.pop_front().expect("one chunk per acquisition");
         for range in acquired.ranges.iter().filter(|range| range.first_offset < next) {
-            let (first, last) = (range.first_offset, range.last_offset.min(next - 1));
+            let first = range.first_offset;
+            let last = range.last_offset.min(next - 1);
             consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
         }
     }

@@ -53,7 +53,8 @@ impl Describe {
             .iter()
             .flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (*topic, *partition)))
             .map(|(topic, partition)| {
-                let (committed, end) = (known(&committed, topic, partition), known(&ends, topic, partition));
+                let committed = known(&committed, topic, partition);
+                let end = known(&ends, topic, partition);
                 let lag = match &share_lags {
                     Some(lags) => known(lags, topic, partition),
                     None => end.zip(committed).map(|(end, committed)| end.saturating_sub(committed).max(0)),

@@ -125,7 +125,8 @@ impl ResetOffsets {
                 _ => Offsets::new(),
             };
             for partition in partitions {
-                let (begin, end) = (starts[&partition], ends[&partition]);
+                let begin = starts[&partition];
+                let end = ends[&partition];
                 let new = match self.to {
                     OffsetSpec::Beginning => begin,
                     OffsetSpec::End => end,

@@ -27,7 +27,8 @@ impl GroupAdmin {
         let (error, partitions) =
             self.request_coordinator(&group, call, offsets::decode_describe, |(error, _)| *error)?;
         check("fetch", &group, error)?;
-        let (mut starts, mut lags) = (ByTopic::new(), ByTopic::new());
+        let mut starts = ByTopic::new();
+        let mut lags = ByTopic::new();
         for it in partitions.into_iter().filter(|it| it.start_offset >= 0) {
             starts.entry(it.topic.clone()).or_default().insert(it.partition, it.start_offset);
             lags.entry(it.topic).or_default().extend((it.lag != -1).then_some((it.partition, it.lag.max(0))));

@@ -124,7 +124,8 @@ struct Copier {
 
 impl Copier {
     fn run(&mut self, is_stopped: &AtomicBool) -> Result<()> {
-        let (mut probed_at, mut is_idle) = (Instant::now(), false);
+        let mut probed_at = Instant::now();
+        let mut is_idle = false;
         while !is_stopped.load(Ordering::Relaxed) {
             if probed_at.elapsed() >= PROBE_INTERVAL {
                 self.cursors.iter_mut().for_each(|cursor| cursor.copied = None);
@@ -162,7 +163,8 @@ impl Copier {
         let entries = entries.map(|it| (it.pair.source.clone(), copied(it).end.max(it.source_start))).collect();
         let results =
             self.source.scatter(entries, (|_| 0, 0), |it| log_copy::fetch(it, options), log_copy::decode_fetch);
-        let (mut imports, mut out_of_range) = (Vec::new(), Vec::new());
+        let mut imports = Vec::new();
+        let mut out_of_range = Vec::new();
         for (&at, result) in due.iter().zip(results) {
             let cursor = &mut self.cursors[at];
             match result {
@@ -281,7 +283,9 @@ mod tests {
 
     fn chunk(log_start: i64, high_watermark: i64, records: &[u8]) -> Chunk {
         let mut chunk = Chunk::default();
-        (chunk.log_start, chunk.high_watermark, chunk.records) = (log_start, high_watermark, records.to_vec().into());
+        chunk.log_start = log_start;
+        chunk.high_watermark = high_watermark;
+        chunk.records = records.to_vec().into();
         chunk
     }
 

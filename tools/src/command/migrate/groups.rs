@@ -77,7 +77,8 @@ fn by_partition(committed: CommittedOffsets) -> impl Iterator<Item = (Key, Commi
 pub(super) fn read(source: &mut Remote, topics: &BTreeSet<&str>, require_stable: bool) -> Result<Vec<Group>> {
     let mut all = Vec::new();
     for (coordinator, listed) in list(source)?.into_values() {
-        let (id, is_share): (Arc<str>, _) = (listed.id.as_str().into(), is_share(&listed));
+        let id: Arc<str> = listed.id.as_str().into();
+        let is_share = is_share(&listed);
         let (error, mut offsets): (_, BTreeMap<Key, _>) = if is_share {
             let call = share::offsets::describe(coordinator, id.clone());
             let (error, offsets) = source.call(call, share::offsets::decode_describe)?;
@@ -196,10 +197,14 @@ pub(super) fn write(
     copies: &BTreeMap<Key, Bounds>,
     is_final: bool,
 ) -> Result<Written> {
-    let (listed, mut written, none) = (list(target)?, Written::default(), Offsets::new());
+    let listed = list(target)?;
+    let mut written = Written::default();
+    let none = Offsets::new();
     let mut groups: BTreeMap<Arc<str>, _> = all.iter().map(|it| (it.id.clone(), (it.is_share, &it.offsets))).collect();
-    for (_, group) in listed.values().filter(|_| is_final) {
-        groups.entry(group.id.as_str().into()).or_insert((is_share(group), &none));
+    if is_final {
+        for (_, group) in listed.values() {
+            groups.entry(group.id.as_str().into()).or_insert((is_share(group), &none));
+        }
     }
     for (id, (is_share_group, source)) in groups {
         let existing = listed.get(&*id).map(|(_, listed)| listed);

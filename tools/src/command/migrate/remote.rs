@@ -193,7 +193,8 @@ impl Remote {
         decode: fn(&Response, &[Partition]) -> Results<R>,
     ) -> Vec<std::result::Result<R, PartitionError>> {
         self.track(entries.iter().map(|(partition, _)| partition));
-        let (mut results, mut by_leader) = (BTreeMap::new(), BTreeMap::<_, Vec<Request<T>>>::new());
+        let mut results = BTreeMap::new();
+        let mut by_leader = BTreeMap::<_, Vec<Request<T>>>::new();
         for (position, (partition, value)) in entries.into_iter().enumerate() {
             let Some((leader, _)) = self.leader(&partition) else {
                 let rejection = ApiError { error: ErrorCode::LEADER_NOT_AVAILABLE, message: None };

@@ -71,8 +71,8 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn read(source: &mut Remote) -> Result<Self> {
-        let (quotas, mut configs) =
-            (source.call_checked(quotas::describe_quotas(), quotas::decode_describe_quotas)?, Vec::new());
+        let quotas = source.call_checked(quotas::describe_quotas(), quotas::decode_describe_quotas)?;
+        let mut configs = Vec::new();
         for resource in config_resources(source)? {
             for entry in source.configs(resource.kind, &[&resource.name])?.into_values().flatten() {
                 if matches!(entry.source, GROUP_SOURCE | CLIENT_METRICS_SOURCE) && entry.value.is_some() {

@@ -175,9 +175,11 @@ impl Planner {
         let source_configs = source.configs(TOPIC_RESOURCE, &sources.iter().map(|it| &*it.name).collect::<Vec<_>>())?;
         let target_configs = target.configs(TOPIC_RESOURCE, &targets.keys().map(|it| &**it).collect::<Vec<_>>())?;
 
-        let (mut plan, mut conflicts) = (Plan { source_cluster, has_offline_groups, ..Plan::default() }, Vec::new());
+        let mut plan = Plan { source_cluster, has_offline_groups, ..Plan::default() };
+        let mut conflicts = Vec::new();
         for source in sources {
-            let (entries, existing) = (&source_configs[&source.name], targets.remove(&source.name));
+            let entries = &source_configs[&source.name];
+            let existing = targets.remove(&source.name);
             let current = target_configs.get(&source.name).map_or(&[][..], Vec::as_slice);
             let (identity, cutover_ends) = split_source_config(value_of(current, SOURCE_CONFIG));
             let state = match &existing {
@@ -186,7 +188,9 @@ impl Planner {
                 Some(_) if value_of(current, ACTIVE_CONFIG) == "true" => State::Copying,
                 Some(_) => State::CutOver,
             };
-            if let Some(existing) = existing.as_ref().filter(|_| state != State::CutOver) {
+            if let Some(existing) = &existing
+                && state != State::CutOver
+            {
                 if state == State::Empty && target.bounds(&partitions_of(existing))?.iter().any(|it| it.end > 0) {
                     conflicts.push(match value_of(current, SOURCE_CONFIG) {
                         "" => format!("{} is not empty", source.name),

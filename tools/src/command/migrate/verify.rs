@@ -37,7 +37,9 @@ fn view(bytes: &[u8]) -> RecordBatch<'_> {
 
 /// Compares each partition below the given offset, on `jobs` threads. Returns the number of bytes compared.
 pub(super) fn verify(source: &Remote, target: &Remote, partitions: &[(&Pair, i64)], jobs: usize) -> Result<u64> {
-    let (next, bytes, mut progress) = (AtomicUsize::new(0), AtomicU64::new(0), Progress::new(true));
+    let next = AtomicUsize::new(0);
+    let bytes = AtomicU64::new(0);
+    let mut progress = Progress::new(true);
     let work = |mut remotes: [Remote; 2]| {
         remotes[0].track(partitions.iter().map(|(pair, _)| &pair.source));
         remotes[1].track(partitions.iter().map(|(pair, _)| &pair.target));
@@ -96,7 +98,8 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
     // The source comes first: a tombstone that it no longer has must be in the target by then.
     for reader in &mut readers {
         reader.seek(end.max(comparison.from));
-        (reader.end, reader.is_following) = (i64::MAX, true);
+        reader.end = i64::MAX;
+        reader.is_following = true;
         while !comparison.is_matched()
             && let Some(batch) = reader.take()?
         {
@@ -142,7 +145,10 @@ impl<'a> Reader<'a> {
     }
 
     fn seek(&mut self, offset: i64) {
-        (self.offset, self.chunk.records, self.next, self.is_out_of_range) = (offset, Bytes::new(), None, false);
+        self.offset = offset;
+        self.chunk.records = Bytes::new();
+        self.next = None;
+        self.is_out_of_range = false;
     }
 
     /// Returns the base offset of the next batch.
@@ -189,10 +195,16 @@ impl<'a> Reader<'a> {
                     .transient(format_args!("{} is not readable at {}", self.partition, self.offset)));
             }
             // The rest is a gap.
-            Ok(chunk) => (self.chunk, self.offset) = (chunk, self.end),
+            Ok(chunk) => {
+                self.chunk = chunk;
+                self.offset = self.end;
+            }
             Err(PartitionError { code: ErrorCode::OFFSET_OUT_OF_RANGE, error }) => {
                 self.log_start = self.remote.bounds(std::slice::from_ref(self.partition))?[0].start;
-                self.is_out_of_range = Some(true).filter(|_| self.log_start > self.offset).ok_or(error)?;
+                if self.log_start <= self.offset {
+                    return Err(error);
+                }
+                self.is_out_of_range = true;
             }
             Err(PartitionError { error, .. }) => return Err(error),
         }
@@ -351,7 +363,8 @@ mod tests {
 
     #[test]
     fn detects_every_difference() {
-        let (a, b) = (batch(0, "k", "a"), batch(0, "k", "b"));
+        let a = batch(0, "k", "a");
+        let b = batch(0, "k", "b");
         let imported = a.as_ref().map(|(it, _)| ([&prepare(&view(it), 9), view(it).payload()].concat().into(), false));
         let aborted = a.clone().map(|(bytes, _)| (bytes, true));
         for is_compacted in [false, true] {
@@ -376,8 +389,8 @@ mod tests {
 
     #[test]
     fn detects_an_aborted_tombstone_that_the_target_has_committed() {
-        let (value, mut builder) =
-            (batch(0, "k", "a"), BatchBuilder::new().base_offset(1).producer(4, 0, 0).transactional(true));
+        let value = batch(0, "k", "a");
+        let mut builder = BatchBuilder::new().base_offset(1).producer(4, 0, 0).transactional(true);
         builder.append(&NewRecord { timestamp: 1, key: Some(b"k"), value: None, headers: &[] });
         let mut comparison = Comparison { is_compacted: true, ..Comparison::default() };
         comparison.compare(&[value.clone(), value.clone()]).unwrap();
@@ -389,7 +402,9 @@ mod tests {
 
     #[test]
     fn allows_only_the_effects_of_compaction() {
-        let (old, new, tombstone) = (batch(0, "k", "a"), batch(1, "k", "b"), batch(1, "k", ""));
+        let old = batch(0, "k", "a");
+        let new = batch(1, "k", "b");
+        let tombstone = batch(1, "k", "");
         assert_eq!(run(true, &[[None, old.clone()], [new.clone(), new.clone()]]), "");
         assert_eq!(run(true, &[[old.clone(), None], [new.clone(), new]]), "");
         assert_eq!(run(true, &[[None, old.clone()], [None, tombstone]]), "");

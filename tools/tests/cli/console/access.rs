@@ -62,7 +62,8 @@ fn client_certificates_disable_the_console() {
 
 #[test]
 fn sasl_users_are_subject_to_the_acls() {
-    let (files, key) = (Certificates::new(&["broker"]), rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());
+    let files = Certificates::new(&["broker"]);
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let jwks = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64_URL_SAFE_NO_PAD.encode(key.der_bytes())}]});
     let token = |audience: &str| {
         let claims = json!({"sub": "alice", "iss": "issuer", "aud": audience, "exp": 9_000_000_000_u64});

@@ -120,7 +120,8 @@ impl Drop for Browser {
 fn every_page_works_while_a_node_is_dead() {
     // A loaded machine must not fence a node. A killed one is detected without the timeout.
     let mut nodes = Nodes::start_with(3, options().set("broker.session.timeout.ms", "60000"));
-    let (browser, bootstrap) = (Browser::start(), nodes.bootstrap());
+    let browser = Browser::start();
+    let bootstrap = nodes.bootstrap();
     browser.post("/url", json!({"url": format!("http://{}/", nodes.node(1).metrics())}));
     browser.expect(&["Healthy", "Brokers up 3 of 3"]);
     wait_until("all nodes vote", || get(nodes.node(1), "/").body.matches("Voter").count() == 2);

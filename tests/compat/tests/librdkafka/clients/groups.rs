@@ -111,7 +111,8 @@ impl Member {
 
 #[track_caller]
 fn poll_until(members: &mut [&mut Member], condition: impl Fn(&[&mut Member]) -> bool) {
-    let (mut deadline, mut read) = (Instant::now() + 2 * WAIT_MAX, distinct(members));
+    let mut deadline = Instant::now() + 2 * WAIT_MAX;
+    let mut read = distinct(members);
     while !condition(members) {
         // Each record costs an fsync, so only a lack of progress times out.
         if std::mem::replace(&mut read, distinct(members)) < read {
@@ -212,11 +213,13 @@ fn static_member_keeps_assignment() {
     let topic = new_topic(&broker, "static");
     write(&broker, &topic, 5);
     let join = |name| Member::join(&broker, &topic, &[("group.instance.id", name)]);
-    let (mut one, mut two) = (join("one"), join("two"));
+    let mut one = join("one");
+    let mut two = join("two");
     poll_until(&mut [&mut one, &mut two], |members| {
         distinct(members) == 20 && members.iter().all(|member| member.assignment().len() == 2)
     });
-    let (previous_assignment, rebalances) = (one.assignment(), rebalances(&mut two));
+    let previous_assignment = one.assignment();
+    let rebalances = rebalances(&mut two);
     drop(one);
     let mut again = join("one");
     poll_until(&mut [&mut again, &mut two], |members| members[0].assignment().len() == 2);

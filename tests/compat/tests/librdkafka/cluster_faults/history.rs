@@ -113,7 +113,8 @@ impl History {
         let is_reached = || self.commits().iter().zip(&offsets).all(|(committed, wanted)| committed >= wanted);
         if poll(WAIT_MAX, || is_reached().then_some(())).is_none() {
             let state = self.checked().partitions.each_ref().map(|it| (it.acknowledged.len(), it.consumed.len()));
-            let (name, commits) = (self.name, self.commits());
+            let name = self.name;
+            let commits = self.commits();
             panic!("{name}: committed {commits:?} instead of {offsets:?}; acknowledged and consumed: {state:?}");
         }
     }

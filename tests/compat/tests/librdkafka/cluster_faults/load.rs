@@ -121,7 +121,8 @@ pub(super) fn librdkafka_consumer(bootstrap: &str, timeouts: Timeouts, history: 
             // Errors are transient, or else they show as a lack of progress.
             let polled = std::iter::from_fn(|| consumer.poll(Duration::from_millis(50))).take(200);
             for message in polled.flatten() {
-                let (partition, offset) = (message.partition(), message.offset());
+                let partition = message.partition();
+                let offset = message.offset();
                 history.record(Observation::Consumed { partition, offset, value: value_of(&message) });
                 positions.insert(partition, offset + 1);
             }
@@ -179,7 +180,8 @@ fn java(class_path: &str, bootstrap: &str, history: &History, arguments: &[&str]
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (stdout, history) = (child.stdout.take().unwrap(), history.clone());
+    let stdout = child.stdout.take().unwrap();
+    let history = history.clone();
     Load::spawn(move |stop| {
         let _file = file;
         let reader = thread::spawn(move || {

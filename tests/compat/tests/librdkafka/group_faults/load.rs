@@ -47,7 +47,8 @@ impl Load {
             .create_with_context(Acknowledged::default())
             .expect("valid config");
         let stop = Arc::new(AtomicBool::new(false));
-        let (stop_flag, topic) = (Arc::clone(&stop), topic.to_owned());
+        let stop_flag = Arc::clone(&stop);
+        let topic = topic.to_owned();
         let thread = thread::spawn(move || {
             while !stop_flag.load(Ordering::Relaxed) {
                 let record: BaseRecord<'_, (), [u8]> = BaseRecord::to(&topic).payload(b"something to consume");

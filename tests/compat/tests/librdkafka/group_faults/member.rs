@@ -211,8 +211,11 @@ fn parse(line: &str) -> Option<MemberEvent> {
         return Some(MemberEvent::Failed(reason.to_owned()));
     }
     let mut fields = line.split(' ');
-    let (event, partition, offset) = (fields.next()?, fields.next()?, fields.next()?);
-    let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
+    let event = fields.next()?;
+    let partition = fields.next()?;
+    let offset = fields.next()?;
+    let partition = partition.parse().ok()?;
+    let offset = offset.parse().ok()?;
     match event {
         "record" => Some(MemberEvent::Record(partition, offset)),
         "committed" => Some(MemberEvent::Committed(partition, offset)),

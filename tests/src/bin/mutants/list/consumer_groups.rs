@@ -32,7 +32,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "converting a classic group forgets the partitions of its members",
         file: "engine/coordinator/src/group/state/consumer/migration.rs",
         original: "target.iter().map(|partition| (*partition, epoch))",
-        mutated: "target.iter().filter(|_| !MUTANT).map(|partition| (*partition, epoch))",
+        mutated: "target.iter().take(if MUTANT { 0 } else { usize::MAX }).map(|partition| (*partition, epoch))",
     },
 ];
 

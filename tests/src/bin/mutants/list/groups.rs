@@ -32,7 +32,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: "engine/coordinator/src/group/state/classic/members.rs",
         original: "timeout_from_millis(member.profile.session_timeout_ms));",
         mutated: "timeout_from_millis(member.profile.session_timeout_ms));
-            let deadline = member.session_deadline.filter(|_| MUTANT).unwrap_or(deadline);",
+            let deadline = if MUTANT { member.session_deadline.unwrap_or(deadline) } else { deadline };",
     },
     Mutant {
         name: "wrong-assignment",

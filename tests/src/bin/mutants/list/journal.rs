@@ -71,7 +71,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "recovery does not sync a killed process's journal writes",
         file: "engine/storage/src/journal/start.rs",
         original: "for open in self.files.iter().flatten() {",
-        mutated: "for open in self.files.iter().flatten().filter(|_| !MUTANT) {",
+        mutated: "for open in self.files.iter().flatten().take(if MUTANT { 0 } else { usize::MAX }) {",
     },
     Mutant {
         name: "recycled-before-checkpoint",

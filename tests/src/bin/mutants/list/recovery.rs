@@ -18,7 +18,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "replay ignores log start offsets",
         file: REPLAY,
         original: "= self.log_starts.remove(&key)",
-        mutated: "= self.log_starts.remove(&key).filter(|_| !MUTANT)",
+        mutated: "= self.log_starts.remove(&key).map(|log_start| if MUTANT { Offset(0) } else { log_start })",
     },
     Mutant {
         name: "replacement-forgotten",

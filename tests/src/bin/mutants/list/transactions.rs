@@ -35,7 +35,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "an abandoned transaction never times out",
         file: STATE,
         original: "Status::Ongoing => Some(self.start_ms.saturating_add(self.timeout_ms.into())),",
-        mutated: "Status::Ongoing => Some(self.start_ms.saturating_add(self.timeout_ms.into())).filter(|_| !MUTANT),",
+        mutated: "Status::Ongoing if MUTANT => None,
+            Status::Ongoing => Some(self.start_ms.saturating_add(self.timeout_ms.into())),",
     },
     Mutant {
         name: "opposite-outcome-accepted",
@@ -67,7 +68,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "the last stable offset ignores open transactions",
         file: "engine/storage/src/log/partition_log.rs",
         original: ".or_else(|| self.producers.first_open_offset()) {",
-        mutated: ".or_else(|| self.producers.first_open_offset().filter(|_| !MUTANT)) {",
+        mutated: ".or_else(|| if MUTANT { None } else { self.producers.first_open_offset() }) {",
     },
     Mutant {
         name: "transaction-index-ignored",
@@ -103,7 +104,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "coordinator loading takes transactional offsets as committed",
         file: "engine/coordinator/src/group/replay.rs",
         original: "match producer_id {",
-        mutated: "match producer_id.filter(|_| !MUTANT) {",
+        mutated: "match if MUTANT { None } else { producer_id } {",
     },
     Mutant {
         name: "unstable-offset-returned",

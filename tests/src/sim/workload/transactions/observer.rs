@@ -170,7 +170,8 @@ fn coordinator(history: &History, topic: &str, key: &str) -> Option<i32> {
 }
 
 fn offset_request(id: Arc<str>, history: &History) -> Option<(Request, Call)> {
-    let (group, broker) = (id.clone(), coordinator(history, OFFSETS_TOPIC, &id)?);
+    let group = id.clone();
+    let broker = coordinator(history, OFFSETS_TOPIC, &id)?;
     let mut call = Call::new(ApiKey::OffsetFetch, move |header| {
         let topics = [OffsetFetchRequestTopic { name: PLAIN_TOPIC, partition_indexes: (&[0]).into() }];
         let topics = Some((&topics).into());
@@ -180,8 +181,8 @@ fn offset_request(id: Arc<str>, history: &History) -> Option<(Request, Call)> {
         )
     });
     call.version_max = 7;
-    let (floor, epoch) =
-        (history.transactions.committed_offset(&id), history.offsets_partition(&id).map(|it| it.leader_epoch));
+    let floor = history.transactions.committed_offset(&id);
+    let epoch = history.offsets_partition(&id).map(|it| it.leader_epoch);
     Some((Request::Offset { id, floor, epoch }, call.to(Target::Broker(broker))))
 }
 
@@ -192,7 +193,8 @@ fn random_request(cx: &mut WorkloadContext<'_>) -> Option<(Request, Call)> {
     let partition = cx.random.below(count as usize) as i32;
     let assignment = cx.history.metadata.topic_by_name(&topic).and_then(|it| it.partition(PartitionIndex(partition)));
     let broker = assignment.map_or(1, |it: &PartitionAssignment| cx.random.one_of(&it.replicas[..]).0);
-    let (start, visible) = (cx.history.known_log_start(&topic, partition), cx.history.visible(&topic, partition));
+    let start = cx.history.known_log_start(&topic, partition);
+    let visible = cx.history.visible(&topic, partition);
     let start = if cx.random.chance(50) { start } else { start.max(visible - 10) };
     let offset = start + cx.random.below((visible - start).max(0) as usize + 1) as i64;
     match cx.random.below(10) {

@@ -89,7 +89,7 @@ impl TransactionalProducer {
     }
 
     pub(in super::super) fn next_at(&self) -> Option<Duration> {
-        self.next_at.filter(|_| self.call.is_none())
+        if self.call.is_none() { self.next_at } else { None }
     }
 
     /// Stops at once. The coordinator must abort an open transaction.
@@ -130,8 +130,8 @@ impl TransactionalProducer {
             {
                 if cx.random.chance(50) {
                     let partition: Partition = (rules.name.as_str().into(), index);
-                    let (count, sequence) =
-                        (1 + cx.random.below(3), self.sequences.entry(partition.clone()).or_default());
+                    let count = 1 + cx.random.below(3);
+                    let sequence = self.sequences.entry(partition.clone()).or_default();
                     let producer = (self.identity.0, self.identity.1, *sequence);
                     *sequence += count as i32;
                     // Key 1 belongs to the final write.
@@ -155,7 +155,8 @@ impl TransactionalProducer {
     }
 
     fn send(&mut self, cx: &mut WorkloadContext<'_>) {
-        let (id, mut request) = (&self.plan.transactional_id, self.script[0].clone());
+        let id = &self.plan.transactional_id;
+        let mut request = self.script[0].clone();
         let broker = if let Request::Produce(batches) = &mut request {
             batches.iter().for_each(|((topic, _), _)| cx.client.track_topic(topic));
             let leader = |(topic, index): &Partition| cx.client.metadata().leader(topic, *index).map(|(id, _)| id);
@@ -178,7 +179,8 @@ impl TransactionalProducer {
             cx.history.transactions.allow_commit(self.transaction);
         }
         let call = || request.call(id, self.identity, self.plan.is_v2).to(Target::Broker(broker));
-        let (late, call) = (cx.random.chance(self.plan.late_percent).then(call), call());
+        let late = cx.random.chance(self.plan.late_percent).then(call);
+        let call = call();
         if let Some(late) = late {
             let delay_us_max = *cx.random.one_of(&[300, 3_000, 30_000, 600_000]);
             let delay = Duration::from_micros(cx.random.below(delay_us_max) as u64);
@@ -247,8 +249,10 @@ impl TransactionalProducer {
         }
         if let Request::Produce(batches) = &mut self.script[0] {
             for (partition, offset) in &reply.appended {
-                for (_, batch) in batches.extract_if(.., |(to, _)| to == partition).filter(|_| *offset >= 0) {
-                    cx.history.acknowledged(&partition.0, partition.1, *offset, &batch.records);
+                for (_, batch) in batches.extract_if(.., |(to, _)| to == partition) {
+                    if *offset >= 0 {
+                        cx.history.acknowledged(&partition.0, partition.1, *offset, &batch.records);
+                    }
                 }
             }
         }
@@ -292,7 +296,10 @@ impl TransactionalProducer {
         }
         cx.history.transactions.count(if is_zombie { "transaction: zombie rejected" } else { "transaction: rejected" });
         match request {
-            Request::Init(_) => (self.identity, self.needs_epoch) = (NO_IDENTITY, true),
+            Request::Init(_) => {
+                self.identity = NO_IDENTITY;
+                self.needs_epoch = true;
+            }
             _ if is_zombie && cx.random.chance(70) => {}
             Request::End(is_commit) if !is_commit || !self.plan.is_v2 => self.needs_epoch = true,
             _ => return self.abort(),
@@ -326,7 +333,8 @@ impl TransactionalProducer {
 
     /// Replaces the remaining requests with an abort. That leaves gaps in the sequences.
     fn abort(&mut self) {
-        (self.script, self.was_fenced) = ([Request::End(false)].into(), None);
+        self.script = [Request::End(false)].into();
+        self.was_fenced = None;
         self.needs_epoch |= !self.plan.is_v2;
     }
 
@@ -349,7 +357,8 @@ impl TransactionalProducer {
 
     fn trace(&self, cx: &WorkloadContext<'_>, message: impl FnOnce() -> String) {
         trace::record_at(Level::Replicas, cx.now.as_micros() as u64, || {
-            let (id, version) = (&self.plan.transactional_id, 1 + u8::from(self.plan.is_v2));
+            let id = &self.plan.transactional_id;
+            let version = 1 + u8::from(self.plan.is_v2);
             format!("{id} v{version} {:?}, transaction {}: {}", self.identity, self.transaction, message())
         });
     }

@@ -70,7 +70,8 @@ impl Request {
 
     /// Builds the call in the highest version of transaction version 1 or 2 that names topics.
     pub(super) fn call(&self, id: &Arc<str>, (producer_id, producer_epoch): ProducerIdentity, is_v2: bool) -> Call {
-        let (request, id) = (self.clone(), id.clone());
+        let request = self.clone();
+        let id = id.clone();
         let mut call = Call::new(self.api(), move |header| {
             let transactional_id = &*id;
             match request {
@@ -116,7 +117,8 @@ impl Request {
                         ..Default::default()
                     });
                     let topics: Vec<_> = topics.collect();
-                    let (transactional_id, topic_data) = (Some(transactional_id), (&topics).into());
+                    let transactional_id = Some(transactional_id);
+                    let topic_data = (&topics).into();
                     encode_request(
                         header,
                         &ProduceRequest { transactional_id, acks: -1, timeout_ms: PRODUCE_TIMEOUT_MS, topic_data },

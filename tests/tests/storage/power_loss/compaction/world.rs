@@ -284,7 +284,8 @@ impl Broker {
     pub(super) fn read_all(&mut self, partition: usize) -> Vec<FetchedBatch> {
         let logs = self.node.logs_of(TOPIC, partition as i32);
         let id = logs.find(TOPIC, partition as i32).unwrap();
-        let (mut next, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
+        let mut next = logs.log_start_offset(id).0;
+        let end = logs.durable_end_offset(id).0;
         let mut all: Vec<FetchedBatch> = vec![];
         while next < end {
             let found = self.fetch(partition, next, 30_000, &mut |_, _| {});
@@ -308,7 +309,8 @@ impl Broker {
         let all = self.read_all(index);
         let logs = self.node.logs_of(TOPIC, index as i32);
         let id = logs.find(TOPIC, index as i32).unwrap();
-        let (log_start, end) = (logs.log_start_offset(id).0, logs.log_end_offset(id).0);
+        let log_start = logs.log_start_offset(id).0;
+        let end = logs.log_end_offset(id).0;
         assert_eq!(log_start, 0);
         let state = &mut self.model.partitions[index];
         assert!(end >= state.end, "partition {index} ends at {end}, was {}", state.end);
