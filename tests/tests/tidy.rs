@@ -1,11 +1,11 @@
 //! Static checks of the repository: layering of crates and shard modules, use of `std`, `unsafe` and the I/O runtime,
-//! file names, and the dependency policy in `deny.toml`.
+//! import cycles, compressed statements, file names, and the dependency policy in `deny.toml`.
 //!
 //! Each rule is a pure function that returns its violations, so that a self-test can show that it fires.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -124,6 +124,9 @@ const CRATES: &[(&str, &[&str])] = &[
 const SHARD_LAYERS: &str =
     "purgatory fetch_session quota security telemetry context handlers server shard node recovery";
 
+/// The top-level directories of the broker and its libraries. The files of their crates must not form import cycles.
+const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/"];
+
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
 const SANS_IO: &[&str] = &[
     "wire",
@@ -192,25 +195,102 @@ fn check_path(path: &str) -> Option<String> {
     path.split(['/', '.']).find(|part| VAGUE_NAMES.contains(part)).map(|part| format!("{path}: `{part}` is too vague"))
 }
 
-fn check_source(path: &str, text: &str) -> Vec<String> {
+/// The path of a module or item within its crate.
+type ItemPath = Vec<String>;
+
+/// Returns the crate directory and the module of a file. The directory is empty for a file outside `src`.
+fn locate(path: &str) -> (&str, Vec<&str>) {
     let (dir, file) = path.split_once("/src/").unwrap_or(("", path));
-    let mut scan = Scan { path, dir, violations: Vec::new() };
-    if SANS_IO.contains(&dir) && file == "lib.rs" {
+    let parts = file.trim_end_matches(".rs").split('/');
+    (dir, parts.filter(|part| !["mod", "lib"].contains(part)).collect())
+}
+
+fn scan<'a>(path: &'a str, text: &str) -> Scan<'a> {
+    let (dir, module) = locate(path);
+    let in_test = module.iter().any(|part| matches!(*part, "tests" | "testing") || part.ends_with("_tests"));
+    let mut scan = Scan { path, dir, violations: Vec::new(), imports: Vec::new() };
+    scan.visit(text.parse().unwrap_or_else(|error| panic!("{path}: {error}")), &module, in_test);
+    scan
+}
+
+fn check_source(path: &str, text: &str) -> Vec<String> {
+    let (dir, module) = locate(path);
+    let mut violations = scan(path, text).violations;
+    if SANS_IO.contains(&dir) && module.is_empty() {
         for attribute in ["#![no_std]", if dir == "wire" { "#![deny(unsafe_code)]" } else { "#![forbid(unsafe_code)]" }]
         {
             if !text.lines().any(|line| line == attribute) {
-                scan.violations.push(format!("{path}: missing {attribute}"));
+                violations.push(format!("{path}: missing {attribute}"));
             }
         }
     }
-    let module: Vec<_> =
-        file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib"].contains(part)).collect();
     if dir == "engine/shard" && module.first().is_some_and(|top| layer(top).is_none() && *top != "tests") {
-        scan.violations.push(format!("{path}: add this module to SHARD_LAYERS"));
+        violations.push(format!("{path}: add this module to SHARD_LAYERS"));
     }
-    let in_test = module.iter().any(|part| matches!(*part, "tests" | "testing") || part.ends_with("_tests"));
-    scan.visit(text.parse().unwrap_or_else(|error| panic!("{path}: {error}")), &module, in_test);
-    scan.violations
+    violations
+}
+
+/// Reports the imports that are part of a cycle between files, given their texts by path. Imports in tests, and those
+/// between a module and its own descendants, do not count.
+fn check_cycles(sources: &BTreeMap<&str, String>) -> Vec<String> {
+    let files: BTreeMap<_, _> = sources.keys().map(|path| (locate(path), *path)).collect();
+    let mut edges: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for ((dir, module), path) in &files {
+        let targets = edges.entry(path).or_default();
+        for import in scan(path, &sources[path]).imports {
+            // An item belongs to the file with the longest matching module path.
+            let mut target: Vec<_> = import.iter().map(String::as_str).collect();
+            while !target.is_empty() && !files.contains_key(&(*dir, target.clone())) {
+                target.pop();
+            }
+            if !target.starts_with(module) && !module.starts_with(&target) {
+                targets.insert(files[&(*dir, target)]);
+            }
+        }
+    }
+
+    let mut violations = Vec::new();
+    for (path, targets) in &edges {
+        for target in targets.iter().filter(|target| reaches(&edges, target, path)) {
+            violations.push(format!("{path}: import cycle through {target}"));
+        }
+    }
+    violations
+}
+
+fn reaches(edges: &BTreeMap<&str, BTreeSet<&str>>, from: &str, to: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![from];
+    while let Some(file) = pending.pop() {
+        if seen.insert(file) {
+            pending.extend(&edges[file]);
+        }
+    }
+    seen.contains(to)
+}
+
+/// Resolves the path or `use` tree that starts at `tokens[0]`, relative to `base`.
+fn resolve(tokens: &[TokenTree], mut base: ItemPath) -> Vec<ItemPath> {
+    match tokens.first() {
+        Some(TokenTree::Group(list)) => {
+            let list: Vec<_> = list.stream().into_iter().collect();
+            return list.split(|token| word(token) == ",").flat_map(|tree| resolve(tree, base.clone())).collect();
+        }
+        Some(segment) if word(segment) == "crate" => base.clear(),
+        Some(segment) if word(segment) == "super" => _ = base.pop(),
+        Some(segment) => base.push(word(segment)),
+        None => return Vec::new(),
+    }
+    match &tokens[1..] {
+        [first, second, rest @ ..] if word(first) == ":" && word(second) == ":" => resolve(rest, base),
+        _ => vec![base],
+    }
+}
+
+/// Returns whether the token is a list in parentheses. A single expression is not.
+fn is_tuple(token: &TokenTree) -> bool {
+    let TokenTree::Group(group) = token else { return false };
+    group.delimiter() == Delimiter::Parenthesis && group.stream().into_iter().any(|token| word(&token) == ",")
 }
 
 fn layer(module: &str) -> Option<usize> {
@@ -222,6 +302,8 @@ struct Scan<'a> {
     path: &'a str,
     dir: &'a str,
     violations: Vec<String>,
+    /// The paths that start with `crate` or `super`, outside tests.
+    imports: Vec<ItemPath>,
 }
 
 impl Scan<'_> {
@@ -244,9 +326,17 @@ impl Scan<'_> {
                     if self.dir == "engine/shard" && !in_test {
                         self.check_import(&tokens[i..], &words[i..], module);
                     }
+                    // `pub(in path)` imports nothing, and a `super` after `::` continues a path.
+                    let starts_path = matches!(words[i..], ["crate" | "super", ":", ":", ..])
+                        && !matches!(before, ["in"] | [.., ":", ":"]);
+                    if starts_path && !in_test {
+                        self.imports.extend(resolve(&tokens[i..], module.iter().map(ToString::to_string).collect()));
+                    }
                 }
                 _ => {}
             }
+            self.check_packed_assignment(&tokens, &words, i);
+            self.check_filter(&tokens[i..], &words[i..]);
             let is_item =
                 |from: usize| words[from..i].iter().any(|word| ["fn", "impl", "struct", "type"].contains(word));
             match words[i] {
@@ -267,6 +357,29 @@ impl Scan<'_> {
         };
         if forbidden {
             self.report(token, &format!("`{name}` is not allowed here"));
+        }
+    }
+
+    /// Rejects `(a, b) = (x, y)` at `tokens[i]`, with or without `let` and a type. `if let` compares, so it is allowed.
+    fn check_packed_assignment(&mut self, tokens: &[TokenTree], words: &[&str], i: usize) {
+        let starts_statement = matches!(words[..i], [] | [.., ";" | "{}" | "let"] | [.., "=", ">"]);
+        if !starts_statement || !is_tuple(&tokens[i]) {
+            return;
+        }
+        let equals = if words[i..].starts_with(&["()", ":", "()"]) { i + 3 } else { i + 1 };
+        let ends_statement = matches!(words[equals..], ["=", "()"] | ["=", "()", ";" | ",", ..]);
+        if ends_statement && is_tuple(&tokens[equals + 1]) {
+            self.report(&tokens[i], "write one assignment per statement");
+        }
+    }
+
+    /// Rejects a call of `filter` at `tokens[0]` whose closure ignores its argument.
+    fn check_filter(&mut self, tokens: &[TokenTree], words: &[&str]) {
+        let ([".", "filter", "()", ..], [_, name, TokenTree::Group(arguments), ..]) = (words, tokens) else { return };
+        let closure: Vec<_> = arguments.stream().into_iter().map(|token| word(&token)).collect();
+        let closure = closure.concat();
+        if closure.trim_start_matches("move").starts_with("|_|") {
+            self.report(name, "use `if` instead of a filter that ignores its argument");
         }
     }
 
@@ -350,6 +463,19 @@ fn sources() {
 }
 
 #[test]
+fn import_cycles() {
+    let files = files("");
+    let mut sources = BTreeMap::new();
+    for path in &files {
+        if ACYCLIC.iter().any(|prefix| path.starts_with(prefix)) && path.contains("/src/") && path.ends_with(".rs") {
+            sources.insert(path.as_str(), read(path));
+        }
+    }
+    assert!(sources.contains_key("engine/shard/src/lib.rs"));
+    assert_clean(check_cycles(&sources));
+}
+
+#[test]
 fn manifests() {
     fn dir(path: &Value) -> Option<&str> {
         Some(Path::new(path.as_str()?).strip_prefix(root()).unwrap().to_str()?.trim_end_matches("/Cargo.toml"))
@@ -402,6 +528,49 @@ fn detects_upward_imports() {
     }
     let path = "engine/shard/src/quota/mod.rs";
     assert_eq!(check_source(path, "\nuse super::server;"), [format!("{path}:2: upward import: quota -> server")]);
+}
+
+#[test]
+fn detects_import_cycles() {
+    // `a` imports its child `a::x`, which imports `b`, which imports `c`.
+    let check = |source: &str| {
+        check_cycles(&BTreeMap::from([
+            ("wire/src/a.rs", "mod x; use crate::a::x::X;".to_owned()),
+            ("wire/src/a/x.rs", "use super::A; use super::super::b::B;".to_owned()),
+            ("wire/src/b/mod.rs", "use crate::{Root, c::C};".to_owned()),
+            ("wire/src/c.rs", source.to_owned()),
+            ("wire/tls/src/c.rs", "use crate::b::B;".to_owned()),
+        ]))
+    };
+    for (source, count) in [
+        ("use super::b::*;", 2),
+        ("use crate::{a::{A, x::{self, X}}};", 3),
+        ("struct C { b: crate::b::B }", 2),
+        ("fn f() { for b in crate::b::all::<u8>() {} }", 2),
+        ("mod inner { use super::super::b::B; }", 2),
+        ("mod inner { use super::b::B; }", 0),
+        ("use crate::a::A; // crate::b::B", 0),
+        ("#[cfg(test)] mod tests { use crate::b::B; }", 0),
+    ] {
+        assert_eq!(check(source).len(), count, "{source}");
+    }
+    assert_eq!(check("use crate::b;")[1], "wire/src/c.rs: import cycle through wire/src/b/mod.rs");
+}
+
+#[test]
+fn detects_compressed_statements() {
+    for (body, count) in [
+        ("let (a, mut b) = (1, 2);", 1),
+        ("let (a, b): (u8, Vec<u8>) = (1, vec![]);", 1),
+        ("(self.a, self.b) = (1, 2); if c {} (a, b) = (b, a)", 2),
+        ("match c { 0 => (a, b) = (1, 2), _ => {} }", 1),
+        ("let (a, b) = pair(); let pair = (a, b); let (a, b) = (*pair); let (a, b) = (1, 2).into();", 0),
+        ("let (Some(a), Some(b)) = (a, b) else { return }; if let (1, 2) = (a, b) {} (a, b) == (1, 2)", 0),
+        ("a.filter(|_| b).filter(move |_| c)", 2),
+        ("a.filter(|it| it.b).filter(|(_, b)| *b).map(|_| c)", 0),
+    ] {
+        assert_eq!(check_source("tools/src/a.rs", &format!("fn f() {{ {body} }}")).len(), count, "{body}");
+    }
 }
 
 #[test]
