@@ -3,8 +3,8 @@
 //! The page is self-contained, well-formed XML, and works without JavaScript. A run has the same line style in every
 //! chart. All text from results must go through `Escaped`.
 //!
-//! The SVG is generated directly because plotting crates fix colours and font metrics, whereas these charts follow the
-//! page's CSS.
+//! `plotters` lays out the line charts and draws their axes. Colours and fonts come from the page's CSS, so that they
+//! follow the light or dark theme.
 
 mod axis;
 mod bars;

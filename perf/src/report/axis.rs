@@ -1,13 +1,29 @@
-//! Chart axis scales and ticks.
+//! Chart axes, as coordinates for `plotters`.
+
+use std::ops::Range;
+
+use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
+use plotters::coord::types::RangedCoordf64;
 
 use crate::number;
 
 /// Max/min ratio at which an axis becomes logarithmic.
 const LOGARITHMIC_FROM: f64 = 25.0;
-/// Approximate number of ticks.
-const TICKS: f64 = 5.0;
+/// A logarithmic axis with fewer powers of ten than this also has ticks at twice and five times each power.
+const SPARSE_TICKS_FROM: f64 = 4.0;
+/// Space beyond the extreme values of a logarithmic axis, in powers of ten.
+const LOGARITHMIC_MARGIN: f64 = 0.1;
 
-/// An axis from `low` to `high`.
+/// How values are placed on an axis and labelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scale {
+    Linear,
+    Logarithmic,
+    /// Evenly spaced nines. Values are log10(1 / (1 - percentile)).
+    Percentile,
+}
+
+/// An axis from `low` to `high`. One type serves all scales, so that the drawing code is compiled once.
 #[derive(Clone, Debug)]
 pub(super) struct Axis {
     /// Label, including the unit.
@@ -15,28 +31,20 @@ pub(super) struct Axis {
     /// Bounds; log10 of the values on a logarithmic axis.
     pub(super) low: f64,
     pub(super) high: f64,
-    pub(super) logarithmic: bool,
-    /// Tick positions (0 to 1) and labels.
-    pub(super) ticks: Vec<(f64, String)>,
+    pub(super) scale: Scale,
 }
 
 impl Axis {
-    /// Linear axis from zero to the first tick that covers all values.
+    /// Linear axis from zero to slightly above the largest value.
     pub(super) fn linear(title: &str, values: impl Iterator<Item = f64>) -> Self {
-        let largest = Some(values.fold(0.0, f64::max)).filter(|largest| *largest > 0.0).unwrap_or(1.0);
-        let step = step(largest);
-        let count = (largest / step - 1e-9).ceil().max(1.0);
-        let ticks = (0..=count as u32).map(|i| (f64::from(i) / count, number::short(f64::from(i) * step))).collect();
-        Self { title: title.to_owned(), low: 0.0, high: count * step, logarithmic: false, ticks }
+        let largest = values.fold(0.0, f64::max);
+        let high = if largest > 0.0 { largest * 1.05 } else { 1.0 };
+        Self { title: title.to_owned(), low: 0.0, high, scale: Scale::Linear }
     }
 
     /// Time axis that ends at the largest value.
     pub(super) fn time(title: &str, values: impl Iterator<Item = f64>) -> Self {
-        let end = values.fold(0.0, f64::max).max(1e-3);
-        let step = step(end);
-        let ticks = (0..=(end / step + 1e-9) as u32).map(|i| f64::from(i) * step);
-        let ticks = ticks.map(|value| (value / end, number::short(value))).collect();
-        Self { title: title.to_owned(), low: 0.0, high: end, logarithmic: false, ticks }
+        Self { title: title.to_owned(), low: 0.0, high: values.fold(1e-3, f64::max), scale: Scale::Linear }
     }
 
     /// Linear axis, or logarithmic if the values span a wide range.
@@ -46,86 +54,102 @@ impl Axis {
         if !smallest.is_finite() || largest / smallest < LOGARITHMIC_FROM {
             return Self::linear(title, values);
         }
-        let mut low = step_down(smallest);
-        let mut high = step_up(largest);
-        low = low.log10();
-        high = high.log10();
-        let between = (low.floor() as i32..=high.ceil() as i32).flat_map(|power| {
-            let factors: &[f64] = if high - low < 4.0 { &[1.0, 2.0, 5.0] } else { &[1.0] };
-            factors.iter().map(move |factor| factor * 10_f64.powi(power))
-        });
-        let ticks = between.map(|value| ((value.log10() - low) / (high - low), number::short(value)));
-        let ticks = ticks.filter(|(position, _)| (-1e-9..=1.0 + 1e-9).contains(position)).collect();
-        Self { title: format!("{title}, logarithmic"), low, high, logarithmic: true, ticks }
+        Self {
+            title: format!("{title}, logarithmic"),
+            low: smallest.log10() - LOGARITHMIC_MARGIN,
+            high: largest.log10() + LOGARITHMIC_MARGIN,
+            scale: Scale::Logarithmic,
+        }
     }
 
-    /// Percentile axis with evenly spaced nines. Values are log10(1 / (1 - percentile)).
+    /// Percentile axis that reaches at least 90%.
     pub(super) fn percentiles(values: impl Iterator<Item = f64>) -> Self {
-        let high = values.fold(1.0, f64::max);
-        let nines = (1..=high as usize).map(|nines| {
-            let digits = nines.saturating_sub(2);
-            (nines as f64, format!("{:.digits$}%", 100.0 - 100.0 * 10_f64.powi(-(nines as i32))))
-        });
-        let ticks = [(0.0, "0%".to_owned()), (2_f64.log10(), "50%".to_owned())].into_iter().chain(nines);
-        let ticks = ticks.map(|(position, label)| (position / high, label)).collect();
-        Self { title: "percentile".to_owned(), low: 0.0, high, logarithmic: false, ticks }
+        Self { title: "percentile".to_owned(), low: 0.0, high: values.fold(1.0, f64::max), scale: Scale::Percentile }
     }
 
-    /// Maps a value to a position from 0 to 1.
-    pub(super) fn position(&self, value: f64) -> f64 {
-        let value = if self.logarithmic { value.max(f64::MIN_POSITIVE).log10() } else { value };
-        ((value - self.low) / (self.high - self.low)).clamp(0.0, 1.0)
+    /// Formats the value of a tick.
+    pub(super) fn label(&self, value: f64) -> String {
+        if self.scale != Scale::Percentile {
+            return number::short(value);
+        }
+        let digits = (value as usize).saturating_sub(2);
+        format!("{:.digits$}%", 100.0 - 100.0 * 10_f64.powf(-value))
+    }
+
+    /// The logarithmic coordinate of `plotters` can leave an axis with a single tick, because it has only powers of ten.
+    fn logarithmic_ticks(&self) -> Vec<f64> {
+        let factors: &[f64] = if self.high - self.low < SPARSE_TICKS_FROM { &[1.0, 2.0, 5.0] } else { &[1.0] };
+        let mut ticks = Vec::new();
+        for power in self.low.floor() as i32..=self.high.floor() as i32 {
+            ticks.extend(factors.iter().map(|factor| factor * 10_f64.powi(power)));
+        }
+        ticks.retain(|tick| self.range().contains(tick));
+        ticks
     }
 }
 
-/// Tick spacing: 1, 2 or 5 times a power of ten.
-fn step(largest: f64) -> f64 {
-    step_up(largest / TICKS * 0.8)
-}
+impl Ranged for Axis {
+    type FormatOption = DefaultFormatting;
+    type ValueType = f64;
 
-/// Rounds up within the series 1, 2, 5, 10, 20, ...
-fn step_up(value: f64) -> f64 {
-    let power = 10_f64.powf(value.log10().floor());
-    let factor = [1.0, 2.0, 5.0].into_iter().find(|factor| factor * power >= value * (1.0 - 1e-9));
-    factor.unwrap_or(10.0) * power
-}
+    fn map(&self, value: &f64, pixels: (i32, i32)) -> i32 {
+        let value = if self.scale == Scale::Logarithmic { value.max(f64::MIN_POSITIVE).log10() } else { *value };
+        RangedCoordf64::from(self.low..self.high).map(&value.clamp(self.low, self.high), pixels)
+    }
 
-/// Rounds down within the same series.
-fn step_down(value: f64) -> f64 {
-    let power = 10_f64.powf(value.log10().floor());
-    let factor = [5.0, 2.0].into_iter().find(|factor| factor * power <= value * (1.0 + 1e-9));
-    factor.unwrap_or(1.0) * power
+    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        if hint.max_num_points() == 0 {
+            return Vec::new();
+        }
+        match self.scale {
+            Scale::Linear => RangedCoordf64::from(self.range()).key_points(hint),
+            Scale::Logarithmic => self.logarithmic_ticks(),
+            Scale::Percentile => {
+                let median = 2_f64.log10();
+                [0.0, median].into_iter().chain((1..=self.high as u32).map(f64::from)).collect()
+            }
+        }
+    }
+
+    fn range(&self) -> Range<f64> {
+        match self.scale {
+            Scale::Logarithmic => 10_f64.powf(self.low)..10_f64.powf(self.high),
+            Scale::Linear | Scale::Percentile => self.low..self.high,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn label(axis: &Axis) -> Vec<&str> {
-        axis.ticks.iter().map(|(_, label)| label.as_str()).collect()
+    const PIXELS: (i32, i32) = (0, 900);
+
+    fn labels(axis: &Axis) -> Vec<String> {
+        axis.key_points(8_usize).into_iter().map(|value| axis.label(value)).collect()
     }
 
     #[test]
     fn ticks_are_round_numbers() {
         let axis = Axis::linear("records/s", [0.0, 1_230_000.0].into_iter());
-        assert_eq!(label(&axis), ["0", "200k", "400k", "600k", "800k", "1M", "1.2M", "1.4M"]);
-        assert_eq!(axis.position(700_000.0), 0.5);
-        assert_eq!(label(&Axis::linear("ms", [].into_iter())), ["0", "0.2", "0.4", "0.6", "0.8", "1"]);
-        assert_eq!(label(&Axis::time("s", [59.0].into_iter())), ["0", "10", "20", "30", "40", "50"]);
+        assert_eq!(labels(&axis), ["0", "200k", "400k", "600k", "800k", "1M", "1.2M"]);
+        assert_eq!(labels(&Axis::linear("ms", [].into_iter()))[..3], ["0", "0.2", "0.4"]);
+        assert_eq!(labels(&Axis::time("s", [59.0].into_iter())), ["0", "10", "20", "30", "40", "50"]);
+        assert_eq!(Axis::time("s", [60.0].into_iter()).map(&30.0, PIXELS), 450);
     }
 
     #[test]
     fn wide_range_is_logarithmic() {
-        let axis = Axis::fitting("ms", [0.21, 16.0].into_iter());
-        assert_eq!(label(&axis), ["0.2", "0.5", "1", "2", "5", "10", "20"]);
-        assert!((axis.position(2.0) - 0.5).abs() < 1e-9 && axis.position(0.0) == 0.0);
-        assert!(!Axis::fitting("ms", [1.0, 5.0].into_iter()).logarithmic);
+        let axis = Axis::fitting("ms", [0.2, 20.0].into_iter());
+        assert_eq!(labels(&axis), ["0.2", "0.5", "1", "2", "5", "10", "20"]);
+        assert_eq!([0.0, 2.0].map(|value| axis.map(&value, PIXELS)), [0, 450]);
+        assert_eq!(Axis::fitting("ms", [1.0, 5.0].into_iter()).scale, Scale::Linear);
     }
 
     #[test]
     fn nines_are_evenly_spaced() {
         let axis = Axis::percentiles([4.5].into_iter());
-        assert_eq!(label(&axis), ["0%", "50%", "90%", "99%", "99.9%", "99.99%"]);
-        assert!((axis.ticks[3].0 - 2.0 / 4.5).abs() < 1e-9);
+        assert_eq!(labels(&axis), ["0%", "50%", "90%", "99%", "99.9%", "99.99%"]);
+        assert_eq!([1.0, 2.0, 3.0].map(|nines| axis.map(&nines, PIXELS)), [200, 400, 600]);
     }
 }

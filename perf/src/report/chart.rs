@@ -1,21 +1,21 @@
 //! SVG line chart, styled by the page's CSS.
 
 use std::fmt::Write as _;
+use std::io;
 
-use super::axis::Axis;
+use plotters::drawing::DrawingAreaErrorKind;
+use plotters::prelude::{ChartBuilder, IntoDrawingArea, SVGBackend, TRANSPARENT};
+
+use super::axis::{Axis, Scale};
 use super::{COLOURS, Escaped, line_style};
 
 /// Size of the view box.
-const WIDTH: f64 = 960.0;
-const HEIGHT: f64 = 380.0;
+const WIDTH: u32 = 960;
+const HEIGHT: u32 = 380;
 /// Height of timelines and cost curves.
-const HEIGHT_OVER_TIME: f64 = 300.0;
-/// Bounds of the plot area.
-const LEFT: f64 = 62.0;
-const RIGHT: f64 = 940.0;
-const TOP: f64 = 30.0;
-/// Bottom margin.
-const BELOW: f64 = 50.0;
+const HEIGHT_OVER_TIME: u32 = 300;
+/// Maximum number of ticks on a linear axis.
+const TICKS_MAX: usize = 8;
 
 /// One data series.
 pub(super) struct Line {
@@ -69,87 +69,83 @@ impl Chart {
                 Escaped(&line.name)
             );
         }
-        let x = &self.x;
-        let y = &self.y;
-        let height = self.height();
-        let bottom = self.bottom();
-        let _ = write!(
-            html,
-            "</ul>\n<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\" \
-             data-area=\"{LEFT} {RIGHT} {TOP} {bottom}\" data-x=\"{} {}\" data-y=\"{} {}\" data-x-kind=\"{}\" \
-             data-y-kind=\"{}\">\n",
-            x.low,
-            x.high,
-            y.low,
-            y.high,
-            match self.x_kind {
-                XAxisKind::Percentile => "percentile",
-                XAxisKind::Time => "time",
-                XAxisKind::Setting if x.logarithmic => "logarithmic",
-                XAxisKind::Setting => "linear",
-            },
-            if y.logarithmic { "logarithmic" } else { "linear" },
-        );
-        self.axes(&mut html);
-        for line in &self.lines {
-            self.line(&mut html, line);
-        }
-        html + "</svg>\n</figure>\n"
+        html += "</ul>\n";
+        html += &self.svg().expect("drawing into a String cannot fail");
+        html + "</figure>\n"
     }
 
-    fn height(&self) -> f64 {
-        if self.x_kind == XAxisKind::Percentile { HEIGHT } else { HEIGHT_OVER_TIME }
-    }
-
-    fn bottom(&self) -> f64 {
-        self.height() - BELOW
-    }
-
-    fn axes(&self, svg: &mut String) {
-        let bottom = self.bottom();
-        for (position, label) in &self.y.ticks {
-            let y = bottom - position * (bottom - TOP);
-            let _ = write!(svg, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>");
-            let _ = writeln!(svg, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>", LEFT - 8.0, y + 4.5);
-        }
-        for (position, label) in &self.x.ticks {
-            let x = LEFT + position * (RIGHT - LEFT);
-            let _ = write!(svg, "<path class=\"grid\" d=\"M{x:.1} {TOP}V{}\"/>", bottom + 5.0);
-            let _ = writeln!(svg, "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{label}</text>", bottom + 21.0);
-        }
-        let _ = writeln!(
-            svg,
-            "<path class=\"axis\" d=\"M{LEFT} {bottom}H{RIGHT}\"/><text class=\"unit\" x=\"4\" y=\"14\">{}</text>\
-             <text class=\"unit\" x=\"{RIGHT}\" y=\"{}\" text-anchor=\"end\">{}</text>",
-            Escaped(&self.y.title),
-            self.height() - 8.0,
-            Escaped(&self.x.title)
-        );
-    }
-
-    fn line(&self, svg: &mut String, line: &Line) {
-        let bottom = self.bottom();
-        let position = |&(x, y): &(f64, f64)| {
-            (LEFT + self.x.position(x) * (RIGHT - LEFT), bottom - self.y.position(y) * (bottom - TOP))
+    /// Draws the plot. `hover.js` reads the `data-` attributes.
+    fn svg(&self) -> Result<String, DrawingAreaErrorKind<io::Error>> {
+        let height = if self.x_kind == XAxisKind::Percentile { HEIGHT } else { HEIGHT_OVER_TIME };
+        let mut document = String::new();
+        let mut lines = String::new();
+        let (columns, rows) = {
+            let area = SVGBackend::with_string(&mut document, (WIDTH, height)).into_drawing_area();
+            let mut chart = ChartBuilder::on(&area)
+                .margin_top(12)
+                .margin_right(20)
+                .x_label_area_size(50)
+                .y_label_area_size(76)
+                .build_cartesian_2d(self.x.clone(), self.y.clone())?;
+            chart
+                .configure_mesh()
+                .max_light_lines(0)
+                .axis_style(TRANSPARENT)
+                .x_labels(TICKS_MAX)
+                .y_labels(TICKS_MAX)
+                .x_label_formatter(&|value| self.x.label(*value))
+                .y_label_formatter(&|value| self.y.label(*value))
+                .x_desc(&self.x.title)
+                .y_desc(&self.y.title)
+                .draw()?;
+            for line in &self.lines {
+                let pixels: Vec<_> = line.points.iter().map(|point| chart.backend_coord(point)).collect();
+                self.write_line(&mut lines, line, &pixels);
+            }
+            area.present()?;
+            chart.plotting_area().get_pixel_range()
         };
-        let points =
-            line.points.iter().map(position).map(|(x, y)| format!("{x:.1},{y:.1}")).collect::<Vec<_>>().join(" ");
+
+        // The root element is replaced, because `plotters` cannot add attributes to it.
+        let (_, axes) = document.split_once('>').expect("the document has a root element");
+        let axes = axes.trim_end().trim_end_matches("</svg>");
+        let x_kind = match self.x_kind {
+            XAxisKind::Percentile => "percentile",
+            XAxisKind::Time => "time",
+            XAxisKind::Setting if self.x.scale == Scale::Logarithmic => "logarithmic",
+            XAxisKind::Setting => "linear",
+        };
+        let y_kind = if self.y.scale == Scale::Logarithmic { "logarithmic" } else { "linear" };
+        let title = Escaped(&self.title);
+        let area = format!("{} {} {} {}", columns.start, columns.end - 1, rows.start, rows.end - 1);
+        Ok(format!(
+            "<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\" \
+             data-area=\"{area}\" data-x=\"{} {}\" data-y=\"{} {}\" data-x-kind=\"{x_kind}\" \
+             data-y-kind=\"{y_kind}\">{axes}{lines}</svg>\n",
+            self.x.low, self.x.high, self.y.low, self.y.high,
+        ))
+    }
+
+    /// Writes a line with its markers. A series of `plotters` would have a fixed colour and no name for the tooltip.
+    fn write_line(&self, svg: &mut String, line: &Line, pixels: &[(i32, i32)]) {
+        let points: Vec<_> = pixels.iter().map(|(x, y)| format!("{x},{y}")).collect();
         let name = Escaped(&line.name);
-        let _ = write!(svg, "<polyline {} data-name=\"{name}\" points=\"{points}\">", line.style());
+        let _ = write!(svg, "<polyline {} data-name=\"{name}\" points=\"{}\">", line.style(), points.join(" "));
         let _ = writeln!(svg, "<title>{name}</title></polyline>");
+
         let dots = match self.x_kind {
             XAxisKind::Percentile => usize::from(!line.interrupted),
             XAxisKind::Time => 0,
-            XAxisKind::Setting => line.points.len(),
+            XAxisKind::Setting => pixels.len(),
         };
         let colour = line.run % COLOURS;
-        for (x, y) in line.points.iter().rev().take(dots).map(position) {
-            let _ = writeln!(svg, "<circle class=\"end run{colour}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>");
+        for (x, y) in pixels.iter().rev().take(dots) {
+            let _ = writeln!(svg, "<circle class=\"end run{colour}\" cx=\"{x}\" cy=\"{y}\" r=\"4\"/>");
         }
         if line.interrupted
-            && let Some((x, y)) = line.points.last().map(position)
+            && let Some((x, y)) = pixels.last()
         {
-            let _ = writeln!(svg, "<path {} d=\"M{:.1} {:.1}l10 10m0 -10l-10 10\"/>", line.style(), x - 5.0, y - 5.0);
+            let _ = writeln!(svg, "<path {} d=\"M{} {}l10 10m0 -10l-10 10\"/>", line.style(), x - 5, y - 5);
         }
     }
 }
