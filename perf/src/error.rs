@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use corelog_client::transactional_producer::TransactionError;
 use corelog_client::wire::error_code::ErrorCode;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -73,6 +74,15 @@ pub enum Error {
     /// An error from another crate.
     #[error(transparent)]
     Other(Cause),
+}
+
+impl From<TransactionError> for Error {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Interrupted => Self::Interrupted,
+            error => Self::other(error),
+        }
+    }
 }
 
 impl Error {

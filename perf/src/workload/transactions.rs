@@ -1,24 +1,32 @@
 //! Transaction workload: each producer commits transactions back to back on a thread of its own.
 
-mod producer;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
+use corelog_client::client::ClientConfig;
+use corelog_client::driver::Driver;
+use corelog_client::transactional_producer::{TransactionConfig, TransactionVersion, TransactionalProducer};
+use corelog_client::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use corelog_client::wire::api_key::ApiKey;
+use corelog_client::wire::record_batch::NewRecord;
 use hdrhistogram::Histogram;
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
+use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
 use crate::cost::Sample;
+use crate::load::CLIENT_ID;
+use crate::load::endpoint::Endpoint;
 use crate::load::interval_stats::histogram;
+use crate::load::pipeline::{Pipeline, frame, read};
 use crate::load::worker_pool::{Measurement, RunConfig, pin};
 use crate::outcome::Outcome;
 use crate::{Error, Result};
-use producer::{Producer, Shape, broker_version};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time that an interrupted run allows for ending its transactions, which would otherwise block consumers until they
 /// time out.
@@ -55,6 +63,14 @@ struct Signals {
     is_abandoned: AtomicBool,
 }
 
+/// A producer and the records that it writes in every transaction.
+struct Producer<'a> {
+    client: TransactionalProducer<'a>,
+    /// The partition of each record.
+    partitions: Vec<i32>,
+    value: Vec<u8>,
+}
+
 /// Results of the transactions that ended during the measurement.
 struct Tally {
     commit_times: Histogram<u64>,
@@ -79,10 +95,13 @@ impl Tally {
     fn run(&mut self, mut producer: Producer<'_>, signals: &Signals) -> Result<()> {
         while !signals.is_finished.load(Ordering::Relaxed) {
             let begin_time = Instant::now();
-            producer.write()?;
+            let timestamp = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+            let record = NewRecord { timestamp, value: Some(&producer.value), ..NewRecord::default() };
+            producer.client.send(producer.partitions.iter().map(|partition| (*partition, record)))?;
+
             let commit_time = Instant::now();
-            producer.commit()?;
-            let concurrent_responses = producer.take_concurrent_responses();
+            producer.client.commit()?;
+            let concurrent_responses = producer.client.take_concurrent_responses();
             if signals.is_measuring.load(Ordering::Relaxed) {
                 self.commit_times.saturating_record(commit_time.elapsed().as_nanos() as u64);
                 self.transaction_times.saturating_record(begin_time.elapsed().as_nanos() as u64);
@@ -105,9 +124,8 @@ impl Transactions {
                 }
                 (wanted, offered) => wanted.unwrap_or(offered),
             };
-            let shape = Shape { topic, version, records: self.records, value: vec![b'x'; self.record_size.into()] };
             let signals = Signals::default();
-            let start = |index| Producer::start(&shape, index, bench.stop, &signals.is_abandoned);
+            let start = |index| self.start_producer(bench, topic, version, index, &signals);
             let producers = (0..usize::from(self.clients)).map(start).collect::<Result<Vec<_>>>()?;
             let (mut measured, tally) = measure(producers, &timing, &signals, bench.stop)?;
 
@@ -140,6 +158,51 @@ impl Transactions {
             Ok(outcome)
         })
     }
+
+    /// Starts the producer with this index. Its partitions continue where those of the previous producer end.
+    fn start_producer<'a>(
+        &self,
+        bench: &Bench<'a>,
+        topic: &Topic,
+        version: i16,
+        index: usize,
+        signals: &'a Signals,
+    ) -> Result<Producer<'a>> {
+        let driver = Driver::new(ClientConfig { client_id: CLIENT_ID.to_owned(), ..bench.client_config() });
+        let config = TransactionConfig {
+            version: if version == 1 { TransactionVersion::V1 } else { TransactionVersion::V2 },
+            request_timeout: REQUEST_TIMEOUT,
+            interrupt: Some(bench.stop),
+            ..TransactionConfig::new(&format!("{}-{index}", topic.name), &topic.name)
+        };
+        let mut client = TransactionalProducer::start(driver, config)?;
+
+        // From now on, an interrupted run lets the open transaction end. Retries so far are not part of the result.
+        client.set_interrupt(&signals.is_abandoned);
+        client.take_concurrent_responses();
+
+        let records = usize::from(self.records);
+        let partitions =
+            (index * records..).take(records).map(|record| (record % topic.leaders.len()) as i32).collect();
+        Ok(Producer { client, partitions, value: vec![b'x'; self.record_size.into()] })
+    }
+}
+
+/// Returns the highest transaction version that the broker offers.
+fn broker_version(broker: &Endpoint, stop: &AtomicBool) -> Result<i16> {
+    /// The first version of ApiVersions with features.
+    const VERSION: i16 = 3;
+
+    let request = ApiVersionsRequest {
+        client_software_name: CLIENT_ID,
+        client_software_version: env!("CARGO_PKG_VERSION"),
+        ..Default::default()
+    };
+    let mut pipeline = Pipeline::open(broker, REQUEST_TIMEOUT, stop)?;
+    let response_bytes = pipeline.call(&frame(VERSION, &request)?)?;
+    let response: ApiVersionsResponse<'_> = read(response_bytes, ApiKey::ApiVersions, VERSION)?;
+    let feature = response.finalized_features.iter().find(|feature| feature.name == "transaction.version");
+    Ok(feature.map_or(1, |feature| feature.max_version_level.clamp(1, 2)))
 }
 
 /// Runs the producers until time runs out, one of them fails or `stop` is set.

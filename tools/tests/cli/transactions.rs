@@ -1,116 +1,35 @@
 //! `corelog txn`, `corelog consume --isolation` and `corelog dump` on transactions.
 
 use super::cluster::{Cluster, WAIT_MAX, rows, unique_name};
-use corelog_client::call::{Call, Target};
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
-use corelog_client::groups::call_coordinator_of;
-use corelog_harness::poll;
-use corelog_wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
-};
-use corelog_wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
-use corelog_wire::api::find_coordinator::TRANSACTION_KEY;
-use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
-use corelog_wire::api_key::ApiKey;
-use corelog_wire::error_code::ErrorCode;
-use corelog_wire::frame::encode_request;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
+use corelog_wire::record_batch::NewRecord;
 use nix::sys::signal::Signal;
-use std::sync::Arc;
+use std::time::Duration;
 
-/// A transactional producer of partition 0, with transaction version 1.
-pub(crate) struct Producer {
-    driver: Driver,
-    id: Arc<str>,
-    topic: Arc<str>,
-    coordinator: i32,
-    identity: (i64, i16),
-    sequence: i32,
-}
+/// A transactional producer of partition 0, with transaction version 1, that panics on errors.
+pub(crate) struct Producer(TransactionalProducer<'static>);
 
 impl Producer {
     pub(crate) fn new(cluster: &Cluster, topic: &str) -> Self {
-        let mut driver =
-            Driver::new(ClientConfig::new(cluster.bootstrap.split(',').map(|it| it.parse().unwrap()).collect()));
-        let id: Arc<str> = unique_name("txn").into();
-        let coordinator = std::cell::Cell::new(-1);
-        let call = |broker| {
-            coordinator.set(broker);
-            let id = id.clone();
-            let call = Call::new(ApiKey::InitProducerId, move |header| {
-                let transactional_id = Some(&*id);
-                let transaction_timeout_ms = 600_000;
-                let request = InitProducerIdRequest { transactional_id, transaction_timeout_ms, ..Default::default() };
-                encode_request(header, &request)
-            });
-            call.to(Target::Broker(broker))
+        let bootstrap = cluster.bootstrap.split(',').map(|it| it.parse().unwrap()).collect();
+        let config = TransactionConfig {
+            transaction_timeout: Duration::from_secs(600),
+            request_timeout: WAIT_MAX,
+            ..TransactionConfig::new(&unique_name("txn"), topic)
         };
-        let key = (TRANSACTION_KEY, &id);
-        let read = |response: &corelog_client::connection::Response| response.decode::<InitProducerIdResponse>();
-        let response = call_coordinator_of(&mut driver, key, WAIT_MAX, call, read, |it| it.error_code).unwrap();
-        assert_eq!(response.error_code, ErrorCode::NONE);
-        let identity = (response.producer_id, response.producer_epoch);
-        Self { driver, id, topic: topic.into(), coordinator: coordinator.get(), identity, sequence: 0 }
-    }
-
-    fn add_partition(&mut self) -> ErrorCode {
-        let id = self.id.clone();
-        let topic = self.topic.clone();
-        let (producer_id, producer_epoch) = self.identity;
-        let call = Call::new(ApiKey::AddPartitionsToTxn, move |header| {
-            let topics = [AddPartitionsToTxnTopic { name: &topic, partitions: (&[0]).into() }];
-            let request = AddPartitionsToTxnRequest {
-                v3_and_below_transactional_id: &id,
-                v3_and_below_producer_id: producer_id,
-                v3_and_below_producer_epoch: producer_epoch,
-                v3_and_below_topics: (&topics).into(),
-                ..Default::default()
-            };
-            encode_request(header, &request)
-        });
-        let response = self.driver.call(Call { version_max: 3, ..call.to(Target::Broker(self.coordinator)) }).unwrap();
-        let response: AddPartitionsToTxnResponse<'_> = response.decode().unwrap();
-        let topic = response.results_by_topic_v3_and_below.first().unwrap();
-        topic.results_by_partition.first().unwrap().partition_error_code
+        Self(TransactionalProducer::start(Driver::new(ClientConfig::new(bootstrap)), config).unwrap())
     }
 
     pub(crate) fn write(&mut self, value: &str) {
-        poll(WAIT_MAX, || self.add_partition().is_none().then_some(())).unwrap();
-        let mut builder =
-            BatchBuilder::new().producer(self.identity.0, self.identity.1, self.sequence).transactional(true);
         let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-        builder.append(&NewRecord { timestamp, value: Some(value.as_bytes()), ..Default::default() });
-        let batch = builder.build();
-        let id = self.id.clone();
-        let topic = self.topic.clone();
-        let call = Call::new(ApiKey::Produce, move |header| {
-            let partitions = [PartitionProduceData { index: 0, records: Some(&batch) }];
-            let topics =
-                [TopicProduceData { name: &topic, partition_data: (&partitions).into(), ..Default::default() }];
-            let transactional_id = Some(&*id);
-            let topic_data = (&topics).into();
-            encode_request(header, &ProduceRequest { transactional_id, acks: -1, timeout_ms: 60_000, topic_data })
-        });
-        let call = Call { version_max: 11, ..call.to(Target::Leader(self.topic.clone(), 0)) };
-        let response = self.driver.call(call).unwrap();
-        let response: ProduceResponse<'_> = response.decode().unwrap();
-        assert_eq!(
-            response.responses.first().unwrap().partition_responses.first().unwrap().error_code,
-            ErrorCode::NONE
-        );
-        self.sequence += 1;
+        self.0.send([(0, NewRecord { timestamp, value: Some(value.as_bytes()), ..Default::default() })]).unwrap();
     }
 
-    pub(crate) fn end(&mut self, committed: bool) {
-        let id = self.id.clone();
-        let (producer_id, producer_epoch) = self.identity;
-        let call = Call::new(ApiKey::EndTxn, move |header| {
-            encode_request(header, &EndTxnRequest { transactional_id: &id, producer_id, producer_epoch, committed })
-        });
-        let response = self.driver.call(Call { version_max: 3, ..call.to(Target::Broker(self.coordinator)) }).unwrap();
-        assert_eq!(response.decode::<EndTxnResponse>().unwrap().error_code, ErrorCode::NONE);
+    pub(crate) fn end(&mut self, is_commit: bool) {
+        let result = if is_commit { self.0.commit() } else { self.0.abort() };
+        result.unwrap();
     }
 }
 
@@ -130,8 +49,8 @@ fn transactions_are_listed_consumed_aborted_and_dumped() {
     assert_eq!(consume(&[]), "committed\n");
     assert_eq!(consume(&["--isolation", "read_uncommitted"]), "committed\naborted\nopen\nplain\n");
 
-    let id = &*producer.id;
-    let producer_id = &producer.identity.0.to_string()[..];
+    let id = producer.0.id();
+    let producer_id = &producer.0.producer_id().to_string()[..];
     let listed = cluster.run_ok(&["txn", "list", "--state", "ongoing"]);
     assert!(rows(&listed).iter().any(|row| row[..3] == [id, "Ongoing", producer_id]), "{listed}");
     assert!(!cluster.run_ok(&["txn", "list", "--state", "complete-commit"]).contains(id));

@@ -28,6 +28,7 @@ pub mod producer;
 pub mod quotas;
 pub mod security;
 pub mod share;
+pub mod transactional_producer;
 pub mod transactions;
 pub mod users;
 
