@@ -4,7 +4,7 @@
 
 mod nodes;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,6 @@ use corelog_client::{admin, cluster_admin};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
 
-use crate::limits::MachineLimits;
 use crate::load::context::ACK;
 use crate::load::worker_pool::Progress;
 use crate::metrics::percentiles_ms;
@@ -109,19 +108,23 @@ pub struct Results {
     pub failures: Vec<String>,
 }
 
+/// Measures the synced writes that the disk of a directory allows, in bytes per second, unless the flag interrupts it.
+pub type WriteLimit = fn(&Path, &AtomicBool) -> Result<f64>;
+
 /// One scenario of one system.
 struct Trial<'a> {
     options: &'a ClusterBench,
     system: &'a System,
     nodes: Nodes<'a>,
     stop: &'a AtomicBool,
+    write_limit: WriteLimit,
     results: &'a mut Results,
     log: &'a mut dyn FnMut(&str),
 }
 
 impl ClusterBench {
     /// Runs the scenarios, passing progress lines to `log`. Fails only if the options are invalid.
-    pub fn run(&self, stop: &AtomicBool, log: &mut dyn FnMut(&str)) -> Result<Results> {
+    pub fn run(&self, stop: &AtomicBool, write_limit: WriteLimit, log: &mut dyn FnMut(&str)) -> Result<Results> {
         let binary = self.corelog.clone().map_or_else(std::env::current_exe, Ok).map_err(Error::other)?;
         let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
         systems.extend(self.kafka.clone().map(|jars| System::Kafka { jars }));
@@ -136,7 +139,7 @@ impl ClusterBench {
             // Do not charge the previous scenario's writes to this one.
             nix::unistd::sync();
             let result = Nodes::start(system, &self.dir, settings, stop).and_then(|nodes| {
-                let mut trial = Trial { options: self, system, nodes, stop, results: &mut results, log };
+                let mut trial = Trial { options: self, system, nodes, stop, write_limit, results: &mut results, log };
                 let result = match scenario {
                     Scenario::Failover => trial.failover(),
                     Scenario::Throughput => trial.throughput(),
@@ -291,8 +294,7 @@ impl Trial<'_> {
             let needed = crate::number::bytes(needed);
             return Err(Error::Options(format!("needs {needed} of free disk space; change --dir or reduce --seconds")));
         }
-        let disk = MachineLimits { dir: self.options.dir.clone(), duration: Duration::from_millis(500), pin: 0 };
-        let disk = disk.write_limit(self.stop)?;
+        let disk = (self.write_limit)(&self.options.dir, self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
         let usage = self.nodes.usage();

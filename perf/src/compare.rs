@@ -98,7 +98,7 @@ impl Compare {
     ) -> Result<()> {
         let sides =
             [Side { name: "base", command: self.base.clone() }, Side { name: "new", command: self.new.clone() }];
-        let cores = crate::limits::cores();
+        let cores = crate::machine::cores();
         // Separate cores keep the load generator from competing with the broker.
         let (broker_core, load_core) = if cores.len() > 1 { (Some(cores[0]), Some(cores[1])) } else { (None, None) };
         let dir = std::path::absolute(&self.dir).map_err(Error::other)?;

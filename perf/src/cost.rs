@@ -56,8 +56,22 @@ impl Sample {
     }
 }
 
+/// Infers the I/O backend of a local process of any broker from its open descriptors.
+pub(crate) fn io_backend(pid: u32) -> Option<&'static str> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    let targets: Vec<_> = entries.filter_map(|entry| entry.ok()?.path().read_link().ok()).collect();
+    let has = |name: &str| targets.iter().any(|target| target.as_os_str() == name);
+    if has("anon_inode:[io_uring]") {
+        Some("io_uring")
+    } else if has("anon_inode:[eventpoll]") {
+        Some("epoll")
+    } else {
+        None
+    }
+}
+
 /// Voluntary and involuntary context switches of the calling thread.
-pub(crate) fn own_context_switches() -> Result<u64> {
+pub fn own_context_switches() -> Result<u64> {
     Ok(switches(&Process::myself()?.task_from_tid(nix::unistd::gettid().as_raw())?.status()?))
 }
 

@@ -1,8 +1,18 @@
-//! Detects the hardware and kernel for benchmark results.
+//! The machine of a benchmark: its hardware, kernel and cores, and the keys that identify its measured limits.
 
 use procfs::{CpuInfo, Current, Meminfo};
 
 use crate::outcome::Machine;
+
+/// The [`workload`](crate::outcome::Outcome::workload) of the results of `corelog bench machine`.
+pub const WORKLOAD: &str = "machine";
+/// The key in their [`options`](crate::outcome::Outcome::options) that identifies the loop.
+pub const LOOP: &str = "loop";
+
+/// Returns the ids of the cores this process may run on.
+pub fn cores() -> Vec<usize> {
+    core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
+}
 
 impl Machine {
     /// Describes this machine. Unavailable values are left empty.

@@ -4,7 +4,7 @@
 
 use hdrhistogram::Histogram;
 
-use crate::limits;
+use crate::machine;
 use crate::outcome::{NEVER, Outcome, Traffic};
 use crate::run::Run;
 
@@ -95,12 +95,12 @@ pub fn metrics(run: &Run) -> Vec<Metric> {
 /// Returns throughput as a percentage of the machine limits in `runs`; empty if there are none.
 pub fn utilization(run: &Run, runs: &[Run]) -> Vec<Metric> {
     let outcome = &run.outcome;
-    if outcome.workload == limits::WORKLOAD {
+    if outcome.workload == machine::WORKLOAD {
         return Vec::new();
     }
     let best = |bare_loop: &str| {
-        let of_machine = runs.iter().map(|run| &run.outcome).filter(|other| other.workload == limits::WORKLOAD);
-        let loops = of_machine.filter(|other| other.options.get(limits::LOOP).is_some_and(|name| name == bare_loop));
+        let of_machine = runs.iter().map(|run| &run.outcome).filter(|other| other.workload == machine::WORKLOAD);
+        let loops = of_machine.filter(|other| other.options.get(machine::LOOP).is_some_and(|name| name == bare_loop));
         loops.filter_map(|other| rates(other.traffic(), other.seconds)).map(|(_, bytes)| bytes).reduce(f64::max)
     };
     let directions = [
@@ -155,8 +155,8 @@ mod tests {
     fn utilization_is_relative_to_fastest_loop() {
         let gigabytes = |bytes: u64| Traffic { records: 1, bytes: bytes * 1_000_000_000 };
         let limit = |name: &str, bare_loop: &str, input| {
-            let options = [(limits::LOOP.to_owned(), bare_loop.to_owned())].into();
-            let workload = limits::WORKLOAD.to_owned();
+            let options = [(machine::LOOP.to_owned(), bare_loop.to_owned())].into();
+            let workload = machine::WORKLOAD.to_owned();
             Outcome { name: name.to_owned(), workload, seconds: 1.0, input, options, ..Outcome::default() }
         };
         let broker = Outcome { name: "b".to_owned(), seconds: 2.0, input: gigabytes(1), ..Outcome::default() };

@@ -25,8 +25,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
-use corelog_engine::runtime::backend::IoBackend;
 
+use crate::cost::io_backend;
 use crate::histogram;
 use crate::load::worker::OVERDUE;
 use crate::load::worker_pool::{self, Measurement, Progress, RunConfig, WorkerSpec};
@@ -107,11 +107,7 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
         workload: workload.to_owned(),
         broker: run.broker.clone().unwrap_or_default(),
         durability: if is_acknowledged { run.durability.clone().unwrap_or_default() } else { NEVER.to_owned() },
-        io_backend: run
-            .broker_pid
-            .and_then(IoBackend::of_process)
-            .map(|backend| backend.to_string())
-            .unwrap_or_default(),
+        io_backend: run.broker_pid.and_then(io_backend).unwrap_or_default().to_owned(),
         machine: Machine::detect(),
         options: options.0,
         seconds: measured.seconds,

@@ -66,7 +66,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "tests/harness",
         ],
     ),
-    ("perf", &["wire/client", "engine"]),
+    ("perf", &["wire/client"]),
     (
         "perf/regression",
         &["wire", "replication/metadata", "engine/base", "engine/storage", "replication/control", "engine/shard"],

@@ -67,20 +67,6 @@ impl FromStr for BackendChoice {
     }
 }
 
-impl IoBackend {
-    /// Infers the backend of a local process from its open descriptors.
-    pub fn of_process(pid: u32) -> Option<Self> {
-        let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-        let targets: Vec<_> = entries.filter_map(|entry| entry.ok()?.path().read_link().ok()).collect();
-        let has = |name: &str| targets.iter().any(|target| target.as_os_str() == name);
-        if has("anon_inode:[io_uring]") {
-            Some(Self::IoUring)
-        } else {
-            has("anon_inode:[eventpoll]").then_some(Self::Epoll)
-        }
-    }
-}
-
 /// The reason io_uring is not usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("io_uring is unavailable ({cause}); to enable it, {fix}")]

@@ -102,7 +102,7 @@ impl Options {
             corelog: self.corelog.canonicalize().map_err(Error::at_path(&self.corelog))?,
             installed,
         };
-        let cores = corelog_perf::limits::cores();
+        let cores = corelog_perf::machine::cores();
         if cores.len() < 2 {
             progress::step("only one core for both broker and load generator: compare CPU time, not throughput");
         }

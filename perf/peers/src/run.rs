@@ -4,18 +4,18 @@
 //! others.
 
 use std::cell::RefCell;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use corelog_perf::limits::MachineLimits;
 use corelog_perf::outcome::Outcome;
 use corelog_perf::{Error, Result};
 
 use crate::environment::{Environment, Instance, remove};
 use crate::load::{Load, Phase, Plan};
 use crate::peer::{Peer, UNAVAILABLE};
-use crate::progress;
 use crate::rounds::merge;
+use crate::{install, progress};
 
 /// Assumed maximum write rate, for the disk space check.
 const BYTES_PER_SECOND_MAX: u64 = 1_000_000_000;
@@ -116,11 +116,26 @@ pub fn run(
         }));
     }
     if !stop.load(Ordering::Relaxed) {
-        let limits = MachineLimits { dir: environment.data.clone(), duration: plan.duration, pin: 0 };
-        limits.run(stop, |name| progress::step(&format!("machine  {name}")), &mut results.machine)?;
+        progress::step("machine  limits");
+        match machine_limits(environment, plan) {
+            Ok(outcomes) => results.machine = outcomes,
+            // Ctrl-C also interrupts the child process, which then fails.
+            Err(_) if stop.load(Ordering::Relaxed) => {}
+            Err(error) => return Err(error),
+        }
     }
     results.is_partial = stop.load(Ordering::Relaxed);
     Ok(results)
+}
+
+/// Runs `corelog bench machine` on the disk of the brokers' data.
+fn machine_limits(environment: &Environment, plan: &Plan) -> Result<Vec<Outcome>> {
+    let mut command = Command::new(&environment.corelog);
+    command.args(["bench", "machine", "--json", "--duration", &plan.duration.as_secs_f64().to_string()]);
+    command.arg("--dir").arg(&environment.data);
+    let output = install::run(&mut command)?;
+    let outcomes: serde_json::Result<Vec<Outcome>> = output.lines().map(serde_json::from_str).collect();
+    outcomes.map_err(|error| Error::context("invalid output of corelog bench machine", error))
 }
 
 /// Starts a broker, runs its phases and cleans up.

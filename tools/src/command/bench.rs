@@ -4,6 +4,7 @@
 //! file is checked before the run, and the result is printed even if writing that file fails.
 
 mod compare;
+mod machine;
 mod report;
 
 use crate::connect::Connect;
@@ -14,7 +15,6 @@ use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
 use corelog_perf::cluster::ClusterBench;
 use corelog_perf::file::check_writable;
-use corelog_perf::limits::MachineLimits;
 use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
 use corelog_perf::run::Run;
@@ -56,7 +56,7 @@ enum BenchCommand {
     /// Start three Corelog nodes and three Kafka nodes, and compare fail-over, replication cost and idle CPU
     Cluster(Box<ClusterBench>),
     /// Measure the machine's raw network and disk performance, without a broker
-    Machine(MachineLimits),
+    Machine(machine::MachineLimits),
     /// Render saved results as an HTML report
     Report(report::Report),
 }
@@ -178,7 +178,8 @@ fn compare_clusters(
     is_json: bool,
     file: Option<&Path>,
 ) -> Result<(), Failure> {
-    let results = bench.run(stop, &mut |line| drop(writeln!(std::io::stderr(), "{line}"))).map_err(Failure::new)?;
+    let mut log = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
+    let results = bench.run(stop, machine::write_limit, &mut log).map_err(Failure::new)?;
     let saved = file.map_or(Ok(()), |file| results.outcomes.iter().try_for_each(|outcome| append(file, outcome)));
     show(|output| {
         if is_json {

@@ -10,13 +10,13 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use corelog_engine::runtime::bare::BareRing;
+use corelog_perf::histogram::encode;
+use corelog_perf::outcome::{Latency, Outcome, Traffic};
+use corelog_perf::{Error, Result};
 use hdrhistogram::Histogram;
 use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 
 use super::{CpuMeter, MachineLimits, pin_to_core};
-use crate::histogram::encode;
-use crate::outcome::{Latency, Outcome, Traffic};
-use crate::{Error, Result};
 
 /// Same size as a journal file.
 const FILE_BYTES: u64 = 64 << 20;

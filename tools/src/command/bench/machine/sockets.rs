@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Instant;
 
 use corelog_engine::runtime::bare::BareRing;
+use corelog_perf::outcome::{Outcome, Traffic};
+use corelog_perf::{Error, Result};
 
 use super::{CpuMeter, MachineLimits, pin_to_core};
-use crate::outcome::{Outcome, Traffic};
-use crate::{Error, Result};
 
 /// Parameters of one socket loop.
 pub(super) struct Case {

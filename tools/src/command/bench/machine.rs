@@ -1,4 +1,4 @@
-//! Machine limits: single-core receive, send and synced-write throughput of bare I/O loops.
+//! `corelog bench machine`: single-core receive, send and synced-write throughput of bare I/O loops.
 //!
 //! The loop and the other end of its loopback socket run on separate cores if possible. CPU time is reported for the
 //! loop's thread, and for the whole machine minus the other end.
@@ -6,35 +6,42 @@
 mod journal;
 mod sockets;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use corelog_engine::runtime::backend::IoBackend;
 use corelog_engine::runtime::clock::thread_cpu_us;
-
-use crate::cost::{Sample, own_context_switches};
-use crate::outcome::{Cost, Machine, Outcome};
-use crate::{Error, Result};
-
-/// Value of [`Outcome::workload`] for these runs.
-pub const WORKLOAD: &str = "machine";
-/// Key in [`Outcome::options`] that identifies the loop.
-pub const LOOP: &str = "loop";
+use corelog_perf::cost::{Sample, own_context_switches};
+use corelog_perf::machine::{LOOP, WORKLOAD};
+use corelog_perf::outcome::{Cost, Machine, Outcome};
+use corelog_perf::{Error, Result};
 
 /// Options of `corelog bench machine`.
 #[derive(Clone, Debug, Args)]
-pub struct MachineLimits {
+pub(super) struct MachineLimits {
     /// Directory on the disk to measure; holds a temporary 64 MiB file
     #[arg(long = "dir", value_name = "DIR", default_value = ".")]
-    pub dir: PathBuf,
+    dir: PathBuf,
     /// Duration of each loop, in seconds or with a unit (500ms, 2m)
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
-    pub duration: Duration,
+    duration: Duration,
     /// Core to pin the loops to; the other end of a socket uses the next core
     #[arg(long, value_name = "CORE", default_value_t = 0)]
-    pub pin: usize,
+    pin: usize,
+}
+
+/// Runs only the synced-write loops, briefly, in `dir`. Returns the highest rate, in bytes per second.
+pub(super) fn write_limit(dir: &Path, stop: &AtomicBool) -> Result<f64> {
+    let limits = MachineLimits { dir: dir.to_owned(), duration: Duration::from_millis(500), pin: 0 };
+    let file = journal::PreparedFile::create(dir)?;
+    let mut best = 0.0_f64;
+    for case in journal::CASES {
+        let outcome = journal::measure(&limits, stop, &file, case)?;
+        best = best.max(outcome.input.bytes as f64 / outcome.seconds);
+    }
+    Ok(best)
 }
 
 fn seconds(text: &str) -> Result<Duration> {
@@ -49,7 +56,12 @@ fn seconds(text: &str) -> Result<Duration> {
 impl MachineLimits {
     /// Runs each loop until done or `stop` is set, passing its name to the callback first. On error, `outcomes` holds
     /// the completed loops.
-    pub fn run(&self, stop: &AtomicBool, mut on_start: impl FnMut(&str), outcomes: &mut Vec<Outcome>) -> Result<()> {
+    pub(super) fn run(
+        &self,
+        stop: &AtomicBool,
+        mut on_start: impl FnMut(&str),
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<()> {
         let file = journal::PreparedFile::create(&self.dir)?;
         let sockets = sockets::CASES.iter().map(Case::Socket);
         for case in sockets.chain(journal::CASES.iter().map(Case::Journal)) {
@@ -66,15 +78,6 @@ impl MachineLimits {
             }
         }
         Ok(())
-    }
-
-    /// Runs only the synced-write loops and returns the highest rate, in bytes per second.
-    pub fn write_limit(&self, stop: &AtomicBool) -> Result<f64> {
-        let file = journal::PreparedFile::create(&self.dir)?;
-        journal::CASES.iter().try_fold(0.0, |best: f64, case| {
-            let outcome = journal::measure(self, stop, &file, case)?;
-            Ok(best.max(outcome.input.bytes as f64 / outcome.seconds))
-        })
     }
 
     fn should_continue(&self, started: Instant, stop: &AtomicBool) -> bool {
@@ -139,11 +142,6 @@ impl CpuMeter {
     }
 }
 
-/// Returns the ids of the cores this process may run on.
-pub fn cores() -> Vec<usize> {
-    core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
-}
-
 /// Pins the calling thread to the `core`-th available core, wrapping around.
 fn pin_to_core(core: usize) {
     if let Some(cores) = core_affinity::get_core_ids().filter(|cores| !cores.is_empty()) {
@@ -155,7 +153,7 @@ fn pin_to_core(core: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::Run;
+    use corelog_perf::run::Run;
 
     #[test]
     fn every_loop_moves_bytes_and_leaves_no_file() {
