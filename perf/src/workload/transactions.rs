@@ -160,9 +160,9 @@ impl Transactions {
     }
 
     /// Starts the producer with this index. Its partitions continue where those of the previous producer end.
-    fn start_producer<'a>(
+    fn start_producer<'a, 'b: 'a>(
         &self,
-        bench: &Bench<'a>,
+        bench: &Bench<'b>,
         topic: &Topic,
         version: i16,
         index: usize,

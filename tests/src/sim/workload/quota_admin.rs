@@ -62,7 +62,7 @@ impl QuotaAdmin {
         if self.next_at.take_if(|at| *at <= cx.now).is_some() {
             let is_last = cx.now >= self.until;
             let rates = ["producer_byte_rate", "consumer_byte_rate"].map(|key| {
-                let rate = cx.random.one_of(&RATES);
+                let rate = *cx.random.one_of(&RATES);
                 (key, if is_last { None } else { rate })
             });
             self.call = Some((cx.client.call(cx.now, alter_quotas(rates)), is_last));
