@@ -5,9 +5,10 @@ use bytes::{Bytes, BytesMut};
 use corelog_wire::array::Array;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::field::Field;
 use corelog_wire::ids::{ClientInstanceId, DirectoryId, TopicId};
 use corelog_wire::message::Message;
-use corelog_wire::primitives::{Field, Records};
+use corelog_wire::primitives::Records;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
