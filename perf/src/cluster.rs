@@ -4,7 +4,7 @@
 
 mod nodes;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,6 @@ use corelog_client::{admin, cluster_admin};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
 
-use crate::limits::MachineLimits;
 use crate::load::context::ACK;
 use crate::load::worker_pool::Progress;
 use crate::metrics::percentiles_ms;
@@ -109,19 +108,23 @@ pub struct Results {
     pub failures: Vec<String>,
 }
 
+/// Measures the synced writes that the disk of a directory allows, in bytes per second, unless the flag interrupts it.
+pub type WriteLimit = fn(&Path, &AtomicBool) -> Result<f64>;
+
 /// One scenario of one system.
 struct Trial<'a> {
     options: &'a ClusterBench,
     system: &'a System,
     nodes: Nodes<'a>,
     stop: &'a AtomicBool,
+    write_limit: WriteLimit,
     results: &'a mut Results,
     log: &'a mut dyn FnMut(&str),
 }
 
 impl ClusterBench {
     /// Runs the scenarios, passing progress lines to `log`. Fails only if the options are invalid.
-    pub fn run(&self, stop: &AtomicBool, log: &mut dyn FnMut(&str)) -> Result<Results> {
+    pub fn run(&self, stop: &AtomicBool, write_limit: WriteLimit, log: &mut dyn FnMut(&str)) -> Result<Results> {
         let binary = self.corelog.clone().map_or_else(std::env::current_exe, Ok).map_err(Error::other)?;
         let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
         systems.extend(self.kafka.clone().map(|jars| System::Kafka { jars }));
@@ -136,7 +139,7 @@ impl ClusterBench {
             // Do not charge the previous scenario's writes to this one.
             nix::unistd::sync();
             let result = Nodes::start(system, &self.dir, settings, stop).and_then(|nodes| {
-                let mut trial = Trial { options: self, system, nodes, stop, results: &mut results, log };
+                let mut trial = Trial { options: self, system, nodes, stop, write_limit, results: &mut results, log };
                 let result = match scenario {
                     Scenario::Failover => trial.failover(),
                     Scenario::Throughput => trial.throughput(),
@@ -291,11 +294,11 @@ impl Trial<'_> {
             let needed = crate::number::bytes(needed);
             return Err(Error::Options(format!("needs {needed} of free disk space; change --dir or reduce --seconds")));
         }
-        let disk = MachineLimits { dir: self.options.dir.clone(), duration: Duration::from_millis(500), pin: 0 };
-        let disk = disk.write_limit(self.stop)?;
+        let disk = (self.write_limit)(&self.options.dir, self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
-        let (usage, mut samples) = (self.nodes.usage(), [None, None]);
+        let usage = self.nodes.usage();
+        let mut samples = [None, None];
         let seconds = Duration::from_secs(self.options.seconds.into());
         let outcome = self.load("throughput", self.options.seconds, seconds, &mut |progress| {
             samples[usize::from(progress.is_measured)] = usage().ok();
@@ -304,7 +307,8 @@ impl Trial<'_> {
         let [Some(before), Some(after)] = samples else {
             return Err(Error::Process("cannot read the brokers' CPU time".to_owned()));
         };
-        let (cpu, written) = (after.cpu - before.cpu, after.written.saturating_sub(before.written));
+        let cpu = after.cpu - before.cpu;
+        let written = after.written.saturating_sub(before.written);
         let per_second = |amount: u64| amount as f64 / outcome.seconds;
         let p99 = Run::new(outcome.clone())?.latency(ACK).map_or(f64::NAN, |times| percentiles_ms(times)[1]);
         for (name, value) in [
@@ -323,7 +327,8 @@ impl Trial<'_> {
     }
 
     fn idle(&mut self, partitions: i32) -> Result<()> {
-        let (usage, seconds) = (self.nodes.usage(), Duration::from_secs(self.options.seconds.into()));
+        let usage = self.nodes.usage();
+        let seconds = Duration::from_secs(self.options.seconds.into());
         self.nodes.pause(seconds)?;
         let before = usage()?.cpu;
         self.nodes.pause(seconds)?;
@@ -356,8 +361,11 @@ impl Trial<'_> {
     fn stability(&mut self) -> Result<()> {
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         let before = self.nodes.wait_for("the epochs", epochs)?;
-        let (duration, start_time) = (self.options.load_duration()?, Instant::now());
-        let (mut errors, mut bytes, mut gap) = (0, 0, 0.0);
+        let duration = self.options.load_duration()?;
+        let start_time = Instant::now();
+        let mut errors = 0;
+        let mut bytes = 0;
+        let mut gap = 0.0;
         // The load generator does not retry, so it is restarted after an error.
         while let Some(left) = duration.checked_sub(start_time.elapsed()) {
             let outcome = self.load(&format!("stability {}", errors + 1), 0, left, &mut |_| {});

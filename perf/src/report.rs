@@ -3,8 +3,8 @@
 //! The page is self-contained, well-formed XML, and works without JavaScript. A run has the same line style in every
 //! chart. All text from results must go through `Escaped`.
 //!
-//! The SVG is generated directly because plotting crates fix colours and font metrics, whereas these charts follow the
-//! page's CSS.
+//! `plotters` lays out the line charts and draws their axes. Colours and fonts come from the page's CSS, so that they
+//! follow the light or dark theme.
 
 mod axis;
 mod bars;
@@ -105,7 +105,8 @@ mod tests {
     /// Asserts that the document is well-formed and returns its element names.
     fn elements(document: &str) -> Vec<String> {
         let mut rest = document.strip_prefix("<!DOCTYPE html>").expect("a document type");
-        let (mut open, mut seen) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut seen = Vec::new();
         while let Some((text, after)) = rest.split_once('<') {
             assert!(!text.contains('>') || open.last() == Some(&"style") || open.last() == Some(&"script"), "{text}");
             for entity in text.split('&').skip(1) {
