@@ -203,7 +203,8 @@ impl Script {
     fn request(&mut self) {
         let Self { store, id, mode, random, states, coverage, .. } = self;
         let (Some(_), mut model) = states.last().unwrap().clone() else { return };
-        let (id, log) = (*id, store.logs.partition(*id));
+        let id = *id;
+        let log = store.logs.partition(id);
         let epoch = log.leader_epoch();
         let high_watermark = log.durable_end().min(store.committed);
         let lowest = if *mode == Mode::Unclean { model.start } else { store.committed.0 };
