@@ -5,6 +5,15 @@
 //! or its segment is sealed. Once all of that is durable a checkpoint is synced, and only then are the journal files
 //! released.
 //!
+//! The active segment gets only whole blocks, because a partial block would have to be rewritten, and a torn write could
+//! then destroy flushed data. What a pass does with a partition whose records hold back a journal file:
+//!
+//! | dirty data in memory | has a whole block | has less |
+//! |---|---|---|
+//! | at most half of the limit | carry if that is cheap, else write | carry, else seal |
+//! | more | write | carry, else seal |
+//! | more, in very many partitions | write | seal |
+//!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 
 mod foreign_dir;
@@ -196,7 +205,7 @@ pub struct WriteBack {
     /// The `target` of the last pass.
     last_target: u64,
     retry_at: Option<Instant>,
-    /// The last write-back found no space.
+    /// The last write-back found no space. During shutdown, any failure that may last counts.
     out_of_space: bool,
     foreign_dir: ForeignDir,
     stop: Shutdown,
@@ -421,6 +430,7 @@ impl WriteBack {
                 }
                 FlushAction::Roll => {
                     let log = &mut cx.partitions[id];
+                    // The first append sets the time of the new segment.
                     log.roll(0);
                     cx.tails.account_roll(log);
                     self.queue.push_front(id);
@@ -620,11 +630,14 @@ impl WriteBack {
 
         let is_path_taken = error.errno == EEXIST;
         if !is_path_taken {
-            cx.io.log(LogLevel::Error, format!("{error} (is the disk full?); retrying"));
+            let hint = if is_full(error) { " (is the disk full?)" } else { "" };
+            cx.io.log(LogLevel::Error, format!("{error}{hint}; retrying"));
+
+            // A lack of file descriptors or memory may last, so shutdown must time out on it as on a full disk.
+            self.out_of_space |= is_full(error) || cx.slots.is_stopping;
         }
         cx.io.close(opened);
 
-        self.out_of_space |= is_full(error);
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
 
         if is_path_taken
@@ -793,7 +806,7 @@ impl WriteBack {
         }
     }
 
-    /// Writes the last partial block of each active segment and truncates the files to their exact length, so that
+    /// Writes the unflushed rest of each active segment and truncates the files to their exact length, so that
     /// external tools can read them. Recovery still takes these bytes from the journal.
     fn finalize_segments(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         while cx.slots.has_capacity() {

@@ -164,7 +164,7 @@ impl Shutdown {
             self.phase = ShutdownPhase::OthersWritingBack;
         } else if cx.partitions.is_out_of_space() && cx.now.monotonic >= since + DISK_FULL_TIMEOUT {
             self.phase = ShutdownPhase::Done;
-            let message = "stopped without writing everything back: the disk is full or a path is blocked (see \
+            let message = "stopped without writing everything back: the disk is full or writes keep failing (see \
                 earlier messages); the remaining records will be recovered from the journal at the next startup";
             cx.actions.push(Action::Fatal { message: message.into() });
         }

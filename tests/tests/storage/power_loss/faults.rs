@@ -321,6 +321,34 @@ fn shutdown_on_full_disk_terminates() {
     world.model.stop(node);
 }
 
+#[test]
+fn shutdown_without_file_descriptors_terminates() {
+    const EMFILE: i32 = 24;
+    let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 7, 14_000);
+    world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
+    world.run_until_idle(&mut |_, _| {});
+    let target = world.random_partition().unwrap();
+    let connection = world.node.connect();
+    let batch = world.model.batch(9_000, None);
+    let pending = world.model.produce(&mut world.node, connection, target, batch, None);
+    world.node.run_until_idle();
+    world.model.handle_response(pending, &world.node.reply(connection).expect("a response"));
+
+    let path = "topics/".to_owned();
+    world.node.disk.inject(Fault { on: StepKind::Open, path, skip: 0, times: u32::MAX, errno: EMFILE });
+    world.node.stop();
+    for _ in 0..20 {
+        world.node.run_until_idle();
+        world.node.advance_time_us(500_000);
+    }
+
+    let message = world.node.fatal.clone().expect("fatal error");
+    assert!(message.contains("writes keep failing"), "{message}");
+    world.model.now = world.node.now;
+    let node = world.model.restart(world.node.disk.kill(1), Shutdown::Killed);
+    world.model.stop(node);
+}
+
 /// Recovers a corrupt disk. On success, verifies the model. On failure, checks `--accept-loss` and returns the error.
 fn recover_or_fail(disk: &FaultDisk, model: &NodeModel, case: &str) -> Option<String> {
     match Node::start_with(disk.clone(), &model.config, model.now, false, model.shards) {
