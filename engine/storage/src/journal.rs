@@ -1,5 +1,8 @@
 //! Write-ahead journal: a ring of preallocated, recycled files with group commit.
 //!
+//! All partitions of a shard append to one journal, so that one sync covers them. Write-back later moves their records to
+//! segment files.
+//!
 //! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
 //! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
 //! carries a *durability mark*, the highest sequence then durable, which lets [`scan`] tell a torn tail from lost data.
@@ -45,7 +48,7 @@ pub const BATCH_BYTES_MAX: usize = 128 << 10;
 pub const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 /// Maximum time a small commit waits for more entries when all of its entries have `memory` durability.
 pub const LINGER: Micros = Micros::from_millis(1);
-/// Idle time after which a closing commit is written.
+/// Idle time after which a *closing commit* is written: an empty one whose mark shows that the last one was durable.
 pub const CLOSE_AFTER: Micros = Micros::from_millis(100);
 /// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
@@ -61,12 +64,12 @@ pub const PREPARE_RETRY: Micros = Micros::from_secs(10);
 /// Size and identity of a journal. Fixed for the life of a data directory, except for `files_max` and `depth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Geometry {
-    /// The block size in bytes: a power of two, at least 512.
+    /// The block size in bytes: a power of two from 512 to 1 MiB.
     pub block: usize,
     /// The length of each file in bytes, a multiple of the block size.
     pub file_len: u64,
-    /// Number of files up to which the ring grows, at least 3. Recovery, large batches and the reserve may exceed it for
-    /// a time.
+    /// Number of files up to which the ring grows, at least 3. Recovery, large batches and the *reserve*, which is
+    /// the space that only internal entries may use, may exceed it for a time.
     pub files_max: usize,
     /// Maximum number of commits in flight, at least 1.
     pub depth: usize,

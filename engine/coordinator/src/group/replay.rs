@@ -48,7 +48,7 @@ fn replay_record(
 ) {
     match record {
         CoordinatorRecord::Offset { group, topic, partition, committed: Some(committed) } => {
-            let entry = table.loaded_entry(now, index, group);
+            let entry = table.get_or_create_for_replay(now, index, group);
             let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into());
             match producer_id {
                 Some(id) => table.apply_pending_offset(index, id, group, &topic, partition, committed),
@@ -60,17 +60,17 @@ fn replay_record(
             remove_if_deleted(table, index, group);
         }
         CoordinatorRecord::Group { group, stored: Some(stored) } => {
-            table.loaded_entry(now, index, group).stored = Some(stored);
+            table.get_or_create_for_replay(now, index, group).stored = Some(stored);
         }
         CoordinatorRecord::Group { group, stored: None } => {
-            table.loaded_entry(now, index, group).stored = None;
+            table.get_or_create_for_replay(now, index, group).stored = None;
             remove_if_deleted(table, index, group);
         }
         CoordinatorRecord::Heartbeat { group, key, value: Some(value) } => {
-            table.loaded_entry(now, index, group).loaded.insert(key.into(), value.into());
+            table.get_or_create_for_replay(now, index, group).loaded.insert(key.into(), value.into());
         }
         CoordinatorRecord::Heartbeat { group, key, value: None } => {
-            table.loaded_entry(now, index, group).loaded.remove(key);
+            table.get_or_create_for_replay(now, index, group).loaded.remove(key);
             remove_if_deleted(table, index, group);
         }
         CoordinatorRecord::Other => {}

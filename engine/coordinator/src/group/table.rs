@@ -88,7 +88,7 @@ impl GroupTable {
     }
 
     /// Returns a group of a loading partition. Creates it regardless of limits, since it is already in the log.
-    pub(super) fn loaded_entry(&mut self, now: Now, index: i32, group: &str) -> &mut GroupEntry {
+    pub(super) fn get_or_create_for_replay(&mut self, now: Now, index: i32, group: &str) -> &mut GroupEntry {
         let partition = self.partitions.get_mut(&index).expect("partition is loading");
         if partition.entry(group).is_none() {
             let entry = GroupEntry { is_stored: true, ..GroupEntry::new(now, group) };

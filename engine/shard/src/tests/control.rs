@@ -136,7 +136,7 @@ fn paused_or_stalled_broker_is_fenced_until_it_recovers() {
     assert!(is_isolated(&cluster), "the other shards send their clients away");
     cluster.stalled.clear();
     cluster.wait(|cluster| !cluster.is_fenced(1, 2));
-    assert!(!is_isolated(&cluster));
+    cluster.wait(|cluster| !is_isolated(cluster));
     assert_eq!(cluster.count_lines(": fencing broker"), 2);
 }
 

@@ -113,8 +113,8 @@ impl SegmentIndex {
 
     /// Returns how many offset and time entries of `files`, written by a previous process, precede this index.
     ///
-    /// `end` is the flush point. An entry counts only if both of its fields are in range, since either may be corrupt.
-    /// New entries overwrite the rest.
+    /// Those are the entries before both `end`, which is the end of the flushed data, and the first entry of this index. An
+    /// entry counts only if both of its fields are in range, since either may be corrupt. New entries overwrite the rest.
     pub fn resume_after(&mut self, files: &Self, end: OffsetEntry) -> (usize, usize) {
         let end = match self.offsets.first() {
             Some(&first) if first.position < end.position => first,
@@ -155,8 +155,8 @@ impl SegmentIndex {
                 last.timestamp_ms < entry.timestamp_ms && last.relative_offset < entry.relative_offset
             });
             // Kafka may write a first entry with timestamp 0. If the offset is also 0, it is unwritten space.
-            let is_first = index.times.is_empty() && timestamp_ms == 0 && entry.relative_offset > 0;
-            if !in_order || timestamp_ms <= 0 && !is_first {
+            let is_initial_zero = index.times.is_empty() && timestamp_ms == 0 && entry.relative_offset > 0;
+            if !in_order || (timestamp_ms <= 0 && !is_initial_zero) {
                 break;
             }
             index.times.push(entry);

@@ -43,7 +43,7 @@ pub struct Segment {
     pub cleaned: u64,
     /// Whether it was replicated from a compacted log, with offset gaps.
     pub has_gaps: bool,
-    /// Wall-clock creation time. The reference for `segment.ms` if records have no timestamps.
+    /// Wall-clock time of the first append. The reference for `segment.ms` if records have no timestamps.
     pub created_ms: i64,
     /// Index entries not yet written. Empty once sealed.
     pub index: SegmentIndex,

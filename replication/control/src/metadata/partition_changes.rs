@@ -1,4 +1,4 @@
-//! A bounded summary of the partition changes in one metadata entry, for the log and the metrics of the control plane.
+//! A bounded summary of the partition changes in one metadata entry, for the log messages and metrics of the control plane.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -84,6 +84,7 @@ impl PartitionChanges {
     }
 }
 
+/// A partition without a leader has an empty ISR, so only a member of its ELR is a clean choice.
 fn is_unclean_election(old: &PartitionAssignment, new: &PartitionAssignment) -> bool {
     old.leader.is_none() && new.leader.is_some_and(|leader| !old.elr.contains(&leader))
 }

@@ -22,7 +22,7 @@ use crate::metadata::{Operation, QuorumStatus};
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(super) enum PeerMessage {
     /// The first message on a connection: the incarnation in which the sender last saw the receiver's data directory
-    /// register. A restored copy thus learns that it is stale before it votes.
+    /// register. If that is newer than the receiver knows, its disk is a restored copy, and it must not vote.
     Hello { registered_incarnation: Option<u64> },
     /// Keeps an idle connection open.
     Ping,
@@ -46,7 +46,9 @@ pub(super) enum PeerMessage {
 pub(super) struct Heartbeat {
     pub(super) host: String,
     pub(super) port: u16,
+    /// The sender has the controller role, active or not.
     pub(super) is_controller: bool,
+    /// The highest version of the peer protocol that the sender supports.
     pub(super) peer_version: u16,
     pub(super) incarnation: u64,
     /// The sender's own image lists its data directory as a member.
@@ -76,7 +78,7 @@ pub(super) struct Status {
 pub(super) enum Outcome {
     /// Nothing was done, and the request should be sent again.
     Retry,
-    /// The result holds for an image at `offset`.
+    /// The result holds for an image at `offset`, which is 0 if it depends on none. A timeout decides nothing.
     Decided { offset: u64, error: Option<(i16, String)> },
     /// The response to [`Operation::DescribeQuorum`].
     Described(QuorumStatus),

@@ -1,6 +1,8 @@
 //! The subscriptions of a group's members, and the topics that match their regular expressions.
 //!
 //! Members with equal subscriptions share one value, so the usual group costs as much as a single subscription.
+//! Regular expressions are resolved a few topics at a time. A hash of the subscribed topics tells the group when to
+//! rebalance.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
