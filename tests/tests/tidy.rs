@@ -102,7 +102,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "tests/harness",
         ],
     ),
-    ("tests/compat", &["wire", "wire/testing", "wire/client", "tests"]),
+    ("tests/compat", &["wire", "wire/client", "tests"]),
     (
         "tests/fuzz",
         &[

@@ -1,4 +1,4 @@
-"""Compares the schemas that `schemas print` wrote with the message definitions inside Kafka's jars.
+"""Compares the schemas that main.rs wrote with the message definitions inside Kafka's jars.
 
 usage: compare.py SCHEMAS JAR...
 """
@@ -16,6 +16,8 @@ DEPARTURES = {
     ("InitProducerIdRequest.keep_prepared_txn", "missing"): "version 6 only",
     ("InitProducerIdResponse.ongoing_txn_producer_id", "missing"): "version 6 only",
     ("InitProducerIdResponse.ongoing_txn_producer_epoch", "missing"): "version 6 only",
+    ("ShareFetchRequest.topics.partitions.partition_max_bytes", "missing"): "version 0 only, which Kafka has removed",
+    ("ShareFetchResponse.responses.partitions.records", "nullable"): "version 0 only, which Kafka has removed",
     ("AlterClientQuotasResponse.entries", "type"): "the request has another EntryData",
     ("AlterClientQuotasResponse.entries.entity", "type"): "the request has another EntityData",
     ("DescribeQuorumResponse.topics", "type"): "the request has another TopicData",

@@ -1,6 +1,5 @@
-//! Differential tests against two independent protocol implementations, `kafka-protocol` and `proto-kafka`.
+//! Differential tests against the `kafka-protocol` crate. `wire/tests/against_kafka` compares messages with Kafka itself.
 
-#![allow(clippy::unwrap_used, elided_lifetimes_in_paths)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod messages;
 mod record_batches;
