@@ -66,6 +66,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The upgrade test builds the previous release from the history.
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: tests/run long packages ${{ matrix.stages }}
       - uses: actions/upload-artifact@v4

@@ -40,6 +40,7 @@ struct Process {
 /// Builder for a broker process.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    binary: Option<PathBuf>,
     arguments: Vec<String>,
     cores: Option<u32>,
     environment: Vec<(String, String)>,
@@ -71,6 +72,12 @@ impl Options {
             self.arguments.drain(at..at + 2);
         }
         self.argument("--set").argument(&(prefix + value))
+    }
+
+    /// Runs another executable than [`binary()`], such as an earlier release.
+    pub fn binary(mut self, path: &Path) -> Self {
+        self.binary = Some(path.to_owned());
+        self
     }
 
     /// Sets the number of shards.
@@ -432,17 +439,18 @@ fn output(dir: &Path, name: &str) -> String {
 
 /// Builds the command, wrapped in a shell if the options have setup commands.
 fn command(options: &Options, dir: &Path) -> Command {
-    let Some(shell_setup) = &options.shell_setup else { return Command::new(binary()) };
+    let executable = options.binary.clone().unwrap_or_else(binary);
+    let Some(shell_setup) = &options.shell_setup else { return Command::new(executable) };
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{shell_setup} && exec \"$0\" \"$@\"")]);
     let Some(user) = options.user else {
-        command.arg(binary());
+        command.arg(executable);
         return command;
     };
     let copy = dir.join("corelog");
     // Copy the binary to where the user can read it. Doing so in this process could leak a writable descriptor into a
     // concurrent fork, and exec would fail with ETXTBSY.
-    assert!(Command::new("cp").arg(binary()).arg(&copy).status().expect("run cp").success());
+    assert!(Command::new("cp").arg(executable).arg(&copy).status().expect("run cp").success());
     chown(dir, Some(user), Some(user)).expect("chown requires root");
     command.arg(copy).uid(user).gid(user);
     command

@@ -50,6 +50,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     let requirements = machine::satisfied_requirements(&runner);
 
     runner.report.announce(&runner.plan);
+    stages::previous_release(&runner)?;
     runner.broker = Some(workspace.target.join("debug/corelog"));
     run_parallel_lanes(&runner, &binaries, &requirements);
 

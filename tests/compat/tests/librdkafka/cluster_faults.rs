@@ -3,9 +3,9 @@
 //! Both producers and both consumer groups must make progress in every partition during each fault. In the end, the logs
 //! must hold every acknowledged record exactly once and in order.
 
-mod history;
+pub(crate) mod history;
 mod lasting;
-mod load;
+pub(crate) mod load;
 mod network;
 
 use std::process::Command;
@@ -21,8 +21,8 @@ use history::History;
 use load::{Load, Timeouts};
 use network::{NETWORK, Network};
 
-const PARTITIONS: i32 = 6;
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
+pub(crate) const PARTITIONS: i32 = 6;
+pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 struct Scenario {
     network: Network,

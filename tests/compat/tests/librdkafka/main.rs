@@ -15,3 +15,4 @@ mod interop;
 mod many_connections;
 mod quotas;
 mod transactions;
+mod upgrade;

@@ -9,6 +9,7 @@ use super::failures::LogKind;
 use super::job::{Job, Limit, Priority};
 use super::machine;
 use super::outcome::Outcome;
+use super::plan::Tier;
 use super::runner::Runner;
 use crate::error::{Error, Result, require_success};
 use crate::workspace::variable;
@@ -17,6 +18,15 @@ use crate::workspace::variable;
 const SKIPPED: u8 = 77;
 
 const STREAM_ENGINES: &[&str] = &["streams-protocol", "connect", "flink", "spark", "storm", "samza"];
+
+/// Builds the broker that the upgrade test starts from. The test would build it too, but would starve concurrent tests.
+pub(super) fn previous_release(runner: &Runner<'_>) -> Result<()> {
+    let plan = &runner.plan;
+    if plan.tier != Tier::Long || !plan.includes("packages") || !plan.includes("tests") {
+        return Ok(());
+    }
+    check(runner, "previous-release", Priority::Normal, LogKind::Compiler, |job| run(job, "tests/previous-release"))
+}
 
 pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
     if runner.plan.includes("clients") {

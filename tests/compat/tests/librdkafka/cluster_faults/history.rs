@@ -33,13 +33,13 @@ struct State {
 
 /// The history of a topic and of the group with the same name. Clones share it.
 #[derive(Clone)]
-pub(super) struct History {
-    pub(super) name: &'static str,
+pub(crate) struct History {
+    pub(crate) name: &'static str,
     state: Arc<Mutex<State>>,
 }
 
 impl History {
-    pub(super) fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str) -> Self {
         Self { name, state: Arc::default() }
     }
 
@@ -70,7 +70,7 @@ impl History {
 
     /// Waits until the group has committed, in every partition, a record that is acknowledged after this call.
     #[track_caller]
-    pub(super) fn wait_for_progress(&self) {
+    pub(crate) fn wait_for_progress(&self) {
         let before = self.checked().partitions.each_ref().map(|it| it.acknowledged.len() as i64);
         // A few records may have been written already, with their acknowledgements in transit.
         self.wait_for_commits(before.map(|count| count + 10));
@@ -78,13 +78,13 @@ impl History {
 
     /// Waits until the group has committed every acknowledged record.
     #[track_caller]
-    pub(super) fn wait_until_consumed(&self) {
+    pub(crate) fn wait_until_consumed(&self) {
         let ends = self.checked().partitions.each_ref().map(|it| it.acknowledged.len() as i64);
         self.wait_for_commits(ends);
     }
 
     /// Checks that the coordinator still has every acknowledged commit.
-    pub(super) fn check_commits(&self, client: &mut ClusterClient) {
+    pub(crate) fn check_commits(&self, client: &mut ClusterClient) {
         let acknowledged = self.commits();
         let stored: BTreeMap<_, _> = client.committed_offsets(self.name).into_iter().collect();
         let is_kept = (0..).zip(acknowledged).all(|(partition, offset)| stored.get(&partition) >= Some(&offset));
@@ -92,7 +92,7 @@ impl History {
     }
 
     /// Checks that the log holds exactly the acknowledged records, in order, and that the group consumed the same.
-    pub(super) fn check_log(&self, client: &mut ClusterClient) -> usize {
+    pub(crate) fn check_log(&self, client: &mut ClusterClient) -> usize {
         let partitions = self.checked().partitions.clone();
         for (index, Partition { acknowledged, consumed, .. }) in (0..).zip(&partitions) {
             let log = client.read(self.name, index, acknowledged.len());

@@ -23,7 +23,7 @@ use super::history::{History, Observation};
 
 /// The timeouts of the clients.
 #[derive(Clone, Copy)]
-pub(super) enum Timeouts {
+pub(crate) enum Timeouts {
     /// As an application has them unless it changes them.
     Default,
     /// Short ones, for faults that a client notices only by a timeout.
@@ -43,7 +43,7 @@ impl Timeouts {
 }
 
 /// A running client. Dropping it stops the client.
-pub(super) struct Load {
+pub(crate) struct Load {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -86,7 +86,7 @@ fn librdkafka_config(bootstrap: &str, settings: Vec<(&str, &str)>) -> ClientConf
     settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-pub(super) fn librdkafka_producer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
+pub(crate) fn librdkafka_producer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
     let settings = timeouts.settings(&[("socket.timeout.ms", "4000"), ("request.timeout.ms", "3000")]);
     let producer: BaseProducer<History> = librdkafka_config(bootstrap, settings)
         .set("enable.idempotence", "true")
@@ -105,7 +105,7 @@ pub(super) fn librdkafka_producer(bootstrap: &str, timeouts: Timeouts, history: 
     })
 }
 
-pub(super) fn librdkafka_consumer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
+pub(crate) fn librdkafka_consumer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
     let short = [("socket.timeout.ms", "4000"), ("session.timeout.ms", "10000"), ("heartbeat.interval.ms", "1000")];
     let consumer: BaseConsumer = librdkafka_config(bootstrap, timeouts.settings(&short))
         .set("group.id", history.name)
