@@ -58,7 +58,7 @@ jobs:
           - packaging
           - crash soak
           - mutants
-          - fuzz
+          - miri fuzz
     container:
       image: rust:1-bookworm
       options: --privileged --init

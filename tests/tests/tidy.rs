@@ -102,6 +102,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "tests/harness",
         ],
     ),
+    ("tests/miri", &["wire", "engine/base"]),
     ("tests/compat", &["wire", "wire/client", "tests"]),
     (
         "tests/fuzz",
@@ -149,7 +150,7 @@ const CONFINED: &[(&[&str], &[&str])] = &[
         &["engine/src/admin", "engine/src/peer", "engine/src/tls", "engine/src/metrics/scraper.rs", "perf/peers"],
     ),
 ];
-const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/"];
+const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/", "tests/miri/"];
 
 const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "manager", "impl"];
 const TOP_LEVEL: &str = "docs engine findings perf replication tests tools wire Cargo.lock Cargo.toml CHANGELOG.md \

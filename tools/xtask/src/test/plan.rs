@@ -12,7 +12,7 @@ usage: tests/run [full | long] [STAGE...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
   full       stages: packages tests clients pipelines lints counts. Run by CI.
-  long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants fuzz soak.
+  long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants miri fuzz soak.
 
 The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";
 
@@ -49,6 +49,7 @@ const STAGES: &[(&str, Tier)] = &[
     ("engines", Tier::Long),
     ("crash", Tier::Long),
     ("mutants", Tier::Long),
+    ("miri", Tier::Long),
     ("fuzz", Tier::Long),
     ("soak", Tier::Long),
 ];
@@ -123,7 +124,7 @@ mod tests {
         assert_eq!(stages("full").unwrap(), full);
         assert_eq!(
             stages("long").unwrap(),
-            format!("{full} doctests docs audit packaging engines crash mutants fuzz soak")
+            format!("{full} doctests docs audit packaging engines crash mutants miri fuzz soak")
         );
     }
 

@@ -91,6 +91,9 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
     if plan.includes("mutants") {
         check_command(runner, "mutants", "cargo run --locked -p corelog-tests --bin mutants")?;
     }
+    if plan.includes("miri") {
+        check_command(runner, "miri", "tests/miri/run")?;
+    }
     if plan.includes("fuzz") {
         check_command(runner, "fuzz", &format!("tests/fuzz/run -j {} 25", runner.core_count()?))?;
     }
