@@ -22,6 +22,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("wire/client", &["wire", "wire/tls"]),
     ("replication/metadata", &["wire", "tests/harness"]),
     ("engine/base", &["wire", "replication/metadata", "tests/harness"]),
+    ("tests/disk", &["wire", "engine/base"]),
     ("engine/storage", &["wire", "replication/metadata", "engine/base", "tests/harness"]),
     ("replication/control", &["wire", "replication/metadata", "engine/base", "engine/storage", "tests/harness"]),
     (
@@ -49,6 +50,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "replication/control",
             "replication/partition",
             "engine/coordinator",
+            "tests/disk",
             "tests/harness",
         ],
     ),
@@ -99,6 +101,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "replication/control",
             "engine/shard",
             "engine",
+            "tests/disk",
             "tests/harness",
         ],
     ),

@@ -4,16 +4,12 @@
 //! clients; [`node`] is a broker that a test drives step by step.
 
 pub mod clock;
-mod content;
-pub mod disk;
 pub mod history;
 pub mod indexes;
-mod namespace;
 mod network;
 pub mod node;
 pub mod plan;
 mod process;
-pub mod random;
 mod replicas;
 pub mod report;
 pub mod snapshots;
@@ -22,3 +18,5 @@ pub mod trace;
 mod values;
 pub mod workload;
 pub mod world;
+
+pub use corelog_test_disk::{self as disk, random};

@@ -34,8 +34,17 @@ const MUTATED_CRATES: [&str; 7] = [
 ];
 
 /// The other workspace members that the simulator needs.
-const OTHER_CRATES: [&str; 8] =
-    ["wire", "wire/testing", "wire/tls", "wire/client", "engine", "engine/console", "tests", "tests/harness"];
+const OTHER_CRATES: [&str; 9] = [
+    "wire",
+    "wire/testing",
+    "wire/tls",
+    "wire/client",
+    "engine",
+    "engine/console",
+    "tests",
+    "tests/disk",
+    "tests/harness",
+];
 
 /// Source of the module with the switches.
 const SWITCHES: &str = "\

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use corelog_base::io::{EEXIST, ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
 
 use super::{FaultDisk, OpenFile, UNUSED_MAX, USED_IDS_MAX};
-use crate::sim::content::File;
-use crate::sim::namespace::{Node, parent};
+use crate::content::File;
+use crate::namespace::{Node, parent};
 
 /// Not a directory.
 const ENOTDIR: i32 = 20;

@@ -27,9 +27,12 @@
 //! derived data (indexes, snapshots) must be recovered. Two faults can destroy both copies, and the loss of the entire
 //! last journal commit is undetectable, so tests should corrupt one class of files at a time.
 
+mod content;
 mod faults;
 mod latency;
+mod namespace;
 mod page_cache;
+pub mod random;
 mod space;
 mod steps;
 #[cfg(test)]
@@ -41,15 +44,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use corelog_base::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
 
+use self::content::{File, Files, PowerCutStats};
 use self::faults::FaultInjector;
 pub use self::faults::{Fault, FaultKind, FaultRate};
 use self::latency::LatencyModel;
+use self::namespace::{Names, Namespace, Node, parent};
 use self::page_cache::PageCache;
 pub use self::page_cache::SEND_OVERWRITTEN;
+use self::random::Random;
 use self::space::Space;
-use super::content::{File, Files, PowerCutStats};
-use super::namespace::{Names, Namespace, Node, parent};
-use super::random::Random;
 
 /// `ESHUTDOWN`, returned by every step after a power cut.
 pub const POWER_IS_OFF: i32 = 108;

@@ -20,17 +20,20 @@ impl Random {
     }
 
     /// The next 64 bits.
+    #[inline]
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
     /// A number below `bound`, which must not be 0.
+    #[inline]
     pub fn below(&mut self, bound: usize) -> usize {
         assert!(bound > 0, "bound must be positive");
         (self.next_u64() % bound as u64) as usize
     }
 
     /// Returns a number in `range`, which must not be empty.
+    #[inline]
     pub fn within(&mut self, range: &std::ops::Range<usize>) -> usize {
         range.start + self.below(range.len())
     }
@@ -41,6 +44,7 @@ impl Random {
     }
 
     /// Returns true with probability `percent`.
+    #[inline]
     pub fn chance(&mut self, percent: u32) -> bool {
         self.below(100) < percent as usize
     }

@@ -5,7 +5,7 @@
 use corelog_base::io::{ENOSPC, FileId};
 
 use super::FaultDisk;
-use crate::sim::namespace::Node;
+use crate::namespace::Node;
 
 /// The default capacity, treated as unlimited.
 const CAPACITY: u64 = 2 << 40;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use corelog_base::io::{EIO, FileId, Step};
 
 use super::{FaultDisk, OpenFile, StepKind, kind, path};
-use crate::sim::content::PowerCutStats;
-use crate::sim::namespace::Node;
-use crate::sim::random::Random;
+use crate::content::PowerCutStats;
+use crate::namespace::Node;
+use crate::random::Random;
 
 /// A device or kernel fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

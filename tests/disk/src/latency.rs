@@ -7,7 +7,7 @@ use bytes::Bytes;
 use corelog_base::io::Step;
 
 use super::FaultDisk;
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// Device throughput: 2 GB/s.
 const BYTES_PER_US: u64 = 2_000;

@@ -3,29 +3,29 @@
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use super::super::random::Random;
 use super::{File, PowerCutStats};
+use crate::random::Random;
 
 /// Files by inode number.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Files(Vec<Arc<File>>);
+pub(crate) struct Files(Vec<Arc<File>>);
 
 impl Files {
-    pub(in super::super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(in super::super) fn push(&mut self, file: File) {
+    pub(crate) fn push(&mut self, file: File) {
         self.0.push(Arc::new(file));
     }
 
     /// Applies a `syncfs` that started at `began`.
-    pub(in super::super) fn sync(&mut self, began: u64) {
+    pub(crate) fn sync(&mut self, began: u64) {
         self.changed().for_each(|file| file.sync(began));
     }
 
     /// Applies a failed `syncfs` that started at `began`.
-    pub(in super::super) fn fail_sync(&mut self, began: u64, random: &mut Random) {
+    pub(crate) fn fail_sync(&mut self, began: u64, random: &mut Random) {
         self.changed().for_each(|file| file.fail_sync(began, random));
     }
 
@@ -35,7 +35,7 @@ impl Files {
     }
 
     /// Applies a power cut to every file.
-    pub(in super::super) fn power_cut(&mut self, random: &mut Random, cut: &mut PowerCutStats) {
+    pub(crate) fn power_cut(&mut self, random: &mut Random, cut: &mut PowerCutStats) {
         self.0.iter_mut().for_each(|file| cut.add(&File::power_cut(file, random)));
     }
 }
