@@ -145,7 +145,7 @@ impl File {
     }
 
     pub(super) fn read(&self, offset: u64, len: usize) -> Vec<u8> {
-        let end = self.len.min(offset + len as u64);
+        let end = self.len.min(offset.saturating_add(len as u64));
         let mut bytes = Vec::with_capacity(end.saturating_sub(offset) as usize);
         let mut at = offset;
         while at < end {

@@ -30,6 +30,7 @@
 mod content;
 mod faults;
 mod latency;
+mod limits;
 mod namespace;
 mod page_cache;
 pub mod random;
@@ -48,6 +49,7 @@ use self::content::{File, Files, PowerCutStats};
 use self::faults::FaultInjector;
 pub use self::faults::{Fault, FaultKind, FaultRate};
 use self::latency::LatencyModel;
+pub use self::limits::Limits;
 use self::namespace::{Names, Namespace, Node, parent};
 use self::page_cache::PageCache;
 pub use self::page_cache::SEND_OVERWRITTEN;
@@ -147,6 +149,7 @@ pub struct FaultDisk {
     cache: PageCache,
     faults: FaultInjector,
     space: Space,
+    limits: Option<Limits>,
     latency: LatencyModel,
     /// Virtual time.
     now_us: u64,
@@ -176,6 +179,7 @@ impl FaultDisk {
             cache: PageCache::default(),
             faults: FaultInjector::new(seed),
             space: Space::default(),
+            limits: None,
             latency: LatencyModel::new(seed),
             now_us: 0,
             clock: 0,

@@ -26,6 +26,8 @@ const READ_BYTES_MAX: usize = 1 << 30;
 impl FaultDisk {
     /// Executes a step that started at `began`. Errors are `errno` values.
     pub(super) fn perform(&mut self, step: &Step, began: u64) -> Result<Bytes, i32> {
+        self.check_limits(step)?;
+
         let now = self.clock;
         match step {
             Step::Open { file, path, mode } => self.open(*file, path, *mode)?,
@@ -265,7 +267,7 @@ impl FaultDisk {
 }
 
 /// Rejects paths that could escape the data directory.
-fn check_name(path: &str) -> Result<(), i32> {
+pub(super) fn check_name(path: &str) -> Result<(), i32> {
     let is_contained =
         path.split('/').all(|name| !name.is_empty() && name != "." && name != ".." && !name.contains('\0'));
     if is_contained { Ok(()) } else { Err(EINVAL) }

@@ -240,3 +240,38 @@ fn power_cuts_lose_tear_and_reorder_writes() {
         assert!(disk.counts()[label] >= min_count, "{label}: {}", disk.counts()[label]);
     }
 }
+
+fn limited(steps: u64) -> FaultDisk {
+    let mut disk = FaultDisk::new(BLOCK, 1);
+    disk.set_limits(Limits { steps, file_bytes: BLOCK as u64 });
+    disk
+}
+
+#[test]
+fn limits_bound_sparse_files() {
+    let mut disk = limited(100);
+    let file = open(&mut disk, 1, "a", OpenMode::BUFFERED);
+    let write_at = |offset| Step::Write { file, offset, data: [bytes(1, 7)].into_iter().collect(), durable: false };
+    disk.run(write_at(0)).unwrap();
+
+    let len = BLOCK as u64 + 1;
+    for step in [write_at(1), write_at(u64::MAX), Step::SetLen { file, len }, Step::Allocate { file, len }] {
+        assert_eq!(disk.run(step).unwrap_err().errno, limits::EFBIG);
+    }
+    assert!(disk.run(Step::Read { file, offset: u64::MAX, len: 1 }).unwrap().is_empty());
+}
+
+#[test]
+#[should_panic = "outside the data directory"]
+fn limits_detect_escaping_paths() {
+    let _ = limited(100).run(Step::RemoveFile { path: "topics/../../a".to_owned() });
+}
+
+#[test]
+#[should_panic = "too many disk operations"]
+fn limits_detect_endless_loops() {
+    let mut disk = limited(100);
+    for _ in 0..100 {
+        disk.run(Step::SyncAll).unwrap();
+    }
+}

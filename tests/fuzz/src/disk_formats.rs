@@ -20,12 +20,8 @@ use corelog_storage::log::producer_snapshot;
 use corelog_storage::superblock::Superblock;
 
 use crate::corruption::{Files, seal};
-use crate::disk::{BLOCK, FuzzDisk};
+use crate::disk::{self, BLOCK};
 use crate::node;
-
-fn on_disk(files: &Files) -> FuzzDisk {
-    FuzzDisk::with_files(files.files.iter().map(|(path, content)| (path.as_str(), content.clone())))
-}
 
 /// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
@@ -35,7 +31,7 @@ pub fn data_directory(input: &[u8]) {
     files.edit(edits);
     seal(&mut files.files);
     let shards = if mode & 4 == 0 { 1 } else { 2 };
-    let Some(mut node) = node::start(on_disk(&files), shards, mode & 8 != 0) else { return };
+    let Some(mut node) = node::start(disk::with_files(&files.files), shards, mode & 8 != 0) else { return };
     if mode & 16 != 0 {
         node::read_all(&mut node);
     }
@@ -51,7 +47,7 @@ pub fn journal(input: &[u8]) {
     let mut files = FIXTURE.clone();
     files.edit(edits);
     seal(&mut files.files);
-    let mut disk = on_disk(&files);
+    let mut disk = disk::with_files(&files.files);
     let mut ids = Ids::new();
     let Ok(Some(mut superblock)) = Superblock::read(&mut disk, &mut ids) else { return };
     let geometry = Geometry {

@@ -1,14 +1,12 @@
-//! Runs the simulator's shard driver on the fuzzing disk.
+//! Runs a broker on the simulated disk.
 
 use corelog_base::config::{BrokerConfig, MemoryBudget};
 use corelog_base::types::{Instant, Now};
 use corelog_shard::shard::Event;
+use corelog_tests::sim::disk::FaultDisk;
+use corelog_tests::sim::node::Node;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-
-use crate::disk::FuzzDisk;
-
-type Node = corelog_tests::sim::node::Node<FuzzDisk>;
 
 /// Shortly after the fixtures in `tests/formats` were written.
 const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_100 };
@@ -32,12 +30,12 @@ pub(crate) fn config() -> BrokerConfig {
 }
 
 /// Starts a broker. Returns `None` if recovery rejects the data directory.
-pub(crate) fn start(disk: FuzzDisk, shards: u32, accept_loss: bool) -> Option<Node> {
+pub(crate) fn start(disk: FaultDisk, shards: u32, accept_loss: bool) -> Option<Node> {
     start_with(disk, &config(), shards, accept_loss)
 }
 
 /// Like [`start`], with another configuration.
-pub(crate) fn start_with(disk: FuzzDisk, config: &BrokerConfig, shards: u32, accept_loss: bool) -> Option<Node> {
+pub(crate) fn start_with(disk: FaultDisk, config: &BrokerConfig, shards: u32, accept_loss: bool) -> Option<Node> {
     let started = Node::start_with(disk, config, NOW, accept_loss, shards);
     let (mut node, _) = started.inspect_err(|(_, error)| assert!(!error.message.is_empty())).ok()?;
     run_until_idle(&mut node);

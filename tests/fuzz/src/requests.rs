@@ -4,26 +4,25 @@
 use std::sync::LazyLock;
 
 use corelog_shard::shard::Event;
+use corelog_tests::sim::disk::FaultDisk;
+use corelog_wire_testing::{Entry, entries, generate};
 
 use crate::corruption::Files;
-use crate::disk::FuzzDisk;
-use crate::node;
-use corelog_wire_testing::{Entry, entries, generate};
+use crate::{disk, node};
 
 /// Maximum number of requests per script.
 const REQUESTS_MAX: usize = 100;
 
 /// Runs a script.
 pub fn play(script: &[u8]) {
-    static FILES: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v3-stopped"));
+    static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v3-stopped").files));
     thread_local! {
         static REQUESTS: Vec<Entry> =
             entries().into_iter().filter(|entry| entry.is_request && entry.api.served.is_some()).collect();
     }
     let Some((mode, mut script)) = script.split_first() else { return };
-    let disk = FuzzDisk::with_files(FILES.files.iter().map(|(path, content)| (path.as_str(), content.clone())));
     let shards = if mode & 1 == 0 { 1 } else { 2 };
-    let mut node = node::start(disk, shards, false).expect("the fixture is valid");
+    let mut node = node::start(DISK.clone(), shards, false).expect("the fixture is valid");
     let connections = [node.connect(), node.connect()];
     for number in 0..REQUESTS_MAX {
         let Some((&[api, version, mode, len], rest)) = script.split_first_chunk::<4>() else { break };

@@ -7,8 +7,7 @@ use corelog_wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use corelog_wire::api::sasl_handshake::SaslHandshakeRequest;
 use corelog_wire::sasl::{Mechanism, jaas};
 
-use crate::disk::FuzzDisk;
-use crate::node;
+use crate::{disk, node};
 
 const PASSWORD: &str = "hunter2";
 /// Separates the parts of an input. It cannot occur in UTF-8.
@@ -37,8 +36,7 @@ fn config() -> BrokerConfig {
 /// or arbitrary frames. Without the password, the connection must end unauthenticated.
 pub fn connection(input: &[u8]) {
     let Some((mode, messages)) = input.split_first() else { return };
-    let mut node =
-        node::start_with(FuzzDisk::with_files(std::iter::empty()), &config(), 1, false).expect("the disk is empty");
+    let mut node = node::start_with(disk::with_files(&[]), &config(), 1, false).expect("the disk is empty");
     let connection = node.connect();
     let framing = mode / 4 % 4;
     if framing < 3 {

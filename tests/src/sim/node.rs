@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{Action, Disk, FileRange, LogLevel, OpId, Piece, Step};
+use corelog_base::io::{Action, LogLevel, Piece};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;
 use corelog_metadata::quorum::ProposeError;
@@ -28,47 +28,15 @@ use super::random::Random;
 /// Consecutive iterations without work after which a shard counts as busy-looping.
 const IDLE_POLLS_MAX: usize = 20;
 
-/// The asynchronous disk operations that a [`Node`] needs.
-pub trait NodeDisk: Disk {
-    /// Starts a chain of steps.
-    fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>);
-    /// Makes progress on one chain.
-    fn advance(&mut self) -> Advance;
-    /// Returns the number of incomplete chains.
-    fn in_flight(&self) -> usize;
-    /// Returns true after a power loss.
-    fn is_off(&self) -> bool;
-    /// Reads a range for a zero-copy response. Returns `None` if the file is too short.
-    fn send(&mut self, range: &FileRange) -> Option<Vec<u8>>;
-}
-
-impl NodeDisk for FaultDisk {
-    fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
-        self.submit(op, steps);
-    }
-    fn advance(&mut self) -> Advance {
-        self.advance()
-    }
-    fn in_flight(&self) -> usize {
-        self.in_flight()
-    }
-    fn is_off(&self) -> bool {
-        self.is_off()
-    }
-    fn send(&mut self, range: &FileRange) -> Option<Vec<u8>> {
-        self.send(range)
-    }
-}
-
 /// The shards of one broker, driven step by step by a test.
-pub struct Node<D = FaultDisk> {
+pub struct Node {
     shards: Vec<Shard>,
     /// Messages in flight, by sender and receiver.
     shard_messages: BTreeMap<(ShardId, ShardId), VecDeque<corelog_shard::shard::Message>>,
     /// Interleaves message delivery and disk steps.
     random: Random,
     /// The broker's disk.
-    pub disk: D,
+    pub disk: FaultDisk,
     /// The current virtual time.
     pub now: Now,
     /// The connections that have passed SASL.
@@ -90,25 +58,25 @@ pub struct Node<D = FaultDisk> {
     max_in_flight: usize,
 }
 
-impl<D: NodeDisk> Node<D> {
+impl Node {
     /// Recovers a single-shard broker from `disk`. On failure, returns the disk with the error.
     pub fn start(
-        disk: D,
+        disk: FaultDisk,
         config: &BrokerConfig,
         now: Now,
         accept_loss: bool,
-    ) -> Result<(Self, StartReport), (D, StartError)> {
+    ) -> Result<(Self, StartReport), (FaultDisk, StartError)> {
         Self::start_with(disk, config, now, accept_loss, 1)
     }
 
     /// Like [`Self::start`], with the given number of shards.
     pub fn start_with(
-        mut disk: D,
+        mut disk: FaultDisk,
         config: &BrokerConfig,
         now: Now,
         accept_loss: bool,
         shards: u32,
-    ) -> Result<(Self, StartReport), (D, StartError)> {
+    ) -> Result<(Self, StartReport), (FaultDisk, StartError)> {
         let options = StartOptions {
             now,
             seed: 7,
