@@ -359,6 +359,14 @@ impl FaultDisk {
         self.names.visible.iter().filter(|(_, node)| **node != Node::Dir).map(|(path, _)| path.to_string()).collect()
     }
 
+    /// Returns the path at which a file was opened.
+    ///
+    /// # Panics
+    /// If the file is not open.
+    pub fn path_of(&self, file: FileId) -> &str {
+        &self.opened(file).path
+    }
+
     /// A file's bytes as the process sees them.
     pub fn bytes(&self, path: &str) -> Option<Vec<u8>> {
         let file = &self.files[self.inode(path)?];

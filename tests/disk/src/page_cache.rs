@@ -29,6 +29,8 @@ pub(super) struct PageCache {
     /// The inode, end position and time of recent sends.
     sent: VecDeque<(usize, u64, u64)>,
     leases: BTreeMap<FileId, Bytes>,
+    /// Direct writes never leave stale pages.
+    is_coherent: bool,
 }
 
 impl PageCache {
@@ -47,6 +49,17 @@ impl PageCache {
 }
 
 impl FaultDisk {
+    /// Stops direct writes from leaving stale pages, the only fault that occurs without being requested.
+    pub fn disable_stale_pages(&mut self) {
+        self.cache.is_coherent = true;
+    }
+
+    /// Returns the paths at which the open files were opened. A shared file counts until its lease is dropped.
+    pub fn open_paths(&self) -> impl Iterator<Item = &str> {
+        let is_released = |file: &FileId| self.cache.leases.get(file).is_some_and(Bytes::is_unique);
+        self.open.iter().filter(move |(file, _)| !is_released(file)).map(|(_, opened)| opened.path.as_str())
+    }
+
     /// Reads a range for a zero-copy response. Returns `None`, and fails the file, if it is too short.
     pub fn send(&mut self, FileRange { file, position, len }: &FileRange) -> Option<Vec<u8>> {
         let opened = self.opened(file.id());
@@ -102,7 +115,7 @@ impl FaultDisk {
         self.check_sends(inode, offset);
         let has_reader =
             self.cache.leases.keys().map(|file| self.opened(*file)).any(|it| it.inode == inode && !it.mode.direct);
-        let is_stale = has_reader && self.random.chance(STALE_PERCENT);
+        let is_stale = has_reader && !self.cache.is_coherent && self.random.chance(STALE_PERCENT);
         if !is_stale {
             return;
         }

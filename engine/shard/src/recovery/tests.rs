@@ -14,8 +14,9 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
     let epoch = |image: &MetadataImage| image.topic_by_name("t").unwrap().partitions()[0].leader_epoch.0;
     let epoch_before = epoch(host.image());
     host.shut_down();
-    let paths: Vec<_> = host.paths().filter(|path| path.starts_with("shard-0/journal-")).map(String::from).collect();
-    paths.iter().for_each(|path| tamper(host.file(path)));
+    for path in host.paths().filter(|path| path.starts_with("shard-0/journal-")) {
+        host.edit_file(&path, |bytes| tamper(bytes));
+    }
     let options = StartOptions {
         now: host.now,
         seed: 1,
@@ -29,7 +30,7 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
         force_new_quorum: false,
     };
     let config = host.config().clone();
-    let (parts, _) = recover(host.disk(), config, &options).unwrap();
+    let (parts, _) = recover(&mut host.disk_after_exit(), config, &options).unwrap();
     let log_end = parts.logs[0].1.iter().next().unwrap().log_end();
     (log_end.0, epoch(parts.metadata.image()) - epoch_before)
 }

@@ -11,16 +11,14 @@ use core::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
-use corelog_base::io::{
-    Action, DirEntry, Disk, EIO, ENOENT, ENOSPC, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
-    Step, Steps,
-};
+use corelog_base::io::{Action, DirEntry, Disk, EIO, IoError, LogLevel, OpId, Piece, Pieces, Step, Steps};
 use corelog_base::types::{
     ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
 };
 use corelog_control::metadata::Metadata;
 use corelog_metadata::{MetadataImage, MetadataRecord, controller};
 use corelog_storage::{LogStore, PartitionId};
+use corelog_test_disk::{Fault, FaultDisk, StepKind};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
@@ -56,7 +54,7 @@ pub(crate) struct TestBroker {
     pub(crate) stalled: BTreeSet<ShardId>,
     /// Messages from the metadata shard to this shard are held.
     delayed_shard: Option<ShardId>,
-    disk: MemoryDisk,
+    disk: CountingDisk,
     pub(crate) now: Now,
     /// Log output.
     pub(crate) messages: Vec<(LogLevel, String)>,
@@ -93,13 +91,13 @@ impl TestBroker {
         config.set("corelog.segment.bytes.min", "1").unwrap();
         config.connection_move_requests = 0;
         change(&mut config);
-        Self::start(MemoryDisk::default(), config, 1)
+        Self::start(empty_disk(), config, 1)
     }
 
     pub(crate) fn with_shards(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> Self {
         let mut single = Self::with(change);
         let config = single.config().clone();
-        Self::start(MemoryDisk::default(), config, shards)
+        Self::start(empty_disk(), config, shards)
     }
 
     /// Starts a broker whose metadata journal is large enough for [`Self::overload_metadata`].
@@ -107,7 +105,8 @@ impl TestBroker {
         Self::with(|config| config.set("corelog.metadata.journal.file.bytes", "8388608").unwrap())
     }
 
-    fn start(mut disk: MemoryDisk, config: BrokerConfig, shards: u32) -> Self {
+    fn start(disk: FaultDisk, config: BrokerConfig, shards: u32) -> Self {
+        let mut disk = CountingDisk { inner: disk, segment_bytes_read: 0, synced_segment_files: 0 };
         let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         let options = StartOptions {
             now,
@@ -161,12 +160,12 @@ impl TestBroker {
     pub(crate) fn restart_with(&mut self, shards: u32) {
         self.shut_down();
         let config = self.config().clone();
-        self.disk.synced_segment_files = 0;
-        *self = Self::start(core::mem::take(&mut self.disk), config, shards);
+        *self = Self::start(self.disk_after_exit(), config, shards);
     }
 
-    pub(crate) fn disk(&mut self) -> &mut dyn Disk {
-        &mut self.disk
+    /// Returns a copy of the disk as the next process would find it: with the same contents and no open files.
+    pub(crate) fn disk_after_exit(&self) -> FaultDisk {
+        self.disk.inner.kill(0)
     }
 
     /// Runs a clean shutdown to completion.
@@ -392,7 +391,7 @@ impl TestBroker {
             match piece {
                 Piece::Memory(bytes) => frame.extend_from_slice(&bytes),
                 Piece::File(range) => {
-                    frame.extend_from_slice(self.disk.send(&range)?);
+                    frame.extend_from_slice(&self.disk.inner.send(&range)?);
                     self.spliced_bytes += range.len;
                 }
             }
@@ -402,11 +401,10 @@ impl TestBroker {
 
     /// Returns the number of open partition files.
     pub(crate) fn open_segments(&self) -> usize {
-        let is_released = |file| self.disk.leases.get(file).is_some_and(Bytes::is_unique);
-        self.disk.open.iter().filter(|(file, path)| path.starts_with("topics/") && !is_released(*file)).count()
+        self.disk.inner.open_paths().filter(|path| path.starts_with("topics/")).count()
     }
 
-    /// Returns the bytes read from `.log` files.
+    /// Returns the bytes read from `.log` files since the last startup.
     pub(crate) fn segment_bytes_read(&self) -> usize {
         self.disk.segment_bytes_read
     }
@@ -416,13 +414,18 @@ impl TestBroker {
         self.disk.synced_segment_files
     }
 
-    /// Returns a file's contents, to inspect or corrupt.
-    pub(crate) fn file(&mut self, path: &str) -> &mut Vec<u8> {
-        self.disk.files.get_mut(path).unwrap_or_else(|| panic!("no file {path}"))
+    /// Returns a file's contents.
+    pub(crate) fn file(&self, path: &str) -> Vec<u8> {
+        self.disk.inner.bytes(path).unwrap_or_else(|| panic!("no file {path}"))
     }
 
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
-        self.disk.files.keys().map(String::as_str)
+    /// Changes a file's contents without the broker's knowledge.
+    pub(crate) fn edit_file(&mut self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        self.disk.inner.corrupt(path, change);
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = String> + use<> {
+        self.disk.inner.paths().into_iter()
     }
 
     /// Sends the same batch to partitions `0..partitions`.
@@ -498,15 +501,15 @@ impl TestBroker {
 
     /// Removes all free disk space.
     pub(crate) fn fill_disk(&mut self) {
-        self.disk.is_full = true;
+        self.disk.inner.set_capacity(0);
         self.event(Event::FreeSpace { bytes: 0, total_bytes: 1 << 40 });
     }
 
     /// Like [`Self::commit`], but all reads fail.
     pub(crate) fn fail_reads(&mut self) {
-        self.disk.reads_fail = true;
+        self.disk.inner.inject(Fault { on: StepKind::Read, path: String::new(), skip: 0, times: u32::MAX, errno: EIO });
         self.commit();
-        self.disk.reads_fail = false;
+        self.disk.inner.heal();
     }
 
     /// Opens a connection.
@@ -641,121 +644,38 @@ impl TestBroker {
     }
 }
 
-/// An in-memory disk on which every write is durable.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryDisk {
-    files: BTreeMap<String, Vec<u8>>,
-    open: BTreeMap<FileId, String>,
-    leases: BTreeMap<FileId, Bytes>,
-    reads_fail: bool,
-    /// No file can be opened for its creation, which every write-back and journal preparation needs.
-    is_full: bool,
+/// Returns an empty disk without faults.
+pub(crate) fn empty_disk() -> FaultDisk {
+    let mut disk = FaultDisk::new(4096, 0);
+    disk.disable_stale_pages();
+    disk
+}
+
+/// The disk of one broker process, with counts of its accesses to partition files.
+struct CountingDisk {
+    inner: FaultDisk,
     segment_bytes_read: usize,
     synced_segment_files: usize,
 }
 
-impl MemoryDisk {
-    fn file(&mut self, file: FileId) -> &mut Vec<u8> {
-        let path = self.open.get(&file).expect("the file is open");
-        self.files.get_mut(path).expect("open files exist")
-    }
-
-    /// Reads a range. Returns `None` if the file is too short.
-    fn send(&mut self, FileRange { file, position, len }: &FileRange) -> Option<&[u8]> {
-        let content = self.file(file.id()).get(*position as usize..*position as usize + len);
-        if content.is_none() {
-            file.set_failed();
-        }
-        content
-    }
-
-    fn rename(&mut self, from: &str, to: &str) {
-        let is_in = |path: &str| path.strip_prefix(from).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        let moved: Vec<String> = self.files.keys().filter(|path| is_in(path)).cloned().collect();
-        for path in moved {
-            let content = self.files.remove(&path).expect("it was listed");
-            self.files.insert(alloc::format!("{to}{}", &path[from.len()..]), content);
-        }
-    }
-}
-
-impl Disk for MemoryDisk {
+impl Disk for CountingDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
-        let fail = |errno, what: &str| Err(IoError { step: 0, errno, what: what.to_string() });
         match step {
-            Step::Open { file, path, mode: OpenMode { create, .. } } => {
-                if create && self.is_full {
-                    return fail(ENOSPC, &path);
-                }
-                if !self.files.contains_key(&path) {
-                    if !create {
-                        return fail(ENOENT, &path);
-                    }
-                    self.files.insert(path.clone(), vec![]);
-                }
-                self.open.insert(file, path);
+            Step::Read { file, len, .. } if self.inner.path_of(file).ends_with(".log") => {
+                self.segment_bytes_read += len;
             }
-            Step::Close { file } => {
-                // After a failed chain, the shard also closes files that were never opened.
-                self.open.remove(&file);
-            }
-            Step::Share { file } => return Ok(self.leases.entry(file).insert_entry(vec![0].into()).get().clone()),
-            Step::Write { file, offset, data, .. } => {
-                let data = data.concat();
-                let content = self.file(file);
-                let end = offset as usize + data.len();
-                content.resize(content.len().max(end), 0);
-                content[offset as usize..end].copy_from_slice(&data);
-            }
-            Step::Read { file, offset, len } => {
-                if self.reads_fail {
-                    return fail(EIO, "read");
-                }
-                self.segment_bytes_read += if self.open[&file].ends_with(".log") { len } else { 0 };
-                let content = self.file(file);
-                let start = content.len().min(offset as usize);
-                let end = content.len().min(start + len);
-                return Ok(Bytes::copy_from_slice(&content[start..end]));
-            }
-            Step::Allocate { file, len } => {
-                let content = self.file(file);
-                content.resize(content.len().max(len as usize), 0);
-            }
-            Step::SetLen { file, len } => self.file(file).resize(len as usize, 0),
-            Step::Rename { from, to } => self.rename(&from, &to),
-            Step::RemoveFile { path } => {
-                self.files.remove(&path);
-            }
-            Step::RemoveDir { path } => {
-                self.files.retain(|file, _| !file.strip_prefix(&*path).is_some_and(|rest| rest.starts_with('/')));
-            }
-            Step::Sync { file } => {
-                let is_of_partition = self.open.get(&file).is_some_and(|path| path.starts_with("topics/"));
-                self.synced_segment_files += usize::from(is_of_partition);
-            }
-            Step::SyncAll | Step::SyncDir { .. } | Step::CreateDir { .. } => {}
+            Step::Sync { file } if self.inner.path_of(file).starts_with("topics/") => self.synced_segment_files += 1,
+            _ => {}
         }
-        Ok(Bytes::new())
+        self.inner.run(step)
     }
 
     fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, IoError> {
-        let mut entries = BTreeMap::new();
-        for (file, content) in &self.files {
-            let inside = if path.is_empty() {
-                Some(&file[..])
-            } else {
-                file.strip_prefix(path).and_then(|r| r.strip_prefix('/'))
-            };
-            let Some(inside) = inside else { continue };
-            let (name, is_dir) = inside.split_once('/').map_or((inside, false), |(name, _)| (name, true));
-            let len = if is_dir { 0 } else { content.len() as u64 };
-            entries.insert(name, DirEntry { name: name.to_string(), is_dir, len });
-        }
-        Ok(entries.into_values().collect())
+        self.inner.list(path)
     }
 
     fn block_size(&self) -> usize {
-        4096
+        self.inner.block_size()
     }
 }
 

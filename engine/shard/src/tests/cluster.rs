@@ -18,13 +18,14 @@ use corelog_control::plane::ControlPlane;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_metadata::quorum::Role;
+use corelog_test_disk::FaultDisk;
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
 
 use crate::node::Machine;
 use crate::recovery::{StartOptions, run_chain, start_node};
-use crate::server::testing::MemoryDisk;
+use crate::server::testing::empty_disk;
 use crate::shard::{Event, StartError};
 
 const SHARD: u16 = 0;
@@ -34,15 +35,27 @@ const STEP: Micros = Micros::from_millis(20);
 /// A host and the index of one of its state machines.
 type Address = (u16, u16);
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Host {
-    pub(crate) disk: MemoryDisk,
+    disk: FaultDisk,
     /// Set when the data directory is created.
     directory_id: Option<DirectoryId>,
     /// Overrides of the broker configuration.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
     pub(crate) is_standalone: bool,
     pub(crate) force_new_quorum: bool,
+}
+
+impl Default for Host {
+    fn default() -> Self {
+        Self {
+            disk: empty_disk(),
+            directory_id: None,
+            settings: Vec::new(),
+            is_standalone: false,
+            force_new_quorum: false,
+        }
+    }
 }
 
 struct Process {
@@ -118,6 +131,8 @@ impl TestCluster {
         };
         let node = BrokerId(config.node_id);
         let is_ready = state.is_standalone;
+        // Closes the files of the previous process and releases its locks.
+        state.disk = state.disk.kill(0);
         let (machines, _) = start_node(&mut state.disk, config, &options)?;
         self.fatal.remove(&host);
         self.processes.insert(host, Process { node, machines, stopped: BTreeSet::new(), is_ready });

@@ -94,7 +94,7 @@ fn read_to_end(host: &mut TestBroker, mut offset: i64) -> Vec<u8> {
 
 fn segment_path(host: &TestBroker, base_offset: i64) -> String {
     let name = format!("{base_offset:020}.log");
-    host.paths().find(|path| path.ends_with(&name)).unwrap().into()
+    host.paths().find(|path| path.ends_with(&name)).unwrap()
 }
 
 fn assert_reported(host: &TestBroker, path: &str) {
@@ -285,7 +285,7 @@ fn failed_send_closes_the_connection_and_is_diagnosed() {
     let id = host.open(1);
     let path = segment_path(&host, 0);
     records(&mut host, id, 0);
-    host.file(&path).pop();
+    host.edit_file(&path, |bytes| bytes.truncate(bytes.len() - 1));
     fetch(&mut host, id, "t", 0, 1, 0);
     host.commit();
     assert!(host.closed.contains(&id) && host.try_reply(id).is_none());
@@ -302,10 +302,10 @@ fn first_read_detects_corruption() {
         let mut host = host(&[]);
         let id = host.open(1);
         let path = segment_path(&host, 0);
-        host.file(&path)[at] ^= 1;
+        host.edit_file(&path, |bytes| bytes[at] ^= 1);
         assert_eq!(records(&mut host, id, 0).0, ErrorCode::KAFKA_STORAGE_ERROR);
         assert_reported(&host, &path);
-        host.file(&path)[at] ^= 1;
+        host.edit_file(&path, |bytes| bytes[at] ^= 1);
         assert_eq!((records(&mut host, id, 0).0, host.spliced_bytes), (ErrorCode::NONE, 0));
     }
 }
@@ -329,7 +329,7 @@ fn scrubber_is_throttled_and_covers_the_active_segment() {
     assert!((6_000..7_500).contains(&elapsed_ms) && found.bytes > 5_900 << 10, "{elapsed_ms} ms, {found:?}");
     assert_eq!((found.errors, host.open_segments()), (0, 0));
     let path = segment_path(&host, 0);
-    host.file(&path)[3_000_000] ^= 1;
+    host.edit_file(&path, |bytes| bytes[3_000_000] ^= 1);
     scrub(&mut host, 2);
     assert_reported(&host, &path);
 }
@@ -343,12 +343,12 @@ fn scrubber_finds_corruption_behind_a_verified_range() {
         let id = host.open(1);
         let path = segment_path(&host, 2);
         let intact = records(&mut host, id, 2).1;
-        change(host.file(&path));
+        host.edit_file(&path, change);
         scrub(&mut host, 1);
         assert_reported(&host, &path);
         assert_eq!((stats(&mut host).scrub.errors, stats(&mut host).scrub.corrupt_files), (1, 1));
         assert_eq!(records(&mut host, id, 2).0, ErrorCode::KAFKA_STORAGE_ERROR);
-        *host.file(&path) = intact;
+        host.edit_file(&path, |bytes| *bytes = intact);
         scrub(&mut host, 2);
         assert_eq!((stats(&mut host).scrub.errors, stats(&mut host).scrub.corrupt_files), (1, 0));
     }
@@ -376,10 +376,10 @@ fn integrity_check_reads_the_replica_although_the_scrubber_is_disabled() {
         integrity
     };
     assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Intact]);
-    host.file(&path)[100] ^= 1;
+    host.edit_file(&path, |bytes| bytes[100] ^= 1);
     assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Corrupt]);
     assert_reported(&host, &path);
-    host.file(&path)[100] ^= 1;
+    host.edit_file(&path, |bytes| bytes[100] ^= 1);
     assert_eq!(check(&mut host), Integrity::Corrupt, "a failed check is not repeated at once");
     host.advance_ms(10_000);
     assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Intact]);

@@ -205,7 +205,7 @@ fn removes_segments_below_log_start() {
     let id = host.open(1);
     let logs = |host: &TestBroker| {
         let logs = host.paths().filter(|path| path.starts_with("topics/t-0/") && path.ends_with(".log"));
-        logs.map(ToString::to_string).collect::<Vec<_>>()
+        logs.collect::<Vec<_>>()
     };
     assert_eq!(logs(&host).len(), 4);
     assert_eq!(delete(&mut host, id, 2), (ErrorCode::NONE, 2));

@@ -284,7 +284,7 @@ fn recreated_topic_starts_empty() {
     fetch(&mut host, id, "t", 0, 0);
     assert_eq!(fetched(&mut host, id), (ErrorCode::NONE, 0));
     let of_old: Vec<_> = host.paths().filter(|path| path.contains("-delete")).collect();
-    assert_eq!(of_old, Vec::<&str>::new());
+    assert!(of_old.is_empty(), "{of_old:?}");
     let frame = produce(&host, "t", &["new"]);
     host.send_bytes(id, frame);
     host.commit();

@@ -221,11 +221,11 @@ fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
         assert!(
             logs.partition(id).flushed().offset > Offset(4) && logs.partition(id).active().base_offset == Offset(4)
         );
-        let intact = it.fetcher.host.file(path).clone();
-        fault(it.fetcher.host.file(path));
+        let intact = it.fetcher.host.file(path);
+        it.fetcher.host.edit_file(path, fault);
         let response = it.fetch(offset, 1 << 20);
         assert_eq!((response.error, response.bytes), (ErrorCode::KAFKA_STORAGE_ERROR, 0));
-        assert_eq!((it.fetcher.host.file(path).clone(), it.read(0).2), (intact, vec![(1, 0), (2, 1)]));
+        assert_eq!((it.fetcher.host.file(path), it.read(0).2), (intact, vec![(1, 0), (2, 1)]));
         it.fetcher.host.advance_ms(11_000);
         assert_eq!(it.fetcher.host.open_segments(), 0);
     }
@@ -236,8 +236,8 @@ fn index_that_cannot_be_rebuilt_fails_read_committed_only() {
     let mut it = Fixture::new();
     it.run("w1 a1 W1 c1");
     it.restart(1);
-    it.fetcher.host.file(INDEX).clear();
-    it.fetcher.host.file(&INDEX.replace("txnindex", "log"))[100] ^= 1;
+    it.fetcher.host.edit_file(INDEX, Vec::clear);
+    it.fetcher.host.edit_file(&INDEX.replace("txnindex", "log"), |bytes| bytes[100] ^= 1);
     for _ in 0..2 {
         assert_eq!(it.fetch(0, 1).error, ErrorCode::KAFKA_STORAGE_ERROR);
     }
@@ -255,7 +255,7 @@ fn corrupt_index_of_a_compacted_segment_is_ignored() {
     it.run("w1 a1 w1 c1 W2 c2");
     it.restart(1);
     it.compact();
-    it.fetcher.host.file(INDEX).clear();
+    it.fetcher.host.edit_file(INDEX, Vec::clear);
     it.restart(1);
     assert_eq!(it.fetch(0, 1 << 20).error, ErrorCode::KAFKA_STORAGE_ERROR);
     let response = it.fetch(0, 1 << 20);
