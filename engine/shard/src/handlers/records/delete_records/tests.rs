@@ -1,6 +1,5 @@
 //! DeleteRecords handler tests.
 
-use alloc::string::ToString;
 use alloc::vec;
 
 use corelog_base::types::ConnectionId;
