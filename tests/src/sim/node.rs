@@ -60,6 +60,7 @@ pub struct Node {
 
 impl Node {
     /// Recovers a single-shard broker from `disk`. On failure, returns the disk with the error.
+    #[allow(clippy::result_large_err, reason = "the caller gets its disk back")]
     pub fn start(
         disk: FaultDisk,
         config: &BrokerConfig,
@@ -70,6 +71,7 @@ impl Node {
     }
 
     /// Like [`Self::start`], with the given number of shards.
+    #[allow(clippy::result_large_err, reason = "the caller gets its disk back")]
     pub fn start_with(
         mut disk: FaultDisk,
         config: &BrokerConfig,
