@@ -27,9 +27,13 @@
 //! derived data (indexes, snapshots) must be recovered. Two faults can destroy both copies, and the loss of the entire
 //! last journal commit is undetectable, so tests should corrupt one class of files at a time.
 
+mod content;
 mod faults;
 mod latency;
+mod limits;
+mod namespace;
 mod page_cache;
+pub mod random;
 mod space;
 mod steps;
 #[cfg(test)]
@@ -41,15 +45,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use corelog_base::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
 
+use self::content::{File, Files, PowerCutStats};
 use self::faults::FaultInjector;
 pub use self::faults::{Fault, FaultKind, FaultRate};
 use self::latency::LatencyModel;
+pub use self::limits::Limits;
+use self::namespace::{Names, Namespace, Node, parent};
 use self::page_cache::PageCache;
 pub use self::page_cache::SEND_OVERWRITTEN;
+use self::random::Random;
 use self::space::Space;
-use super::content::{File, Files, PowerCutStats};
-use super::namespace::{Names, Namespace, Node, parent};
-use super::random::Random;
 
 /// `ESHUTDOWN`, returned by every step after a power cut.
 pub const POWER_IS_OFF: i32 = 108;
@@ -144,6 +149,7 @@ pub struct FaultDisk {
     cache: PageCache,
     faults: FaultInjector,
     space: Space,
+    limits: Option<Limits>,
     latency: LatencyModel,
     /// Virtual time.
     now_us: u64,
@@ -173,6 +179,7 @@ impl FaultDisk {
             cache: PageCache::default(),
             faults: FaultInjector::new(seed),
             space: Space::default(),
+            limits: None,
             latency: LatencyModel::new(seed),
             now_us: 0,
             clock: 0,
@@ -350,6 +357,14 @@ impl FaultDisk {
     /// The paths of all files.
     pub fn paths(&self) -> Vec<String> {
         self.names.visible.iter().filter(|(_, node)| **node != Node::Dir).map(|(path, _)| path.to_string()).collect()
+    }
+
+    /// Returns the path at which a file was opened.
+    ///
+    /// # Panics
+    /// If the file is not open.
+    pub fn path_of(&self, file: FileId) -> &str {
+        &self.opened(file).path
     }
 
     /// A file's bytes as the process sees them.
