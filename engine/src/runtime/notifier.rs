@@ -29,7 +29,8 @@ impl Notifier {
 
     /// Marks work as pending and wakes the reactor if it is asleep.
     pub(crate) fn notify(&self) {
-        self.pending.store(true, Ordering::SeqCst);
+        // A plain store would end the release sequence of an earlier notification, whose data the reactor could then miss.
+        self.pending.swap(true, Ordering::SeqCst);
         if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
             // Fails only if the 64-bit counter overflows.
             let _ = self.event.write(1);

@@ -20,6 +20,7 @@ mod queues;
 const SCENARIOS: &[(&str, fn())] = &[
     ("slot", queues::slot_gives_each_value_to_one_thread),
     ("wake-up", queues::notification_races_with_sleep),
+    ("two-notifiers", queues::unrelated_notification_hides_no_message),
     ("one-sender", queues::batches_are_merged_and_recycled),
     ("two-senders", queues::two_senders_share_a_receiver),
     ("request-response", queues::requests_get_responses),

@@ -5,6 +5,7 @@
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use corelog_base::types::ShardId;
@@ -85,6 +86,34 @@ pub(crate) fn notification_races_with_sleep() {
     thread::scope(|scope| {
         scope.spawn(|| sender.send(ShardId(1), 7));
         scope.spawn(|| assert_eq!(receiver.receive(), (ShardId(0), 7)));
+    });
+}
+
+/// Other threads than shards also notify a reactor. Their notification must not hide a message.
+pub(crate) fn unrelated_notification_hides_no_message() {
+    let [mut sender, mut receiver] = Reactor::all();
+    let notifier = Arc::clone(&receiver.notifier);
+    let is_sent = AtomicBool::new(false);
+    let is_notified = AtomicBool::new(false);
+
+    // The flags arrange the order of the steps. They are relaxed, so that they add no happens-before edge.
+    let wait_for = |flag: &AtomicBool| {
+        while !flag.load(Ordering::Relaxed) {
+            thread::yield_now();
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            sender.send(ShardId(1), 7);
+            is_sent.store(true, Ordering::Relaxed);
+        });
+        scope.spawn(|| {
+            wait_for(&is_sent);
+            notifier.notify();
+            is_notified.store(true, Ordering::Relaxed);
+        });
+        wait_for(&is_notified);
+        assert_eq!(receiver.receive(), (ShardId(0), 7));
     });
 }
 
