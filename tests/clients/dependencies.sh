@@ -19,8 +19,10 @@ download_jars() { (flock 9 && download_jars_locked "$@") 9>"$cache/maven.lock"; 
 download_jars_locked() {
     cmp -s "$1" "$2/pom.xml" && return
     rm -rf "$2"
-    mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
-        -DincludeScope=runtime "-DoutputDirectory=$2" || return
+    local copy=(mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+        -DincludeScope=runtime "-DoutputDirectory=$2")
+    # One of some hundred downloads may fail. Without -U, Maven would remember that failure for a day.
+    "${copy[@]}" || "${copy[@]}" -U || return
     cp "$1" "$2/pom.xml"
 }
 
