@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use corelog_tests::sim::plan::{Plan, Scenario};
 use corelog_tests::sim::report::Report;
+use nix::time::ClockId;
 use serde_json::{Value, json};
 
 /// Real time after which a seed is considered hung.
@@ -154,9 +155,17 @@ impl Worker {
         let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
         let (done, is_done) = mpsc::channel::<()>();
         let watchdog = std::thread::spawn(move || {
-            let timed_out = is_done.recv_timeout(SEED_TIME_MAX) == Err(mpsc::RecvTimeoutError::Timeout);
+            // A simulation never blocks, and on a busy machine only its CPU time tells an endless loop from starvation.
             // The child has not been reaped, so its pid cannot have been reused.
-            timed_out && nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok()
+            let cpu_time =
+                || ClockId::pid_cpu_clock_id(pid).and_then(ClockId::now).map_or(Duration::ZERO, Duration::from);
+            let limit = cpu_time() + SEED_TIME_MAX;
+            while is_done.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Timeout) {
+                if cpu_time() > limit {
+                    return nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok();
+                }
+            }
+            false
         });
         let read = self.responses.read_line(&mut line);
         drop(done);
@@ -167,7 +176,7 @@ impl Worker {
             return Ok(Outcome { violation, report: Report::from_json(&value["report"]) });
         }
         if timed_out {
-            return Err(format!("timed out after {} s", SEED_TIME_MAX.as_secs()));
+            return Err(format!("timed out after {} s of CPU time", SEED_TIME_MAX.as_secs()));
         }
         let mut message = String::new();
         if let Some(errors) = &mut self.child.stderr {

@@ -155,11 +155,13 @@ impl World {
         let mut frame = frame.to_vec();
         let find = |frame: &[u8], text: &str| frame.windows(text.len()).position(|window| window == text.as_bytes());
         let secret = [PASSWORD, SIGNATURE, ",p="].iter().find_map(|text| find(&frame, text)).map(|at| at + 4);
+        let mut is_falsified = false;
         if let Some(at) = secret
             && api == ApiKey::SaslAuthenticate
             && self.misbehaves(Misbehaviour::Falsifies)
         {
             frame[at] = if frame[at] == b'A' { b'B' } else { b'A' };
+            is_falsified = true;
         } else if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
             && self.misbehaves(Misbehaviour::Intrudes)
         {
@@ -170,7 +172,7 @@ impl World {
         let sasl = self.sasl.as_mut().expect("checked above");
         sasl.wall_ms.store(wall_ms, Ordering::Relaxed);
         let observed = sasl.links.entry(link).or_default();
-        observed.is_falsified |= secret.is_some();
+        observed.is_falsified |= is_falsified;
         let request = (api_of(&frame), i16::from_be_bytes([frame[2], frame[3]]), now.monotonic.0);
         observed.requests.insert(*frame[4..].first_chunk().expect("a correlation id"), request);
         frame.into()
