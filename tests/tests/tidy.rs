@@ -506,6 +506,22 @@ fn manifests() {
 
 /// Not in the default tier, because Cargo has to download the optional dependencies.
 #[test]
+fn packages_optimize_every_crate() {
+    let manifest = read("Cargo.toml");
+    let overrides = |profile: &str| -> Vec<&str> {
+        let (_, table) = manifest.split_once(&format!("[profile.{profile}.package]\n")).unwrap();
+        table.lines().take_while(|line| !line.is_empty()).collect()
+    };
+
+    let mut expected = Vec::new();
+    for line in overrides("release") {
+        let (key, _) = line.split_once(" = ").unwrap();
+        expected.push(format!("{key} = 3"));
+    }
+    assert_eq!(overrides("dist"), expected);
+}
+
+#[test]
 #[ignore = "full tier"]
 fn third_party_packages() {
     let platform = format!("--filter-platform={}-unknown-linux-gnu", std::env::consts::ARCH);
