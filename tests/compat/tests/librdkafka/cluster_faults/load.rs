@@ -216,7 +216,15 @@ fn observations(event: &Value) -> Vec<Observation> {
             let offsets = event["offsets"].as_array().unwrap().iter().map(position);
             offsets.map(|(partition, offset)| Observation::Committed { partition, offset }).collect()
         }
+        // The tool's shutdown hook may close the producer just before its main thread passes it one more record.
+        Some("producer_send_error") if is_closed_error(event) => Vec::new(),
         Some("producer_send_error") => vec![Observation::Failed(event.to_string())],
         _ => Vec::new(),
     }
+}
+
+/// Returns whether a closed producer has refused the record, which was then never sent.
+fn is_closed_error(event: &Value) -> bool {
+    let message = event["message"].as_str().unwrap_or_default();
+    message.contains("producer has been closed") || message.contains("closed while send in progress")
 }
