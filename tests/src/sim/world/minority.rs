@@ -19,6 +19,9 @@ const ONSET: Duration = Duration::from_millis(1_500);
 /// Time after its session timeout by which an isolated node has noticed that its followers are silent.
 const ISOLATION_DELAY: Duration = Duration::from_secs(3);
 
+/// Time within which an isolated node closes a connection on which it has no records to send.
+const DISCONNECT_DELAY: Duration = Duration::from_secs(6);
+
 /// The duration of the fault, unless it is ended earlier.
 const FAULT_US_MAX: u64 = 60_000_000;
 
@@ -50,6 +53,7 @@ impl World {
         self.expect_progress(reader, &topic, plan.fault.progress_timeout(), &since);
         if let MinorityFault::Isolated(_) = plan.fault {
             self.expect_no_appends(node, &topic, began_us);
+            self.expect_disconnects(node);
         }
 
         self.end_minority_fault(node);
@@ -117,6 +121,26 @@ impl World {
         self.history.check(before == after, || {
             format!("isolated node {node} accepted records for {topic}: its logs ended at {before:?}, now at {after:?}")
         });
+    }
+
+    /// Checks that an isolated node closes its connections. The simulated clients leave it by their short timeouts, but
+    /// real ones with default settings would stay for minutes.
+    fn expect_disconnects(&mut self, node: usize) {
+        // A node that still receives metadata sends its clients away by errors.
+        if !self.is_isolated(node) {
+            return;
+        }
+
+        let links = self.links_to(node);
+        self.run_while_pending(DISCONNECT_DELAY, "the isolation was noticed", |world| {
+            let link = links.iter().find(|link| world.links.contains_key(link))?;
+            Some(format!("isolated node {node} keeps connection {link} open"))
+        });
+    }
+
+    fn is_isolated(&self, node: usize) -> bool {
+        let control = self.nodes[node].process.as_ref().and_then(|process| process.control());
+        control.and_then(|control| control.metrics().control).is_some_and(|metrics| metrics.is_isolated)
     }
 
     /// Returns the log end offsets of the partitions that `node` leads according to its own metadata.
