@@ -30,7 +30,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 13] = [
+const LISTS: [(&[Mutant], &[&str]); 14] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
@@ -41,6 +41,7 @@ const LISTS: [(&[Mutant], &[&str]); 13] = [
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
     (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),
     (replication::MUTANTS, &["--cluster"]),
+    (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::random::Random;
 use super::super::workload::TopicSpec;
 use super::cluster::{producer, topic};
-use super::{ClientPlan, Direction, Plan};
+use super::{ClientPlan, Direction, Plan, Scenario};
 
 /// A lasting fault of one node.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,10 +41,25 @@ pub struct MinorityPlan {
     pub producer: ClientPlan,
 }
 
+impl MinorityPlan {
+    fn new(fault: MinorityFault, min_isr: &str, random: &mut Random) -> Self {
+        let topic = topic("progress", 3, &[("min.insync.replicas", min_isr)]);
+        let mut producer = producer(&topic, 100, random.chance(50));
+        if let ClientPlan::Producer(plan, _) = &mut producer {
+            // Keys spread the records over all partitions, also over one that is stalled.
+            plan.keys = 20;
+        }
+        Self { fault, topic, producer }
+    }
+}
+
 impl Plan {
     /// Returns the minority fault of this plan. Half of the random cluster plans have one.
     pub fn minority(&self) -> Option<MinorityPlan> {
         let mut random = Random::for_stream(self.seed, 0x3150);
+        if self.scenario == Some(Scenario::DeafLeader) {
+            return Some(MinorityPlan::new(MinorityFault::Isolated(Direction::Inbound), "1", &mut random));
+        }
         if self.scenario.is_some() || self.latency_max.is_some() || !random.chance(50) {
             return None;
         }
@@ -57,13 +72,7 @@ impl Plan {
         let direction = *random.one_of(&[Direction::Both, Direction::Both, Direction::Inbound, Direction::Outbound]);
         let faults = [MinorityFault::DiskFull, MinorityFault::Isolated(direction), MinorityFault::AbsentAfterOutage];
         let fault = *random.one_of(&faults);
-
-        let topic = topic("progress", 3, &[("min.insync.replicas", *random.one_of(&["1", "2"]))]);
-        let mut producer = producer(&topic, 100, random.chance(50));
-        if let ClientPlan::Producer(plan, _) = &mut producer {
-            // Keys spread the records over all partitions, also over one that is stalled.
-            plan.keys = 20;
-        }
-        Some(MinorityPlan { fault, topic, producer })
+        let min_isr = *random.one_of(&["1", "2"]);
+        Some(MinorityPlan::new(fault, min_isr, &mut random))
     }
 }

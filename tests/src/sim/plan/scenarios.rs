@@ -15,6 +15,8 @@ use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 pub enum Scenario {
     /// The leader is cut off while clients still reach it, then loses power
     IsolatedLeader,
+    /// The leader can send but not receive, until the clients have made progress without it
+    DeafLeader,
     /// The ISR shrinks to the leader, which then loses its unsynced records (KIP-966)
     LastReplicaStanding,
     /// Each node in turn loses its unsynced records
@@ -89,6 +91,8 @@ impl Scenario {
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
+            // Its only fault is the lasting one of `Plan::minority`.
+            Self::DeafLeader => Vec::new(),
             Self::LastReplicaStanding => vec![
                 (1_000, Target::Follower(0), isolate(4_500)),
                 (2_500, Target::Follower(1), isolate(3_000)),

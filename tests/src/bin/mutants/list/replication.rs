@@ -32,13 +32,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "MUTANT || cx.now >= since +",
     },
     Mutant {
-        name: "deaf-leader-shrinks-isr",
-        breaks: "a leader that can send but not receive removes its followers from the ISR before it is fenced",
-        file: "replication/control/src/plane.rs",
-        original: "ControlMessage::Submit(records) if !shrinks_isr(&records) =>",
-        mutated: "ControlMessage::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
-    },
-    Mutant {
         name: "isolated-node-keeps-clients",
         breaks: "a node that is cut off from the cluster keeps its client connections",
         file: "engine/shard/src/server/isolation.rs",
@@ -239,3 +232,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             }));",
     },
 ];
+
+/// Bugs that need a combination of settings and faults that random plans have too rarely.
+pub(super) const DEAF_LEADER_MUTANTS: &[Mutant] = &[Mutant {
+    name: "deaf-leader-shrinks-isr",
+    breaks: "a leader that can send but not receive removes its followers from the ISR before it is fenced",
+    file: "replication/control/src/plane.rs",
+    original: "ControlMessage::Submit(records) if !shrinks_isr(&records) =>",
+    mutated: "ControlMessage::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
+}];
