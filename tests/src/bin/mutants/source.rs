@@ -114,6 +114,9 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
         let manifest = format!("{dir}/Cargo.toml");
         replace(&mut files, &manifest, "version.workspace = true edition", "version = \"0.0.1\"\nedition")?;
     }
+    // The switches are in the metadata crate, which storage does not use otherwise.
+    let with_metadata = "[dependencies]\ncorelog-metadata.workspace = true";
+    replace(&mut files, "engine/storage/Cargo.toml", "[dependencies]", with_metadata)?;
     let with_switches = "extern crate alloc;\nextern crate self as corelog_metadata;\npub mod mutants;";
     replace(&mut files, "replication/metadata/src/lib.rs", "extern crate alloc;", with_switches)?;
     replace(&mut files, "tests/Cargo.toml", "name = \"sim\"", &format!("name = {BINARY:?}"))?;
