@@ -54,8 +54,6 @@ const DRAIN_TIMEOUT_US: u64 = 5_000_000;
 const FREE_SPACE_US: u64 = 1_000_000;
 /// Cross-shard messages delivered per iteration, which bounds its work.
 const MESSAGES_PER_ITERATION: usize = 256;
-/// Descriptors reserved for files, capped at a quarter of the open file limit.
-const DESCRIPTORS_FOR_FILES: u64 = 2048;
 
 /// Outcome of running a reactor.
 #[derive(Debug)]
@@ -146,7 +144,7 @@ pub(crate) fn run_with_mode<D: StateMachine>(
 /// Raises the open file limit and builds a connection limiter that stays within it.
 pub(crate) fn limiter(config: &ReactorConfig) -> ConnectionLimiter {
     let descriptors = limits::raise_open_files();
-    let capacity = descriptors - DESCRIPTORS_FOR_FILES.min(descriptors / 4);
+    let capacity = descriptors - limits::descriptors_for_files(descriptors);
     ConnectionLimiter::new(config.quota.clone(), config.connections_max.min(capacity as usize).min(CONNECTIONS_MAX))
 }
 

@@ -70,7 +70,7 @@ pub enum OpOwner {
 /// The task of the log store that started an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageTask {
-    /// Journal commits, and the preparation of journal files.
+    /// Journal commits with their segment writes, and the preparation of journal files.
     Journal,
     /// Writing the tail cache to segments, and checkpoints.
     WriteBack,
@@ -88,11 +88,13 @@ pub enum StorageTask {
     Scrub,
     /// Closing files; the result is ignored.
     Close,
+    /// Opening, growing and closing the segment files that commits write to.
+    Placement,
 }
 
 impl OpOwner {
     /// The inverse of [`Self::tag`].
-    pub(crate) const BY_TAG: [Self; 11] = [
+    pub(crate) const BY_TAG: [Self; 12] = [
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::WriteBack),
         Self::Storage(StorageTask::Read),
@@ -102,6 +104,7 @@ impl OpOwner {
         Self::Storage(StorageTask::Truncation),
         Self::Storage(StorageTask::Scrub),
         Self::Storage(StorageTask::Close),
+        Self::Storage(StorageTask::Placement),
         Self::Metadata,
         Self::Superblock,
     ];
@@ -110,8 +113,8 @@ impl OpOwner {
     #[inline]
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 9,
-            Self::Superblock => 10,
+            Self::Metadata => 10,
+            Self::Superblock => 11,
             Self::Storage(task) => task as u64,
         }
     }

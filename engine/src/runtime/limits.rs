@@ -12,6 +12,11 @@ pub fn raise_open_files() -> u64 {
     soft
 }
 
+/// Returns the part of an open file `limit` that connections may not use. Direct placement gets half of it.
+pub(crate) fn descriptors_for_files(limit: u64) -> u64 {
+    (limit / 4).min(4096)
+}
+
 /// Tries to raise the soft `RLIMIT_MEMLOCK` to the hard limit and returns the effective value in bytes.
 pub fn raise_locked_memory() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_MEMLOCK) else { return 0 };

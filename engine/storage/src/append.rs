@@ -13,37 +13,44 @@ use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset};
 use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, TimestampType, Validated};
 
 use crate::disk_space::DiskSpace;
+use crate::journal::reference::RUN_BYTES_MAX;
+use crate::journal::runs::{SegmentFile, StagedBatch};
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::log::placed::PlacementMode;
 use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
 use crate::log::segment::can_span;
 use crate::partitions::Partitions;
+use crate::placement::Placement;
 use crate::producer_limit::ProducerLimit;
 use crate::refusals::Refusals;
 use crate::tail_cache::TailCache;
 use crate::writeback::WriteBack;
 use crate::{
-    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
+    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker,
+    PartitionId, Slices,
 };
 
 /// Position of the CRC in a record batch header.
 const CRC_FIELD: Range<usize> = 17..21;
 
-/// `flush.ms` values from here on mean never. Their deadline in microseconds could overflow.
-const FLUSH_MS_NEVER: u64 = u64::MAX / 2_000;
+/// `flush.ms` and `flush.messages` values from here on mean never. A deadline in microseconds could overflow.
+const FLUSH_NEVER: u64 = u64::MAX / 2_000;
 
-/// The way in which a batch's bytes get into the journal. It depends only on their size.
+/// The way in which a batch's bytes get into its commit.
 #[derive(Clone, Copy)]
-enum PayloadPlacement {
+enum PayloadRoute {
     /// The batch is copied into the commit buffer.
     Copied,
     /// The journal writes the batch's whole blocks from the tail cache, so the entry follows the append to the tail.
     ZeroCopy,
     /// Like [`Self::ZeroCopy`], but as several entries, which may span commits and files.
     Fragmented,
+    /// The batch joins a run, which the commit writes to this file if it becomes large enough.
+    Staged(SegmentFile),
 }
 
-impl PayloadPlacement {
+impl PayloadRoute {
     #[inline(always)]
     fn of(journal: &Journal, size: usize) -> Self {
         if size > journal.geometry().whole_batch_max() {
@@ -74,6 +81,7 @@ struct StampedBatch<'a> {
 pub(crate) struct AppendContext<'a> {
     pub(crate) partitions: &'a mut Partitions,
     pub(crate) journal: &'a mut Journal,
+    pub(crate) placement: &'a mut Placement,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a mut DiskSpace,
     pub(crate) producer_limit: &'a mut ProducerLimit,
@@ -320,6 +328,12 @@ impl Appender {
         if partition.roll_if_due(&new, now.wall_ms) {
             cx.tails.account_roll(partition);
         }
+        let ends_buffering = partition.has_buffered_writes && placement_mode(partition, &new) == PlacementMode::Direct;
+        if ends_buffering && partition.active().is_buffered {
+            // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
+            partition.roll(now.wall_ms);
+            cx.tails.account_roll(partition);
+        }
         if let Some(offset) = after_gap {
             partition.skip_to(offset);
         }
@@ -357,12 +371,25 @@ impl Appender {
             segment_base_offset: partition.active().base_offset,
             payload_crc: new.crc,
         };
-        let payload_placement = PayloadPlacement::of(cx.journal, size);
-        let mut location = match payload_placement {
-            PayloadPlacement::Copied => cx.journal.append(entry, &pieces),
-            PayloadPlacement::ZeroCopy => cx.journal.reserve_zero_copy(size),
-            PayloadPlacement::Fragmented => cx.journal.reserve_fragment(),
+        let mut route = PayloadRoute::of(cx.journal, size);
+        if cx.placement.is_active()
+            && after_gap.is_none()
+            && let Some(target) = placement_target(partition, &new, cx.placement, cx.journal)
+        {
+            route = PayloadRoute::Staged(target);
+        }
+        let mut location = match route {
+            PayloadRoute::Copied => cx.journal.append(entry, &pieces),
+            PayloadRoute::ZeroCopy => cx.journal.reserve_zero_copy(size),
+            PayloadRoute::Fragmented => cx.journal.reserve_fragment(),
+            PayloadRoute::Staged(target) => cx.journal.reserve_staged(size, target),
         };
+
+        // This batch may need to be durable, and the log must have no gap before it.
+        if ends_buffering {
+            partition.has_buffered_writes = false;
+            cx.placement.sync_buffered(id, cx.journal);
+        }
 
         let memory_before = partition.tail.memory();
         let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
@@ -377,11 +404,15 @@ impl Appender {
         let producers_before = partition.producers.len();
         let filled_chunks = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
 
-        match payload_placement {
-            PayloadPlacement::Copied => {}
-            PayloadPlacement::ZeroCopy => self.journal_zero_copy(partition, &entry, position, size, cx.journal),
-            PayloadPlacement::Fragmented => {
+        match route {
+            PayloadRoute::Copied => {}
+            PayloadRoute::ZeroCopy => self.journal_zero_copy(partition, &entry, position, size, cx.journal),
+            PayloadRoute::Fragmented => {
                 location.sequence = journal_fragments(partition, &entry, position, size, cx.journal);
+            }
+            PayloadRoute::Staged(target) => {
+                let is_placed = stage(partition, entry, pieces[0], position, target, cx.journal);
+                cx.placement.handle_staged(partition, location.sequence, is_placed);
             }
         }
 
@@ -422,7 +453,7 @@ impl Appender {
     /// Ensures a journal sync within `flush_ms` milliseconds.
     #[inline(always)]
     fn schedule_flush(&mut self, now: Instant, flush_ms: u64) {
-        if flush_ms < FLUSH_MS_NEVER {
+        if flush_ms < FLUSH_NEVER {
             let due_at = now + Micros::from_millis(flush_ms);
             self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
         }
@@ -468,6 +499,57 @@ impl Appender {
             self.advance(id, cx);
         }
     }
+}
+
+/// Returns the way in which `batch` may be placed. Only a log that nothing ever asks to sync may use the page cache.
+fn placement_mode(log: &PartitionLog, batch: &NewBatch) -> PlacementMode {
+    let config = &log.config;
+    let is_flushed =
+        config.durability == Durability::Fsync || config.flush_ms < FLUSH_NEVER || config.flush_messages < FLUSH_NEVER;
+    let has_transactions = log.producers.transactional_end > Offset(0)
+        || batch.producer.is_some_and(|producer| producer.kind != BatchKind::Idempotent);
+
+    if is_flushed || has_transactions { PlacementMode::Direct } else { PlacementMode::Buffered }
+}
+
+/// Returns the file in which the next batch of `log` may be placed.
+#[inline(never)]
+fn placement_target(
+    log: &mut PartitionLog,
+    batch: &NewBatch,
+    placement: &mut Placement,
+    journal: &Journal,
+) -> Option<SegmentFile> {
+    // A reference must restore the producer state even after the segment is deleted, and it has no marker's record.
+    let is_marker = matches!(batch.producer, Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }));
+    if is_marker || batch.size as usize > journal.geometry().whole_batch_max().min(RUN_BYTES_MAX) {
+        return None;
+    }
+
+    let mode = placement_mode(log, batch);
+    placement.file_for(log, batch.size.into(), mode, journal)
+}
+
+/// Adds the newest batch, which is at `position` of its segment, to its run. Returns whether that run is placed.
+#[inline(never)]
+fn stage(
+    log: &mut PartitionLog,
+    entry: NewEntry,
+    header: &[u8],
+    position: u64,
+    target: SegmentFile,
+    journal: &mut Journal,
+) -> bool {
+    let segment = entry.segment_base_offset;
+    let end = log.active().len;
+    let mut blocks = Slices::new();
+    log.tail.slices(segment, position - position % log.tail.block(), end, &mut blocks);
+
+    let header = header.try_into().expect("the first piece of a batch is its header");
+    let batch = StagedBatch { entry, header, range: position..end, blocks };
+    let Some(written) = journal.stage(target, batch) else { return false };
+    log.placed.add(segment, written);
+    true
 }
 
 /// Journals the newest batch, which has `size` bytes at `position` of its segment, as fragments. Returns the sequence of

@@ -21,6 +21,7 @@ use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
 use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::log::partition_log::PartitionLog;
+use crate::log::placed::PlacedRanges;
 use crate::log::producer_state::{AppendedBatch, BATCHES_KEPT, LastWrite, Producer, ProducerState};
 use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 
@@ -349,6 +350,7 @@ impl PartitionCheckpoint {
         partition.assigned_at = self.assigned_at;
         partition.high_watermark_hint = self.high_watermark_hint;
         partition.flushed = flushed;
+        partition.placed = PlacedRanges::default();
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
 

@@ -1,7 +1,7 @@
 //! Write-ahead journal: a ring of preallocated, recycled files with group commit.
 //!
 //! All partitions of a shard append to one journal, so that one sync covers them. Write-back later moves their records to
-//! segment files.
+//! segment files, unless the commit has *placed* them there and journaled a [`mod@reference`].
 //!
 //! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
 //! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - Commits are submitted in order, each to its own blocks. No block is written twice under one ordinal.
-//! - A commit is durable only once all earlier commits are.
+//! - A commit is written only once its segment writes are, and durable only once all earlier commits are.
 //! - The file with the last durable commit is never recycled, because the next incarnation chains from it.
 //! - After a failed write or sync, nothing more is written or acknowledged.
 //!
@@ -22,8 +22,11 @@ pub mod format;
 pub mod fragments;
 pub mod inspect;
 mod reader;
+pub mod reference;
 mod ring;
+pub(crate) mod runs;
 pub mod scan;
+mod segment_io;
 mod start;
 pub mod writer;
 #[cfg(test)]

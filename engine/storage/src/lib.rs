@@ -1,7 +1,8 @@
 //! Durable storage of a shard's partitions.
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
-//! a segment file and records that in a [`checkpoint`]. [`LogStore`] is the entry point. Storage tracks durability only;
+//! a segment file and records that in a [`checkpoint`]. Under load, a commit writes large appends to their segments itself,
+//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. Storage tracks durability only;
 //! the high watermark belongs to the replica layer. The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
@@ -22,6 +23,7 @@ pub mod log;
 pub mod log_dirs;
 mod partitions;
 pub mod paths;
+mod placement;
 mod producer_limit;
 mod read;
 mod refusals;
@@ -42,7 +44,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 pub use compaction::CleanerStats;
-use corelog_base::config::{CleanerConfig, ScrubConfig, SegmentReads};
+use corelog_base::config::{CleanerConfig, PlacementPolicy, ScrubConfig, SegmentReads};
 use corelog_base::io::FileRange;
 pub use corelog_base::types::Durability;
 use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
@@ -381,6 +383,10 @@ pub struct LogLimits {
     pub read_bytes: usize,
     /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
+    /// `corelog.direct.placement`.
+    pub placement: PlacementPolicy,
+    /// Segment files that direct placement may keep open.
+    pub placement_files_max: usize,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `log.retention.check.interval.ms`.

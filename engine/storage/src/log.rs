@@ -7,6 +7,7 @@ pub mod index;
 pub mod index_files;
 pub mod leader_epochs;
 pub mod partition_log;
+pub mod placed;
 pub mod producer_snapshot;
 pub mod producer_state;
 pub mod segment;

@@ -20,13 +20,14 @@ use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
 use crate::index_repair::{IndexRepair, RepairContext};
 use crate::job_slots::JobSlots;
-use crate::journal::Journal;
+use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerBatch;
 use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
 use crate::partitions::Partitions;
+use crate::placement::{Placement, PlacementContext};
 use crate::producer_limit::ProducerLimit;
 use crate::read::{ReadContext, Reads};
 use crate::refusals::{Refusals, RefusedTopic};
@@ -64,6 +65,8 @@ pub struct LogStore {
     metadata_offset: u64,
     partitions: Partitions,
     appender: Appender,
+    placement: Placement,
+    stall_tmp: (u64, Instant, Micros),
     /// Bytes recompressed in this iteration.
     recompressed_bytes: usize,
     tails: TailCache,
@@ -101,6 +104,7 @@ macro_rules! context {
         &mut AppendContext {
             partitions: &mut $store.partitions,
             journal: &mut $store.journal,
+            placement: &mut $store.placement,
             tails: &mut $store.tails,
             disk: &mut $store.disk,
             producer_limit: &mut $store.producer_limit,
@@ -112,12 +116,17 @@ macro_rules! context {
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
     (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
+    (Placement, $($args:tt)*) => {
+        context!(PlacementContext { partitions, journal, disk, removals, write_back }, $($args)*)
+    };
     (WriteBack, $($args:tt)*) => {
         context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
     };
     (Truncation, $($args:tt)*) => {
         context!(
-            TruncationContext { partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, events },
+            TruncationContext {
+                partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, placement, events
+            },
             $($args)*
         )
     };
@@ -141,6 +150,8 @@ impl LogStore {
             metadata_offset: 0,
             partitions: Partitions::default(),
             appender: Appender::new(reached),
+            placement: Placement::new(&limits),
+            stall_tmp: Default::default(),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
@@ -362,6 +373,7 @@ impl LogStore {
             journal_used_bytes: journal.bytes_in_use(),
             journal_file_bytes: journal.geometry().file_len,
             journal_written_bytes: journal.submitted_bytes(),
+            placed_bytes: journal.placed_bytes(),
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
             is_disk_full: self.disk.is_full(),
             volume_free_bytes: volume.map_or(0, |volume| volume.free_bytes),
@@ -434,7 +446,8 @@ impl LogStore {
     pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let admitted = bytes.min(self.tails.admitted_bytes_max);
         let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
-            && !self.tails.has_too_many_dirty_partitions();
+            && !self.tails.has_too_many_dirty_partitions()
+            && !self.write_back.placed.is_full(&self.journal);
         if !fits {
             // Nothing else may trigger a write-back pass.
             self.write_back.request_capacity(admitted);
@@ -646,6 +659,9 @@ impl LogStore {
         }
 
         self.counts.tail_misses += 1;
+        // A coordinator reads its partition only once.
+        self.tails.has_missed |=
+            matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition);
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
         self.count_reads(id, request.owner == ReadOwner::Follower, before);
@@ -855,6 +871,7 @@ impl LogStore {
         }
 
         self.truncations.add(&mut self.partitions[id], change);
+        self.placement.close_partition(id);
         self.reads.remove_partition(id, ErrorCode::NOT_LEADER_OR_FOLLOWER, context!(Read, self, actions));
         Ok(())
     }
@@ -864,6 +881,7 @@ impl LogStore {
         let Some(mut partition) = self.partitions.remove(id) else { return };
         self.counts.removed.add(&partition.counts);
         self.refusals.clear(&partition);
+        self.placement.close_partition(id);
         self.producer_limit.request_scan();
 
         self.tails.memory -= partition.tail.memory();
@@ -918,6 +936,9 @@ impl LogStore {
             StorageTask::Scrub => {
                 self.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
             }
+            StorageTask::Placement => {
+                self.placement.handle_completion(op, result, context!(Placement, self, actions))?
+            }
             StorageTask::Close => {}
         }
         Ok(())
@@ -943,6 +964,15 @@ impl LogStore {
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
+        let written = self.journal.written_sequence();
+        if written != self.stall_tmp.0 || written == self.journal.submitted_sequence() {
+            if written != self.stall_tmp.0 {
+                self.stall_tmp.2.0 += now.monotonic.0.saturating_sub(self.stall_tmp.1.0 + 8000);
+            }
+            self.stall_tmp.0 = written;
+            self.stall_tmp.1 = now.monotonic;
+        }
+        self.placement.poll(now.monotonic, self.stall_tmp.2, context!(Placement, self, actions));
         self.poll_truncations(now, actions);
         self.removals.poll(&mut context!(Io, self, actions));
 
@@ -951,7 +981,7 @@ impl LogStore {
         self.poll_journal(now.monotonic, actions);
         self.advance_watermarks(now, actions);
 
-        self.tails.evict(&mut self.partitions);
+        self.tails.evict(now.monotonic, &mut self.partitions);
         self.poll_repairs(now.monotonic, actions);
 
         let mut claimed_bytes = 0;
@@ -999,6 +1029,7 @@ impl LogStore {
             && self.aborted_repair.is_idle()
             && self.reads.is_idle()
             && self.scrubber.is_idle()
+            && self.placement.file_count() == 0
             && self.truncations.is_idle()
     }
 
@@ -1051,6 +1082,7 @@ impl LogStore {
     pub fn begin_stop(&mut self) {
         self.slots.is_stopping = true;
         self.retention.stop();
+        self.placement.begin_stop();
         self.write_back.begin_stop();
     }
 
@@ -1099,6 +1131,7 @@ impl LogStore {
             self.repair.next_deadline(),
             self.retention.next_deadline(),
             self.journal.next_deadline(),
+            self.placement.next_deadline(),
             self.write_back.next_deadline(),
             self.compactor.next_deadline(),
             self.appender.flush_due,
@@ -1112,6 +1145,18 @@ impl LogStore {
     pub fn write_log_start(&mut self, id: PartitionId) {
         let partition = &self.partitions[id];
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
+    }
+
+    /// Journals that recovery has discarded a partition's entries from `offset` on, so that they cannot return after new
+    /// records have taken their offsets. Returns false if the journal is full.
+    #[must_use]
+    pub fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
+        if !self.journal.has_reserve(0) {
+            return false;
+        }
+        let entry = NewEntry { kind: EntryKind::LogEnd, ..log_start_entry(&self.partitions[id], offset) };
+        self.journal.append(entry, &[]);
+        true
     }
 
     /// Starts a write-back pass, which ends in a checkpoint.

@@ -20,7 +20,9 @@ use crate::paths::TOPICS;
 ///
 /// Raise it with every incompatible change to any file. The superblock is read first, so an incompatible directory is
 /// rejected before anything in it is modified.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
+/// The version of release 0.2.0, whose journals have no references. The first start upgrades it.
+const VERSION_OLDEST: u16 = 3;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
 /// Minimum block size in bytes.
@@ -374,7 +376,7 @@ impl Contents {
         }
 
         let version = u16::from_le_bytes(at(bytes, 8));
-        if version != VERSION {
+        if !(VERSION_OLDEST..=VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
         let block = u32::from_le_bytes(at(bytes, 12));

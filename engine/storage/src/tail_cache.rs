@@ -1,4 +1,7 @@
 //! Shard-wide memory accounting and eviction for the partitions' in-memory tails. The oldest flushed chunks go first.
+//!
+//! Readers that keep up need little flushed data, so little is kept. Once a reader misses the cache, it may fill its whole
+//! budget for a while.
 
 mod closed_chunks;
 
@@ -6,6 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use closed_chunks::ClosedChunks;
+use corelog_base::types::{Instant, Micros};
 
 use crate::PartitionId;
 use crate::log::partition_log::PartitionLog;
@@ -16,6 +20,11 @@ use crate::partitions::Partitions;
 const SPARE_DIVISOR: usize = 16;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
+/// Flushed data is limited to the budget divided by this, but to no less than [`CLEAN_BYTES_MIN`], while no reader lags.
+const CLEAN_DIVISOR: usize = 16;
+const CLEAN_BYTES_MIN: usize = 32 << 20;
+/// How long the whole budget is used after a miss.
+const LAG_HOLD: Micros = Micros::from_secs(600);
 
 /// The memory of all tails of a shard. Tasks that change a tail update the counters.
 pub(crate) struct TailCache {
@@ -35,6 +44,10 @@ pub(crate) struct TailCache {
     pub(crate) pool: ChunkPool,
     pub(crate) closed_chunks: ClosedChunks,
     shrink_cursor: usize,
+    /// Whether a consumer or follower has missed the cache since the last eviction.
+    pub(crate) has_missed: bool,
+    /// The whole budget is used until this time.
+    uses_budget_until: Instant,
 }
 
 impl TailCache {
@@ -50,6 +63,8 @@ impl TailCache {
             pool: ChunkPool::default(),
             closed_chunks: ClosedChunks::new(),
             shrink_cursor: 0,
+            has_missed: false,
+            uses_budget_until: Instant::ZERO,
         }
     }
 
@@ -95,11 +110,24 @@ impl TailCache {
         self.set_dirty(log, is_dirty);
     }
 
-    /// Evicts flushed data while memory use exceeds the limit.
-    pub(crate) fn evict(&mut self, partitions: &mut Partitions) {
+    /// Returns the memory use above which flushed chunks are evicted.
+    #[inline]
+    fn target_memory(&mut self, now: Instant) -> usize {
+        if core::mem::take(&mut self.has_missed) {
+            self.uses_budget_until = self.uses_budget_until.max(now + LAG_HOLD);
+        }
+        if now < self.uses_budget_until {
+            return self.limit;
+        }
+        self.limit.min(self.dirty_bytes as usize + (self.limit / CLEAN_DIVISOR).max(CLEAN_BYTES_MIN))
+    }
+
+    /// Evicts the flushed data that readers are unlikely to need, or that exceeds the limit.
+    pub(crate) fn evict(&mut self, now: Instant, partitions: &mut Partitions) {
         self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
 
-        while self.memory > self.limit {
+        let target = self.target_memory(now);
+        while self.memory > target {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };
             match log.tail.evict_oldest(&log.flushed, &mut self.pool) {
@@ -128,6 +156,7 @@ impl TailCache {
 
     /// Fills the pool up to the limit and faults in its pages.
     pub(crate) fn prefault(&mut self, block: usize) {
+        self.uses_budget_until = Instant::MAX;
         self.pool.fill_to(self.limit.saturating_sub(self.memory), block);
     }
 }

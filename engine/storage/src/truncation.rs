@@ -28,6 +28,7 @@ use crate::log::aborted_search::AbortedFile;
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::partitions::Partitions;
+use crate::placement::Placement;
 use crate::producer_limit::ProducerLimit;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -103,6 +104,7 @@ pub(crate) struct TruncationContext<'a> {
     pub(crate) write_back: &'a mut WriteBack,
     pub(crate) producer_limit: &'a mut ProducerLimit,
     pub(crate) compactor: &'a Compactor,
+    pub(crate) placement: &'a Placement,
     pub(crate) events: &'a mut LogEvents,
 }
 
@@ -372,7 +374,7 @@ impl TruncationJob {
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
         let has_removals = log.log_start_pending.is_some() || cx.removals.files.pending_count(log.id) > 0;
-        if log.busy || has_removals || cx.compactor.is_compacting(log.id) {
+        if log.busy || has_removals || cx.compactor.is_compacting(log.id) || cx.placement.has_files(log.id) {
             return Progress::Wait;
         }
 

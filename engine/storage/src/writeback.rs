@@ -14,9 +14,13 @@
 //! | more | write | carry, else seal |
 //! | more, in very many partitions | write | seal |
 //!
+//! Blocks that commits have placed are not written again. Every pass moves the flush point past them, because recovery
+//! reads the placed data that no checkpoint covers.
+//!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 
 mod foreign_dir;
+mod placed_backlog;
 pub mod steps;
 mod syncfs;
 
@@ -31,6 +35,7 @@ use corelog_base::io::{
 };
 use corelog_base::types::{Instant, Micros, Now, Offset};
 use foreign_dir::ForeignDir;
+use placed_backlog::PlacedBacklog;
 
 use crate::ab_file::Slot;
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
@@ -39,7 +44,7 @@ use crate::job_slots::JobSlots;
 use crate::journal::format::ENTRY_HEADER_LEN;
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::index_files;
-use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::log::partition_log::{PartitionLog, WRITE_BACK_BYTES_MAX, WriteBackPlan};
 use crate::partitions::Partitions;
 use crate::read::Reads;
 use crate::removal::Removals;
@@ -194,6 +199,7 @@ pub struct WriteBack {
     to_finalize: VecDeque<PartitionId>,
     /// Dirty bytes above which a pass starts.
     dirty_trigger: u64,
+    pub(crate) placed: PlacedBacklog,
     /// Write every whole block: an append is blocked although little is dirty.
     writes_all: bool,
     /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
@@ -227,6 +233,7 @@ impl WriteBack {
             queue: VecDeque::new(),
             to_finalize: VecDeque::new(),
             dirty_trigger: limits.tail_bytes as u64 / 4,
+            placed: PlacedBacklog::new(limits.tail_bytes),
             writes_all: false,
             seals_all: false,
             has_many_partitions: false,
@@ -351,6 +358,7 @@ impl WriteBack {
             Shutdown::Running => {
                 self.journal_needs_release(cx.journal)
                     || cx.tails.dirty_bytes > self.dirty_trigger
+                    || self.placed.needs_pass(cx.journal)
                     || (self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0)
                     || self.checkpoint_wanted
             }
@@ -400,6 +408,7 @@ impl WriteBack {
         self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
 
+        self.placed.begin_pass(cx.journal, self.queue.len());
         self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit);
         self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
     }
@@ -464,7 +473,7 @@ impl WriteBack {
         freed_files: u64,
         cx: &WriteBackContext<'_>,
     ) -> FlushAction {
-        if log.busy || cx.removals.dirs.contains(&log.dir()) {
+        if log.busy || log.is_allocating || cx.removals.dirs.contains(&log.dir()) {
             return FlushAction::AwaitDirectory;
         }
 
@@ -473,6 +482,7 @@ impl WriteBack {
             Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
                 return FlushAction::Write(plan);
             }
+            Some(plan) if !log.placed.is_empty() || (log.wants_dir && !log.has_dir) => return FlushAction::Write(plan),
             plan => plan,
         };
         if cleaner_awaits_seal(log) {
@@ -550,16 +560,21 @@ impl WriteBack {
             return self.submit(WriteBackJob::LoadIndex { id, segment: plan.segment }, steps, cx);
         }
 
-        let preallocates = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none();
+        let preallocates = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none() && p.placed.is_empty();
         let allocate = if preallocates { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
         let indexed = writes_index.then_some((offset_entries, time_entries));
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
+
+        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
+        if steps.is_empty() {
+            cx.slots.release_slot();
+            return self.written_back(write, cx);
+        }
 
         let syncfs = self.syncfs.begin();
         if syncfs {
             strip_syncs(&mut steps);
         }
-        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
         self.submit(WriteBackJob::WriteBack { write, syncfs }, steps, cx);
     }
 
@@ -691,6 +706,14 @@ impl WriteBack {
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
     fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
         Self::mark_partial_dir(id, has_begun, cx);
+
+        // After a failed sync, the kernel may have dropped the dirty pages, so they must be written again.
+        if let Some(log) = cx.partitions.get_mut(id)
+            && log.segments[log.segment_of(log.flushed.segment)].is_buffered
+        {
+            log.placed.drop_segment(log.flushed.segment);
+        }
+
         if has_begun {
             self.queue.push_front(id);
         } else {
@@ -712,6 +735,10 @@ impl WriteBack {
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
 
+        let had_placed = !p.placed.is_empty();
+        let size_limit = p.placed.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
+        let was_cut_short = plan.seal.is_some() || plan.to + cx.io.block as u64 > size_limit;
+
         let dirty = p.dirty_bytes();
         apply_write_back(p, &plan, indexed);
         if indexed != (0, 0) || plan.seal.is_some() {
@@ -727,7 +754,9 @@ impl WriteBack {
             let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let is_stopping = self.stop != Shutdown::Running;
             let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
-            if blocks_release || is_stopping || is_awaited || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+            // Data that was placed meanwhile is left to the next pass, or this one might never end.
+            let has_more = if had_placed { was_cut_short } else { cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 };
+            if blocks_release || is_stopping || is_awaited || has_more {
                 self.queue.push_back(id);
             }
         }
@@ -744,6 +773,7 @@ impl WriteBack {
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
         let content = Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions }.to_bytes();
+        self.placed.begin_checkpoint(content.len());
         let version = checkpoint::KIND.version;
         let incarnation = self.incarnation;
         let slot = Slot { version, generation, first_ordinal, incarnation, content };
@@ -763,6 +793,7 @@ impl WriteBack {
     fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
+        self.placed.checkpoint_written();
         for log in cx.partitions.iter_mut() {
             log.compaction.checkpoint_written();
         }
@@ -813,7 +844,7 @@ impl WriteBack {
             let Some(id) = self.to_finalize.pop_front() else { break };
             let Some(p) = cx.partitions.get_mut(id) else { continue };
             let dir = p.dir();
-            if p.busy || cx.removals.dirs.contains(&dir) {
+            if p.busy || p.is_allocating || cx.removals.dirs.contains(&dir) {
                 self.to_finalize.push_back(id);
                 break;
             }

@@ -201,6 +201,17 @@ pub enum SegmentReads {
     Splice,
 }
 
+/// When commits write records to their segments instead of the journal (`corelog.direct.placement`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlacementPolicy {
+    /// While the shard writes much or its device is congested.
+    Auto,
+    /// Whenever a commit has enough bytes for a partition.
+    Always,
+    /// All records pass through the journal.
+    Never,
+}
+
 /// The journal needs one active file, one under write-back and one spare.
 const JOURNAL_FILE_COUNT_MIN: u64 = 3;
 /// Journal files are named with four decimal digits.
@@ -253,6 +264,10 @@ pub struct BrokerConfig {
     pub cleaner: CleanerConfig,
     /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
+    /// `corelog.direct.placement`.
+    pub placement: PlacementPolicy,
+    /// Segment files that may be kept open for direct placement. The runtime derives it from the open file limit.
+    pub placement_files_max: usize,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
@@ -333,6 +348,8 @@ impl Default for BrokerConfig {
                 bytes_per_second: 0,
             },
             segment_reads: SegmentReads::Splice,
+            placement: PlacementPolicy::Auto,
+            placement_files_max: 128,
             scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
             connection_move_requests: 0,
             syncfs_partitions_min: 0,
@@ -541,6 +558,7 @@ impl BrokerConfig {
             return self;
         }
         self.memory = self.memory.per_shard(u64::from(shards));
+        self.placement_files_max /= shards as usize;
         self.derive();
         self
     }

@@ -233,6 +233,8 @@ pub struct LogStats {
     pub journal_file_bytes: u64,
     /// Bytes submitted to disk by journal commits.
     pub journal_written_bytes: u64,
+    /// Bytes that commits wrote to segments instead of the journal.
+    pub placed_bytes: u64,
     /// Journal bytes buffered or being written.
     pub journal_unwritten_bytes: u64,
     /// Whether produce requests are rejected for lack of disk space.

@@ -17,6 +17,10 @@ pub enum RecoveryEvent {
     Records,
     /// Replayed records had been carried forward from a recycled journal file.
     CarriedRecords,
+    /// A journal referred to records that their commit had written to a segment.
+    PlacedRecords,
+    /// Such records were incomplete, and not known to have been durable.
+    TornPlacement,
     /// A journal had a newer log start offset than the checkpoint.
     LogStart,
     /// A journal had a segment replacement newer than the checkpoint.
@@ -37,13 +41,15 @@ pub enum RecoveryEvent {
 
 impl RecoveryEvent {
     /// All variants.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::NewDirectory,
         Self::InvalidSuperblockCopy,
         Self::InvalidSlot,
         Self::TornJournal,
         Self::Records,
         Self::CarriedRecords,
+        Self::PlacedRecords,
+        Self::TornPlacement,
         Self::LogStart,
         Self::Replacement,
         Self::CleanedSegment,
@@ -64,6 +70,8 @@ impl RecoveryEvent {
             Self::TornJournal => "a torn journal tail",
             Self::Records => "records to replay",
             Self::CarriedRecords => "carried records to replay",
+            Self::PlacedRecords => "placed records to replay",
+            Self::TornPlacement => "a torn segment write",
             Self::LogStart => "a log start offset to replay",
             Self::Replacement => "a segment replacement to replay",
             Self::CleanedSegment => "temporary compacted segments",

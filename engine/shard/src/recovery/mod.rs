@@ -1,12 +1,14 @@
 //! Startup recovery: reads the superblock, the metadata log, and each shard's checkpoint and journal.
 //!
-//! Segments are not read, so recovery time is bounded by the journal size. Recovery can be interrupted at any point: it
-//! never reuses or removes anything that a second attempt needs.
+//! Of the segments, only the ranges that commits have placed since the last checkpoint are read, so recovery time does not
+//! depend on the size of the logs. Recovery can be interrupted at any point: it never
+//! reuses or removes anything that a second attempt needs.
 //!
 //! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
 //! segments, or if the metadata log ends before an offset that a shard has applied.
 
 mod advice;
+mod entry;
 mod epochs;
 mod event;
 mod flush;
@@ -14,6 +16,7 @@ mod layout;
 mod log_dirs;
 mod metadata_log;
 mod partition_dirs;
+mod placed;
 mod recovery_point;
 mod relayout;
 mod repair;
@@ -437,7 +440,12 @@ impl Recovery<'_> {
         let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
         for id in &all {
             unclaimed.locate(self, logs.partition_mut(*id))?;
-            shard.replay.restore(logs.partition_mut(*id), self)?;
+            let Some(log_end) = shard.replay.restore(logs.partition_mut(*id), self)? else { continue };
+            if !logs.write_log_end(*id, log_end) {
+                return Err(start_error("the journal has no space to record the ends of incomplete logs"));
+            }
+            // After an accepted loss, some replayed batches are only in memory.
+            logs.request_checkpoint();
         }
 
         unclaimed.count_missing(logs.iter());
@@ -493,6 +501,8 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         tail_bytes: config.memory.tail as usize,
         read_bytes: config.memory.reads as usize,
         segment_reads: config.segment_reads,
+        placement: config.placement,
+        placement_files_max: config.placement_files_max,
         scrub: config.scrub,
         retention_check_ms: config.retention_check_interval_ms,
         producer_expiration_ms: config.producer_id_expiration_ms,

@@ -191,11 +191,14 @@ fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) 
         return Ok(true);
     }
 
+    // A segment that lost a partly flushed batch is sealed before that batch.
+    let needed_len = p.flushed().position.min(p.segments()[p.segment_of(p.flushed().segment)].len);
+
     let file = recovery.ids.file();
     let path = paths::file(dir, p.flushed().segment, "log");
     let open = Step::Open { file, path: path.clone(), mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(recovery.disk, [open, Step::Close { file }]) {
-        Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= p.flushed().position),
+        Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= needed_len),
         Err(error) if error.errno == ENOENT => Ok(false),
         Err(error) => Err(start_error(error)),
     }

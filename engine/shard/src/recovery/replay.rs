@@ -4,7 +4,7 @@
 //! An offset gap is data loss unless it lies below the log start offset or precedes a sparse entry. A truncate, reset,
 //! create or drop entry supersedes all earlier entries of its partition.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -24,6 +24,8 @@ use corelog_storage::truncation;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
+use super::entry::ReplayEntry;
+use super::placed::{self, DurabilityMarks, Resolver};
 use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 
@@ -40,16 +42,14 @@ enum InvalidBatch {
     OffsetOutOfRange,
 }
 
-struct ReplayEntry {
-    header: EntryHeader,
-    payload: Bytes,
-    ordinal: u64,
-}
-
 /// Checkpoint state and journal entries, grouped by partition.
 #[derive(Default)]
 pub(super) struct Replay {
     records: BTreeMap<(TopicId, i32), BTreeMap<Offset, ReplayEntry>>,
+    /// Reference entries, in offset order.
+    references: BTreeMap<(TopicId, i32), Vec<ReplayEntry>>,
+    /// The partitions whose end an earlier recovery has discarded.
+    shortened: BTreeSet<(TopicId, i32)>,
     log_starts: BTreeMap<(TopicId, i32), Offset>,
     /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
@@ -59,14 +59,17 @@ pub(super) struct Replay {
     /// Partitions truncated since the checkpoint, with the result of decoding their new state.
     truncated: BTreeMap<(TopicId, i32), Result<(), CheckpointError>>,
     fragments: Reassembly,
+    block: usize,
+    /// Known once the whole journal is scanned.
+    pub(super) marks: DurabilityMarks,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
 
 impl Replay {
-    pub(super) fn new(checkpoint: Checkpoint) -> Self {
+    pub(super) fn new(checkpoint: Checkpoint, block: usize) -> Self {
         let checkpointed = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
-        Self { checkpointed, journal_end: checkpoint.journal_end, ..Self::default() }
+        Self { checkpointed, journal_end: checkpoint.journal_end, block, ..Self::default() }
     }
 
     /// Returns the checkpoint of the entry's partition.
@@ -88,13 +91,27 @@ impl Replay {
                 if checkpointed.is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
                     return;
                 }
-                let entry = ReplayEntry { header: *header, payload, ordinal };
+                let entry = ReplayEntry::new(header, payload, ordinal);
                 self.records.entry(key).or_default().insert(header.base_offset, entry);
             }
             EntryKind::FirstFragment | EntryKind::FirstSparseFragment | EntryKind::NextFragment => {
                 if let Some((header, batch, ordinal)) = self.fragments.add(header, payload, ordinal) {
                     self.apply_entry(&header, batch, ordinal);
                 }
+            }
+            EntryKind::Reference => {
+                if self.checkpointed(header).is_none_or(|state| header.last_offset >= state.flushed_offset) {
+                    self.references.entry(key).or_default().push(ReplayEntry::new(header, payload, ordinal));
+                }
+            }
+            EntryKind::LogEnd => {
+                if let Some(records) = self.records.get_mut(&key) {
+                    records.split_off(&header.base_offset);
+                }
+                if let Some(references) = self.references.get_mut(&key) {
+                    references.retain(|entry| entry.header.last_offset < header.base_offset);
+                }
+                self.shortened.insert(key);
             }
             EntryKind::LogStart => {
                 let log_start = self.log_starts.entry(key).or_insert(Offset(0));
@@ -106,6 +123,7 @@ impl Replay {
             }
             EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
                 self.records.remove(&key);
+                self.references.remove(&key);
                 self.log_starts.remove(&key);
                 self.replacements.remove(&key);
 
@@ -134,7 +152,10 @@ impl Replay {
         node: BrokerId,
     ) -> Vec<&'a PartitionAssignment> {
         let has_state = |key| {
-            self.checkpointed.contains_key(&key) || self.records.contains_key(&key) || self.truncated.contains_key(&key)
+            self.checkpointed.contains_key(&key)
+                || self.records.contains_key(&key)
+                || self.references.contains_key(&key)
+                || self.truncated.contains_key(&key)
         };
         let is_local = |p: &&PartitionAssignment| {
             topology.owns(topic.id(), p.index.0) && (p.replicas.contains(&node) || has_state((topic.id(), p.index.0)))
@@ -147,12 +168,13 @@ impl Replay {
         !self.records.is_empty()
     }
 
-    /// Restores a newly constructed partition.
+    /// Restores a newly constructed partition. If placed records were incomplete, returns the offset from which the
+    /// journal's entries are void. The caller must journal it before any append.
     pub(super) fn restore(
         &mut self,
         partition: &mut PartitionLog,
         recovery: &mut Recovery<'_>,
-    ) -> Result<(), StartError> {
+    ) -> Result<Option<Offset>, StartError> {
         let key = (partition.topic_id(), partition.index());
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
@@ -160,8 +182,8 @@ impl Replay {
 
         if let Some(decoded) = self.truncated.remove(&key) {
             decoded.map_err(|error| start_error(format!("{}: invalid journal entry: {error}", partition.dir())))?;
-            // A later compaction proves that the truncation was completed.
-            if !self.replacements.contains_key(&key) {
+            // A later compaction or placement proves that the truncation was completed.
+            if !self.replacements.contains_key(&key) && !self.references.contains_key(&key) {
                 finish_truncation(partition, recovery)?;
             }
         }
@@ -178,11 +200,29 @@ impl Replay {
             recovery.report.events.insert(RecoveryEvent::LogStart);
         }
 
-        let records = self.records.remove(&key).unwrap_or_default();
+        let mut records = self.records.remove(&key).unwrap_or_default();
+        let mut is_complete = true;
+        if let Some(references) = self.references.remove(&key) {
+            let resolver =
+                Resolver { partition, records: &mut records, log_start, marks: self.marks, block: self.block };
+            is_complete = resolver.resolve(references, recovery)?;
+        }
         replay_records(partition, records, log_start, recovery)?;
+        let replayed_end = partition.log_end();
+        placed::check_unlocked(partition, recovery)?;
+
+        // A log start offset is synced without the buffered records before it, and must not regress if they are lost.
+        let is_shortened = !is_complete || self.shortened.contains(&key);
+        if is_shortened && log_start > replayed_end {
+            partition.restart_at(log_start, recovery.options.now.wall_ms);
+        }
 
         partition.finish_replay(log_start);
-        Ok(())
+        if is_complete {
+            return Ok(None);
+        }
+        placed::remove_lost_segments(partition, recovery)?;
+        Ok(Some(replayed_end))
     }
 }
 
@@ -282,7 +322,7 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
         return Err(InvalidBatch::EpochRegression);
     }
 
-    if header.segment_base_offset != partition.active().base_offset && partition.active().len > 0 {
+    if header.segment_base_offset > partition.active().base_offset && partition.active().len > 0 {
         partition.roll(now_ms);
     }
 
@@ -299,5 +339,8 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
     let placement =
         JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch, last_write: LastWrite::Unknown };
     partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());
+    if let Some(placed) = entry.placed {
+        partition.mark_placed(header.segment_base_offset, placed.position, placed.mode);
+    }
     Ok(())
 }

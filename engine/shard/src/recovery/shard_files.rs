@@ -22,6 +22,7 @@ use corelog_wire::ids::TopicId;
 
 use super::advice;
 use super::layout::Layout;
+use super::placed::DurabilityMarks;
 use super::recovery_point::RecoveryPoint;
 use super::repair::Scope;
 use super::replay::Replay;
@@ -181,10 +182,12 @@ impl ShardFiles {
         };
 
         let checkpoint_offset = checkpoint.metadata_offset;
-        let mut replay = Replay::new(checkpoint);
+        let mut replay = Replay::new(checkpoint, superblock.contents().block as usize);
         let journal = self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |found| {
             replay.add_entry(found.header, found.payload, found.ordinal);
         })?;
+        let clean_incarnation = superblock.contents().clean_incarnation;
+        replay.marks = DurabilityMarks { sequence: journal.marked_durable, clean_incarnation };
 
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         let is_required = superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1);

@@ -36,6 +36,9 @@ const COUNTERS: &[ShardFamily] = &[
     ("corelog_shard_journal_written_bytes", "Bytes submitted to disk by journal commits.", |reactor| {
         reactor.shard.logs.journal_written_bytes
     }),
+    ("corelog_shard_placed_bytes", "Bytes that commits wrote to segments instead of the journal.", |reactor| {
+        reactor.shard.logs.placed_bytes
+    }),
     ("corelog_shard_tail_hits", "Reads served from the tail cache.", |reactor| reactor.shard.logs.counts.tail_hits),
     ("corelog_shard_tail_misses", "Reads served from segment files.", |reactor| reactor.shard.logs.counts.tail_misses),
     ("corelog_shard_segment_read_bytes", "Bytes fetched from segment files.", |reactor| {

@@ -12,7 +12,9 @@ use corelog_wire::buffer::ALIGN;
 use smallvec::SmallVec;
 
 use super::COMMIT_BYTES_MAX;
-use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FileHeader, next_entry};
+use super::format::{
+    COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, FileHeader, next_entry,
+};
 
 /// Pool of standard-size commit buffers. A buffer is reused only when it has no other references.
 pub(super) struct CommitBufferPool {
@@ -73,6 +75,8 @@ pub(super) struct PendingCommit {
     /// Zero-copy blocks, each with its insertion point in `buffer`.
     borrowed: SmallVec<[(usize, Bytes); 1]>,
     borrowed_len: usize,
+    /// Space for entries that are added when the commit is sealed, a multiple of the entry alignment.
+    pub(super) reserved: usize,
     /// Offset of the commit header in `buffer`: one block if a file header precedes it, else 0.
     header_at: usize,
     /// Maximum length of the buffer plus the zero-copy blocks.
@@ -118,7 +122,7 @@ impl PendingCommit {
     ) -> Self {
         let starts_file = location.offset == block as u64;
         let header_at = if starts_file { block } else { 0 };
-        let needed = COMMIT_HEADER_LEN + first;
+        let needed = next_entry(COMMIT_HEADER_LEN + first);
         assert!(
             needed as u64 <= location.available,
             "a commit of {needed} bytes does not fit into {}",
@@ -134,6 +138,7 @@ impl PendingCommit {
             capacity,
             borrowed: SmallVec::new(),
             borrowed_len: 0,
+            reserved: 0,
             header_at,
             block,
             entries: 0,
@@ -160,8 +165,15 @@ impl PendingCommit {
 
     /// Returns whether an entry of `len` bytes fits, `copied` of which go into the buffer.
     pub(super) fn fits(&self, len: usize, copied: usize) -> bool {
-        let start = self.next();
+        let start = self.next() + self.reserved;
         start + len <= self.len_max && start - self.borrowed_len + copied <= self.capacity
+    }
+
+    /// Records that an entry is acknowledged at `level`.
+    #[inline]
+    pub(super) fn require(&mut self, level: Durability) {
+        self.durable |= level == Durability::Fsync;
+        self.awaited |= level != Durability::Memory;
     }
 
     /// Copies an entry in. It must fit.
@@ -215,9 +227,9 @@ impl PendingCommit {
         assert!(fits, "entry overflows the commit");
     }
 
-    /// Returns the size on disk, excluding the file header.
+    /// Returns the size on disk, with the reserved space and without the file header.
     pub(super) fn blocks_len(&self) -> u64 {
-        (self.len() - self.header_at).next_multiple_of(self.block) as u64
+        (self.len() + self.reserved - self.header_at).next_multiple_of(self.block) as u64
     }
 
     /// Returns the size of the write, including any file header.
@@ -226,7 +238,7 @@ impl PendingCommit {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries == 0
+        self.entries == 0 && self.reserved == 0
     }
 
     /// Whether the file header goes into the same write.

@@ -107,6 +107,10 @@ pub enum EntryKind {
     FirstSparseFragment,
     /// The next bytes of a split batch. The batch's length field tells which fragment is the last.
     NextFragment,
+    /// Record batches that the commit wrote to their segment. See [`super::reference`].
+    Reference,
+    /// No payload. Recovery found the log to end at the base offset, so earlier entries from there on are void.
+    LogEnd,
     /// Entries of the metadata quorum's log, in the encoding of `replication`.
     RaftEntries,
     /// Term, vote and commit of the metadata quorum, in the encoding of `replication`.
@@ -128,6 +132,8 @@ impl EntryKind {
             Self::FirstFragment => 10,
             Self::FirstSparseFragment => 11,
             Self::NextFragment => 12,
+            Self::Reference => 13,
+            Self::LogEnd => 14,
             Self::RaftEntries => 16,
             Self::RaftHardState => 17,
         }
@@ -147,6 +153,8 @@ impl EntryKind {
             10 => Some(Self::FirstFragment),
             11 => Some(Self::FirstSparseFragment),
             12 => Some(Self::NextFragment),
+            13 => Some(Self::Reference),
+            14 => Some(Self::LogEnd),
             16 => Some(Self::RaftEntries),
             17 => Some(Self::RaftHardState),
             _ => None,

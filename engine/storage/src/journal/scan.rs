@@ -132,7 +132,8 @@ pub struct RecoveredJournal {
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
     pub(super) next_ordinal: u64,
-    pub(super) marked_durable: u64,
+    /// The highest sequence that a valid commit records as durable.
+    pub marked_durable: u64,
     /// Expected file count according to the superblock and the file headers.
     slots_known: u32,
     /// Expected file count according to the commit headers.

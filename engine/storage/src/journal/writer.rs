@@ -9,10 +9,11 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, CommitPhase, IoError, OpId, Step};
+use corelog_base::io::{Action, CommitPhase, FileId, IoError, OpId, Step};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
 use smallvec::smallvec;
 
@@ -21,6 +22,8 @@ use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
 use super::ring::Ring;
+use super::runs::{Runs, SegmentFile, StagedBatch};
+use super::segment_io::SegmentIoQueue;
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
@@ -44,6 +47,28 @@ pub struct NewEntry {
     pub segment_base_offset: Offset,
     /// Payload checksum. For a record batch, the batch's CRC field.
     pub payload_crc: u32,
+}
+
+impl NewEntry {
+    /// Returns the header for a payload of `len` bytes.
+    #[inline]
+    fn header(&self, len: usize, sequence: u64, incarnation: u64) -> EntryHeader {
+        EntryHeader {
+            kind: self.kind,
+            level: self.level,
+            payload_len: len as u32,
+            payload_crc: self.payload_crc,
+            sequence,
+            incarnation,
+            topic_id: self.topic_id,
+            partition: self.partition,
+            leader_epoch: self.leader_epoch,
+            base_offset: self.base_offset,
+            last_offset: self.last_offset,
+            segment_base_offset: self.segment_base_offset,
+            gap: 0,
+        }
+    }
 }
 
 /// Location of an appended entry.
@@ -133,6 +158,14 @@ pub struct Journal {
     /// Commits that take no more entries and await submission.
     sealed: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
+    /// The batches of the open commit that may go to their segments.
+    runs: Runs,
+    segment_io: SegmentIoQueue,
+    /// Minimum time between commits with small direct runs, and the time of the last one.
+    run_interval: Micros,
+    last_run_commit: Instant,
+    /// Bytes of all segment writes since startup.
+    placed_bytes: u64,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
     /// The writes in flight, with the sequences of their commits.
@@ -178,6 +211,11 @@ impl Journal {
             position: None,
             sealed: VecDeque::new(),
             open: None,
+            runs: Runs::default(),
+            segment_io: SegmentIoQueue::default(),
+            run_interval: Micros(0),
+            last_run_commit: Instant::ZERO,
+            placed_bytes: 0,
             commits: VecDeque::new(),
             unwritten_bytes: 0,
             submitted_bytes: 0,
@@ -227,6 +265,28 @@ impl Journal {
     /// Bytes of the commits that were submitted since the start.
     pub fn submitted_bytes(&self) -> u64 {
         self.submitted_bytes
+    }
+
+    /// Returns the bytes that commits have placed in segments since the start.
+    #[inline]
+    pub fn placed_bytes(&self) -> u64 {
+        self.placed_bytes
+    }
+
+    /// Returns the sequence of the open commit, or else of the next one.
+    pub(crate) fn open_sequence(&self) -> u64 {
+        self.open.as_ref().map_or(self.next_sequence, |open| open.sequence)
+    }
+
+    /// Sets the minimum time between commits with small direct runs.
+    pub(crate) fn set_run_interval(&mut self, interval: Micros) {
+        self.run_interval = interval;
+    }
+
+    /// Returns the number of commits whose journal writes, or whose segment writes, are in flight.
+    #[inline]
+    fn commits_in_flight(&self) -> usize {
+        self.writes.len().max(self.segment_io.submitted())
     }
 
     /// Returns the bytes buffered or in flight.
@@ -281,14 +341,15 @@ impl Journal {
     /// Whether nothing waits to be written and nothing is in flight.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
+        self.open.is_none() && self.sealed.is_empty() && self.commits_in_flight() == 0 && self.syncing.is_none()
     }
 
     /// Returns the progress of the group commit.
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
         let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
-        if !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
+        let has_runs = !self.runs.is_empty() || self.segment_io.submitted() > 0;
+        if has_runs || !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
             return CommitPhase::Other;
         }
         match (self.commits.front(), self.writes.len()) {
@@ -454,6 +515,35 @@ impl Journal {
         self.push(entry, len, |open, header| open.push_zero_copy(header, position, batch));
     }
 
+    /// Reserves space for a batch of `len` bytes that may be placed in `target`. The caller must first check
+    /// [`Self::has_capacity`], and must call [`Self::stage`] before any other append.
+    pub(crate) fn reserve_staged(&mut self, len: usize, target: SegmentFile) -> EntryLocation {
+        let len = self.geometry.staged_len(len, target.mode);
+        self.reserve(len, len)
+    }
+
+    /// Adds the reserved batch to its run. If that is now placed, returns the bytes of the segment that the commit writes.
+    pub(crate) fn stage(&mut self, target: SegmentFile, batch: StagedBatch) -> Option<Range<u64>> {
+        if self.failed {
+            return None;
+        }
+
+        let open = self.open.as_mut().expect("space was reserved");
+        open.require(batch.entry.level);
+        self.unwritten_bytes += (batch.range.end - batch.range.start) as usize;
+
+        let placed = self.runs.stage(target, batch, &self.geometry);
+        open.reserved = self.runs.journal_len;
+        placed
+    }
+
+    /// Makes the open commit sync a segment file after all writes so far. Returns the commit's sequence.
+    pub(crate) fn sync_with_open_commit(&mut self, file: FileId) -> u64 {
+        let sequence = self.open_sequence();
+        self.segment_io.of(sequence).syncs.push(file);
+        sequence
+    }
+
     /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
     fn reserve(&mut self, len: usize, copied: usize) -> EntryLocation {
         if self.failed {
@@ -478,25 +568,9 @@ impl Journal {
 
         let open = self.open.as_mut().expect("space was reserved");
         let before = open.write_len();
-        open.durable |= entry.level == Durability::Fsync;
-        open.awaited |= entry.level != Durability::Memory;
+        open.require(entry.level);
 
-        let header = EntryHeader {
-            kind: entry.kind,
-            level: entry.level,
-            payload_len: len as u32,
-            payload_crc: entry.payload_crc,
-            sequence: open.sequence,
-            incarnation: self.incarnation,
-            topic_id: entry.topic_id,
-            partition: entry.partition,
-            leader_epoch: entry.leader_epoch,
-            base_offset: entry.base_offset,
-            last_offset: entry.last_offset,
-            segment_base_offset: entry.segment_base_offset,
-            gap: 0,
-        };
-
+        let header = entry.header(len, open.sequence, self.incarnation);
         push(open, header);
         self.unwritten_bytes += open.write_len() - before;
     }
@@ -532,12 +606,34 @@ impl Journal {
 
     /// Queues the open commit for submission.
     fn seal_open_commit(&mut self) {
+        if !self.runs.is_empty() {
+            self.seal_runs();
+        }
+
         let Some(open) = self.open.take() else { return };
         let at = self.position.as_mut().expect("an open commit has a position");
         assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
         at.offset += open.blocks_len();
         self.ring.add_bytes(open.ordinal, open.blocks_len());
         self.sealed.push_back(open);
+    }
+
+    /// Turns the runs of the open commit into entries and segment writes.
+    #[inline(never)]
+    fn seal_runs(&mut self) {
+        let runs = core::mem::take(&mut self.runs);
+        let open = self.open.as_mut().expect("runs belong to the open commit");
+        self.unwritten_bytes -= open.write_len() + runs.bytes;
+        open.reserved = 0;
+
+        let io = self.segment_io.of(open.sequence);
+        runs.seal(self.geometry.block, io, |entry, payload| {
+            let len = payload.iter().map(|piece| piece.len()).sum();
+            open.push(&entry.header(len, open.sequence, self.incarnation), payload);
+        });
+
+        self.unwritten_bytes += open.write_len() + io.bytes;
+        self.placed_bytes += io.bytes as u64;
     }
 
     /// Makes the next commit start a new file, so that the current one can be released.
@@ -560,12 +656,13 @@ impl Journal {
             self.ring.prepare_ahead(now, ids, actions);
         }
 
-        while self.writes.len() < self.geometry.depth {
+        while self.commits_in_flight() < self.geometry.depth {
             if self.sealed.is_empty() {
-                // Group commit: let a small commit grow until the in-flight write completes.
-                let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.batch_bytes);
-                if small && (!self.writes.is_empty() || self.should_linger(now)) {
+                if self.open.is_none() || self.should_gather(now) {
                     break;
+                }
+                if self.runs.has_direct {
+                    self.last_run_commit = now;
                 }
                 self.seal_open_commit();
             }
@@ -574,9 +671,30 @@ impl Journal {
         }
     }
 
-    /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
-    fn should_linger(&mut self, now: Instant) -> bool {
-        let Some(open) = &mut self.open else { return false };
+    /// Returns whether the open commit should wait for more entries.
+    #[inline]
+    fn should_gather(&mut self, now: Instant) -> bool {
+        let is_writing = self.commits_in_flight() > 0;
+        let open = self.open.as_mut().expect("a commit is open");
+        let is_large = if self.runs.has_direct {
+            self.runs.are_large(&self.geometry)
+        } else {
+            open.write_len() + self.runs.bytes >= self.geometry.batch_bytes
+        };
+        if is_large {
+            return false;
+        }
+
+        // Group commit: let a small commit grow until the writes in flight complete.
+        if is_writing {
+            return true;
+        }
+        if self.runs.has_direct && now < self.last_run_commit + self.run_interval {
+            open.linger_deadline = Some(self.last_run_commit + self.run_interval);
+            return true;
+        }
+
+        // A commit on which no acknowledgement depends can linger.
         if open.durable || open.awaited || open.is_empty() {
             return false;
         }
@@ -611,6 +729,7 @@ impl Journal {
         let (memory, data, crc) = pending.finish(header, file_header);
         self.predecessor = crc;
 
+        self.segment_io.submit(sequence, ids, actions);
         let op = ids.op();
         let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
         actions.push(Action::Io { op, steps: smallvec![step] });
@@ -665,6 +784,13 @@ impl Journal {
             self.write_completed(sequence, result)?;
         } else if let Some(syncing) = self.syncing.take_if(|syncing| syncing.op == op) {
             self.sync_completed(&syncing, result)?;
+        } else if self.segment_io.owns(op) {
+            if let Err(error) = result {
+                self.failed = true;
+                let path = self.geometry.dir.clone();
+                return Err(JournalError { path, context: "committing to a segment of", error: error.clone() });
+            }
+            self.unwritten_bytes -= self.segment_io.handle_completion(op, ids, actions);
         } else if let Some(outcome) = self.ring.completed(op, result, ids, actions) {
             self.failed |= outcome.is_err();
             return outcome.map(|()| true);
@@ -720,10 +846,13 @@ impl Journal {
     fn advance(&mut self) {
         while let Some(commit) = self.commits.get((self.written - self.durable) as usize)
             && commit.state != CommitState::InFlight
+            && self.segment_io.is_complete(commit.sequence)
         {
             self.written = commit.sequence;
         }
-        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == CommitState::Durable) {
+        while self.durable < self.written
+            && let Some(commit) = self.commits.pop_front_if(|commit| commit.state == CommitState::Durable)
+        {
             self.durable = commit.sequence;
             self.durable_ordinal = commit.ordinal;
             self.awaiting_sync -= usize::from(commit.awaiting_sync);
@@ -810,7 +939,7 @@ impl Journal {
         let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
         // An in-flight write triggers the next submission when it completes.
         let linger = match &self.open {
-            Some(open) if self.writes.is_empty() => open.linger_deadline,
+            Some(open) if self.commits_in_flight() == 0 => open.linger_deadline,
             _ => None,
         };
         self.closing_due().into_iter().chain(prepare).chain(linger).min()

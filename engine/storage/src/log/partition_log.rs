@@ -11,6 +11,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::metrics::PartitionCounts;
@@ -21,6 +22,7 @@ use corelog_wire::record_batch::RecordBatch;
 use crate::log::aborted::{self, AbortedTransaction};
 use crate::log::compaction_state::CompactionState;
 use crate::log::leader_epochs::LeaderEpochs;
+use crate::log::placed::{PlacedRanges, PlacementMode};
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
@@ -59,6 +61,16 @@ pub struct PartitionLog {
     pub(crate) segments: VecDeque<Segment>,
     /// Progress of write-back.
     pub(crate) flushed: FlushPoint,
+    /// The unflushed bytes that commits have written to the segments.
+    pub(crate) placed: PlacedRanges,
+    /// Whether a segment may have buffered writes that no commit has synced.
+    pub(crate) has_buffered_writes: bool,
+    /// A recent commit's sequence and its bytes for this partition, which show whether placement would pay.
+    pub(crate) last_commit: (u64, u64),
+    /// Whether placement waits for write-back to create the directory.
+    pub(crate) wants_dir: bool,
+    /// Whether placement is extending a segment file, which must not be cut to its length meanwhile.
+    pub(crate) is_allocating: bool,
     /// Recently appended batches.
     pub(crate) tail: Tail,
     /// Leader epochs with records.
@@ -323,6 +335,11 @@ impl PartitionLog {
             durable_at: AckPoint::NOW,
             segments,
             flushed: FlushPoint::begin(Offset(0)),
+            placed: PlacedRanges::default(),
+            has_buffered_writes: false,
+            last_commit: (0, 0),
+            wants_dir: false,
+            is_allocating: false,
             tail: Tail::new(block),
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
@@ -424,7 +441,7 @@ impl PartitionLog {
     }
 
     /// Returns the path of a segment's `.log` file.
-    pub(crate) fn segment_path(&self, base_offset: Offset) -> String {
+    pub fn segment_path(&self, base_offset: Offset) -> String {
         paths::file(&self.dir(), base_offset, "log")
     }
 
@@ -738,7 +755,7 @@ impl PartitionLog {
         let is_rolled = self.active().base_offset != segment;
 
         // Find the end of the segment's data that is durable in the journal, within the size limit of a job.
-        let limit = from + WRITE_BACK_BYTES_MAX;
+        let limit = self.placed.position_after_gaps(segment, from, WRITE_BACK_BYTES_MAX);
         let mut data_end = from;
         let mut covers_segment = true;
         for batch in self.unflushed().take_while(|b| b.segment == segment) {
@@ -776,6 +793,22 @@ impl PartitionLog {
         Some(WriteBackPlan { segment, from, to, seal: None, after })
     }
 
+    /// Returns the ranges of whole blocks that `plan` must write, because no commit has placed them.
+    pub(crate) fn unplaced(&self, plan: &WriteBackPlan) -> Vec<Range<u64>> {
+        let block = self.tail.block();
+        let mut gaps = self.placed.gaps(plan.segment, plan.from..plan.seal.unwrap_or(plan.to), block);
+        if let Some(last) = gaps.last_mut() {
+            last.end = last.end.next_multiple_of(block);
+        }
+        gaps
+    }
+
+    /// Records that commits may write to the active segment through the page cache.
+    pub(crate) fn mark_buffered(&mut self) {
+        self.segments.back_mut().expect("a partition has a segment").is_buffered = true;
+        self.has_buffered_writes = true;
+    }
+
     /// Advances the flush point, and the producer state kept for it.
     pub fn written_back(&mut self, after: FlushPoint) {
         assert!(
@@ -797,6 +830,7 @@ impl PartitionLog {
             }
         }
         self.flushed = after;
+        self.placed.drop_flushed(&after);
     }
 
     /// Removes the producers that match `is_removed`, except those with an open transaction.
@@ -911,6 +945,20 @@ impl PartitionLog {
     /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.
     pub fn begin_replay(&mut self, now_ms: i64) {
         self.appended_ms = now_ms;
+    }
+
+    /// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
+    pub fn mark_placed(&mut self, segment: Offset, position: u64, mode: PlacementMode) {
+        let batch = self.tail.batches().back().expect("a batch was replayed");
+        // After an accepted loss, the later batches move to a new segment.
+        if batch.segment != segment || batch.position != position {
+            return;
+        }
+
+        self.placed.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
+        if mode == PlacementMode::Buffered {
+            self.mark_buffered();
+        }
     }
 
     /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.

@@ -43,6 +43,8 @@ pub struct Segment {
     pub cleaned: u64,
     /// Whether it was replicated from a compacted log, with offset gaps.
     pub has_gaps: bool,
+    /// Whether commits may have written to it through the page cache.
+    pub is_buffered: bool,
     /// Wall-clock time of the first append. The reference for `segment.ms` if records have no timestamps.
     pub created_ms: i64,
     /// Index entries not yet written. Empty once sealed.
@@ -74,6 +76,7 @@ impl Segment {
             last_offset_of_max_batch: None,
             cleaned: 0,
             has_gaps: false,
+            is_buffered: false,
             created_ms: now_ms,
             index: SegmentIndex::default(),
             index_written: (0, 0),

@@ -188,6 +188,12 @@ impl Tail {
         self.chunks.back_mut().expect("one was pushed")
     }
 
+    /// Returns the block size in bytes.
+    #[inline]
+    pub(crate) fn block(&self) -> u64 {
+        self.block
+    }
+
     /// The batches, oldest first.
     #[inline]
     pub fn batches(&self) -> &VecDeque<Batch> {

@@ -54,33 +54,7 @@ pub fn write_back_steps(
         create_dir(p, &dir, ids, &mut steps);
     }
 
-    let file = ids.file();
-    // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
-    let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
-    steps.push(Step::Open { file, path: paths::file(&dir, plan.segment, "log"), mode });
-    if plan.from == 0 {
-        steps.push(Step::SyncDir { path: dir.clone() });
-    }
-    if let Some(len) = allocate {
-        steps.push(Step::Allocate { file, len });
-    }
-
-    // Small writes use `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
-    let durable = plan.seal.is_none() && plan.to > plan.from && plan.to - plan.from <= WRITE_PIECE_BYTES;
-    if plan.to > plan.from {
-        let mut data = Buffers::new();
-        p.tail.slices(plan.segment, plan.from, plan.to, &mut data);
-        steps.push(Step::Write { file, offset: plan.from, data, durable });
-    }
-    if let Some(len) = plan.seal {
-        // Cut off the padding of the last block and any preallocated space.
-        steps.push(Step::SetLen { file, len });
-    }
-    if !durable {
-        steps.push(Step::Sync { file });
-    }
-    steps.push(Step::Close { file });
-
+    write_segment(p, plan, allocate, ids, &mut steps);
     append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
@@ -96,6 +70,43 @@ pub fn write_back_steps(
         steps.push(Step::SyncDir { path: dir });
     }
     steps
+}
+
+/// Adds the steps that make the `.log` file durable up to the end of `plan`. There are none if commits have done so.
+fn write_segment(p: &PartitionLog, plan: &WriteBackPlan, allocate: Option<u64>, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let unplaced = p.unplaced(plan);
+    let is_buffered = p.segments[p.segment_of(plan.segment)].is_buffered;
+    let needs_sync = plan.seal.is_some() || is_buffered;
+    if unplaced.is_empty() && !needs_sync {
+        return;
+    }
+
+    let file = ids.file();
+    // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
+    let mode = OpenMode { create: plan.from == 0, direct: !is_buffered, ..OpenMode::WRITE };
+    steps.push(Step::Open { file, path: p.segment_path(plan.segment), mode });
+    if plan.from == 0 {
+        steps.push(Step::SyncDir { path: p.dir() });
+    }
+    if let Some(len) = allocate {
+        steps.push(Step::Allocate { file, len });
+    }
+
+    // One small write uses `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
+    let durable = !needs_sync && matches!(&unplaced[..], [only] if only.end - only.start <= WRITE_PIECE_BYTES);
+    for range in unplaced {
+        let mut data = Buffers::new();
+        p.tail.slices(plan.segment, range.start, range.end, &mut data);
+        steps.push(Step::Write { file, offset: range.start, data, durable });
+    }
+    if let Some(len) = plan.seal {
+        // Cut off the padding of the last block and any preallocated space.
+        steps.push(Step::SetLen { file, len });
+    }
+    if !durable {
+        steps.push(Step::Sync { file });
+    }
+    steps.push(Step::Close { file });
 }
 
 /// Adds the steps that make the flushed segment's transaction index durable for the markers below `end`.
@@ -168,18 +179,18 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     let active = p.active();
     assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
     let file = ids.file();
-    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode: OpenMode::WRITE });
-    let from = p.flushed.position;
-    if active.len > from {
+    let mode = OpenMode { direct: !active.is_buffered, ..OpenMode::WRITE };
+    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode });
+    for gap in p.placed.gaps(active.base_offset, p.flushed.position..active.len, block as u64) {
         let mut pieces = Vec::new();
-        p.tail.slices(active.base_offset, from, active.len, &mut pieces);
-        let len = (active.len - from) as usize;
+        p.tail.slices(active.base_offset, gap.start, gap.end, &mut pieces);
+        let len = (gap.end - gap.start) as usize;
         let mut data = AlignedBuf::with_capacity_and_align(len.next_multiple_of(block), block.max(ALIGN));
         for piece in &pieces {
             data.extend_from_slice(piece);
         }
         data.pad_with_zeros_to(len.next_multiple_of(block));
-        steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
+        steps.push(Step::Write { file, offset: gap.start, data: smallvec![data.freeze()], durable: false });
     }
     steps.push(Step::SetLen { file, len: active.len });
     steps.push(Step::Sync { file });

@@ -6,7 +6,7 @@ use alloc::string::String;
 
 use super::listeners::{parse_endpoints, parse_protocols};
 use super::values::per_ip_overrides;
-use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, SegmentReads};
+use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, PlacementPolicy, SegmentReads};
 use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
@@ -760,6 +760,21 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         Some("text"),
         "Format of the lines that the broker writes to standard error.",
         |_, _| Ok(()),
+    ),
+    field(
+        "corelog.direct.placement",
+        Kind::Choice(&["auto", "always", "never"]),
+        Some("auto"),
+        "When a commit with enough bytes for a partition writes them to the segment instead of the journal, so that \
+         they reach the disk once. `auto` does so while a shard writes more than 32 MiB/s or its disk is congested.",
+        |config, value| {
+            config.placement = match value.text() {
+                "always" => PlacementPolicy::Always,
+                "never" => PlacementPolicy::Never,
+                _ => PlacementPolicy::Auto,
+            };
+            Ok(())
+        },
     ),
     field(
         "corelog.segment.reads",

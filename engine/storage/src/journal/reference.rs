@@ -1,0 +1,215 @@
+//! The payload of an [`EntryKind::Reference`] entry, and the verification of the segment range that it refers to.
+//!
+//! A reference has the header of each batch, so it determines every byte of the range: the headers directly, and the
+//! records through the CRCs in them. The crate's README specifies the format.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use corelog_base::io::{Disk, FileId, IoError};
+use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_wire::record_batch::HEADER_LEN;
+
+use super::reader::FileReader;
+use super::{EntryHeader, EntryKind};
+use crate::log::placed::PlacementMode;
+use crate::log::segment::{SEGMENT_BYTES_MAX, can_span};
+
+/// Length of the fields before the batch headers, in bytes.
+const PREFIX_LEN: usize = 16;
+/// A batch's length field counts the bytes after this position.
+const LENGTH_END: u64 = 12;
+/// Maximum total size of the batches of one reference.
+pub(crate) const RUN_BYTES_MAX: usize = 16 << 20;
+
+/// Returns the largest payload of a reference to `batches` batches.
+pub(super) fn payload_len_max(batches: usize, mode: PlacementMode, block: usize) -> usize {
+    let remainder = match mode {
+        PlacementMode::Direct => block,
+        PlacementMode::Buffered => 0,
+    };
+    PREFIX_LEN + batches * HEADER_LEN + remainder
+}
+
+/// Encodes a reference to the batches with `headers`, the first of which is at `position` of its segment.
+///
+/// `head` is the part of the first block before `position`. `remainder` is the end of the batches, if it is not written
+/// to the segment.
+pub(super) fn encode<'a>(
+    mode: PlacementMode,
+    position: u64,
+    head: &[u8],
+    headers: impl ExactSizeIterator<Item = &'a [u8; HEADER_LEN]>,
+    remainder: &[u8],
+) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(PREFIX_LEN + headers.len() * HEADER_LEN + remainder.len());
+    payload.put_u32_le(u32::try_from(position).expect("a batch starts within the first 4 GiB of its segment"));
+    payload.put_u32_le(headers.len() as u32);
+    payload.put_u32_le(crc32c::crc32c(head));
+    payload.put_u32_le(u32::from(mode == PlacementMode::Buffered));
+
+    for header in headers {
+        payload.put_slice(header);
+    }
+    payload.put_slice(remainder);
+    payload
+}
+
+/// A batch that a [`Reference`] describes.
+#[derive(Clone, Debug)]
+pub struct ReferencedBatch {
+    /// The header of the entry that the batch would have had in the journal.
+    pub entry: EntryHeader,
+    /// Byte position in the segment.
+    pub position: u64,
+    header: Bytes,
+}
+
+impl ReferencedBatch {
+    /// Describes the batch with `header`. Returns `None` if its length or offsets are out of range.
+    fn decode(reference: &EntryHeader, header: Bytes, position: u64) -> Option<Self> {
+        let mut fields = &header[..];
+        let base_offset = Offset(fields.get_i64());
+        let size = LENGTH_END + u64::from(fields.get_u32());
+        let leader_epoch = LeaderEpoch(fields.get_i32());
+        let _magic = fields.get_u8();
+        let payload_crc = fields.get_u32();
+        let _attributes = fields.get_u16();
+        let last_offset = Offset(base_offset.0.checked_add(fields.get_i32().into())?);
+
+        if !can_span(base_offset, last_offset) || !(HEADER_LEN as u64..=RUN_BYTES_MAX as u64).contains(&size) {
+            return None;
+        }
+        let entry = EntryHeader {
+            kind: EntryKind::Records,
+            payload_len: size as u32,
+            payload_crc,
+            leader_epoch,
+            base_offset,
+            last_offset,
+            ..*reference
+        };
+        Some(Self { entry, position, header })
+    }
+
+    /// Returns the end position in the segment.
+    pub fn end(&self) -> u64 {
+        self.position + u64::from(self.entry.payload_len)
+    }
+
+    /// Returns the batch with zeros in place of its records. It restores the producer state of a deleted segment.
+    pub fn without_records(&self) -> Bytes {
+        let mut batch = self.header.to_vec();
+        batch.resize(self.entry.payload_len as usize, 0);
+        batch.into()
+    }
+}
+
+/// Consecutive batches that a commit wrote to their segment instead of the journal.
+#[derive(Clone, Debug)]
+pub struct Reference {
+    /// How they were written.
+    pub mode: PlacementMode,
+    /// At least one batch.
+    pub batches: Vec<ReferencedBatch>,
+    /// The bytes of the segment that the commit wrote.
+    pub written: Range<u64>,
+    head_crc: u32,
+    remainder: Bytes,
+}
+
+impl Reference {
+    /// Decodes the payload of `entry`, for a disk with this `block` size. Returns `None` if it is inconsistent.
+    pub fn decode(entry: &EntryHeader, mut payload: Bytes, block: usize) -> Option<Self> {
+        let start = u64::from(payload.try_get_u32_le().ok()?);
+        let count = payload.try_get_u32_le().ok()? as usize;
+        let head_crc = payload.try_get_u32_le().ok()?;
+        let mode = match payload.try_get_u32_le().ok()? {
+            0 => PlacementMode::Direct,
+            1 => PlacementMode::Buffered,
+            _ => return None,
+        };
+        if count == 0 || payload.len() / HEADER_LEN < count {
+            return None;
+        }
+
+        let mut batches = Vec::with_capacity(count);
+        let mut end = start;
+        let mut next_offset = entry.base_offset;
+        for _ in 0..count {
+            let batch = ReferencedBatch::decode(entry, payload.split_to(HEADER_LEN), end)?;
+            if batch.entry.base_offset != next_offset {
+                return None;
+            }
+            end = batch.end();
+            next_offset = batch.entry.last_offset + 1;
+            batches.push(batch);
+        }
+
+        let written = mode.written_range(start..end, block);
+        let is_consistent = next_offset - 1 == entry.last_offset
+            && can_span(entry.segment_base_offset, entry.base_offset)
+            && end <= SEGMENT_BYTES_MAX.min(start + RUN_BYTES_MAX as u64)
+            && written.end > start
+            && written.end + payload.len() as u64 == end;
+        is_consistent.then_some(Self { mode, batches, written, head_crc, remainder: payload })
+    }
+
+    /// Checks `data`, which the segment has in the written range. It is shorter than that if the file is.
+    fn verify(&self, data: &Bytes) -> VerifiedRun {
+        let head_len = (self.batches[0].position - self.written.start) as usize;
+        let has_head = data.get(..head_len).is_some_and(|head| crc32c::crc32c(head) == self.head_crc);
+
+        let mut batches = Vec::with_capacity(self.batches.len());
+        for batch in &self.batches {
+            batches.push(self.bytes_of(batch, data).filter(|bytes| batch.entry.matches_payload(bytes)));
+        }
+        VerifiedRun { is_intact: has_head && batches.iter().all(Option::is_some), batches }
+    }
+
+    /// Takes a batch from `data` and the remainder. Returns `None` if `data` is too short.
+    fn bytes_of(&self, batch: &ReferencedBatch, data: &Bytes) -> Option<Bytes> {
+        let Range { start, end } = self.written;
+        let in_segment = (batch.position.min(end) - start) as usize..(batch.end().min(end) - start) as usize;
+        let in_remainder = (batch.position.max(end) - end) as usize..(batch.end().max(end) - end) as usize;
+
+        let written = data.get(in_segment.clone())?;
+        if in_remainder.is_empty() {
+            return Some(data.slice(in_segment));
+        }
+        Some([written, &self.remainder[in_remainder]].concat().into())
+    }
+}
+
+/// The result of reading the range of a [`Reference`].
+#[derive(Debug, Default)]
+pub struct VerifiedRun {
+    /// Whether the segment has every byte that the commit wrote.
+    pub is_intact: bool,
+    /// The bytes of each batch, or `None` if they are incomplete or corrupt.
+    pub batches: Vec<Option<Bytes>>,
+}
+
+/// Reads the referenced ranges of one segment file, with read-ahead.
+pub struct SegmentReader {
+    reader: FileReader,
+    block: usize,
+}
+
+impl SegmentReader {
+    /// Creates a reader for references that end at or before position `end` of the open `file`.
+    pub fn new(file: FileId, block: usize, end: u64) -> Self {
+        Self { reader: FileReader::new(file, block, end.next_multiple_of(block as u64)), block }
+    }
+
+    /// Reads and verifies the batches of `reference`. Unreadable blocks count as corrupt.
+    ///
+    /// # Errors
+    /// An I/O error other than `EIO`.
+    pub fn read(&mut self, disk: &mut dyn Disk, reference: &Reference) -> Result<VerifiedRun, IoError> {
+        let Range { start, end } = reference.written;
+        let len = ((end - start) as usize).next_multiple_of(self.block);
+        Ok(reference.verify(&self.reader.read(disk, start, len, true)?))
+    }
+}
