@@ -38,10 +38,9 @@ const IN_FLIGHT_MAX: usize = 4;
 const SWEEP_INTERVAL: Micros = Micros::from_secs(1);
 /// A file is closed after this many sweeps without a placed run.
 const IDLE_SWEEPS_MAX: u8 = 10;
-/// A file doubles in size, but grows by at least this many of the smallest runs.
-const GROWTH_RUNS_MIN: u64 = 512;
-/// Maximum growth of a file at a time.
-const GROWTH_BYTES_MAX: u64 = 64 << 20;
+/// A file grows by this many of the smallest runs: 128 MiB if direct, which is the largest extent of ext4. From its fifth
+/// extent on, each sync of a file writes another block of metadata.
+const GROWTH_RUNS: u64 = 4096;
 /// The unused space in all files is about the free space divided by this, and at most [`UNUSED_BYTES_MAX`].
 const FREE_SPACE_DIVISOR: u64 = 16;
 const UNUSED_BYTES_MAX: u64 = 2 << 30;
@@ -67,6 +66,8 @@ enum FileJob {
     },
     /// Syncs the buffered writes of a file that is to be closed.
     Sync,
+    /// Returns the unused space of an idle file. The partition's directory is locked.
+    Shrink,
     Close,
 }
 
@@ -329,6 +330,11 @@ impl Placement {
                 result.map_err(StorageError::Io)?;
                 state.has_unsynced_writes = false;
             }
+            FileJob::Shrink => {
+                // After a failure, sealing returns the space.
+                JobSlots::unlock(id, cx.partitions, cx.removals);
+                state.allocated = 0;
+            }
             FileJob::Close => {
                 self.files.remove(&key);
                 return Ok(());
@@ -376,18 +382,35 @@ impl PlacementFile {
                 log.is_allocating = true;
                 NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
             }
-            (Some(_), true) if self.sequence > cx.journal.written_sequence() => {
-                cx.journal.request_sync(cx.io.ids, cx.io.actions);
-                NextStep::Wait
+            (Some(file), true) => self.close(key, file, cx),
+        }
+    }
+
+    /// Returns the next step towards closing the open `file`.
+    fn close(&mut self, (id, segment): SegmentKey, file: FileId, cx: &mut PlacementContext<'_>) -> NextStep {
+        if self.sequence > cx.journal.written_sequence() {
+            cx.journal.request_sync(cx.io.ids, cx.io.actions);
+            return NextStep::Wait;
+        }
+
+        if let Some(log) = cx.partitions.get_mut(id) {
+            if self.has_unsynced_writes {
+                return NextStep::Submit(FileJob::Sync, vec![Step::Sync { file }]);
             }
-            (Some(file), true) if self.has_unsynced_writes && cx.partitions.get(id).is_some() => {
-                NextStep::Submit(FileJob::Sync, vec![Step::Sync { file }])
-            }
-            (Some(file), true) => {
-                self.file = None;
-                NextStep::Submit(FileJob::Close, vec![Step::Close { file }])
+
+            // An idle segment may not be sealed for days.
+            let len = log.active().len.next_multiple_of(cx.io.block as u64);
+            if self.idle_sweeps > IDLE_SWEEPS_MAX && log.active().base_offset == segment && len < self.allocated {
+                if log.busy {
+                    return NextStep::Wait;
+                }
+                log.busy = true;
+                return NextStep::Submit(FileJob::Shrink, vec![Step::SetLen { file, len }]);
             }
         }
+
+        self.file = None;
+        NextStep::Submit(FileJob::Close, vec![Step::Close { file }])
     }
 
     /// Opens the active segment of a partition, as soon as that is allowed.
@@ -435,7 +458,7 @@ impl PlacementFile {
         let geometry = journal.geometry();
         let run_bytes = geometry.run_bytes_min(self.mode) as u64;
         let used = log.active().len;
-        let growth = used.max(GROWTH_RUNS_MIN * run_bytes).min(GROWTH_BYTES_MAX).min(growth_max);
+        let growth = growth_max.min(GROWTH_RUNS * run_bytes);
 
         let from = used.max(self.allocated);
         let len = (from + growth).min(log.config.segment_bytes).next_multiple_of(geometry.block as u64);

@@ -139,11 +139,14 @@ impl Runs {
 
     /// Passes the journal entries of all runs to `push`, and adds their segment writes to `io`.
     pub(super) fn seal(self, block: usize, io: &mut SegmentIo, mut push: impl FnMut(&NewEntry, &[&[u8]])) {
+        // Each sync of new blocks commits the file system's log. Syncs that follow all of the writes share one such commit.
+        let is_single = self.runs.iter().filter(|run| run.is_placed).count() == 1;
+
         for run in self.runs {
             if run.is_placed {
                 let (entry, payload) = run.reference(block);
                 push(&entry, &[&payload]);
-                run.write(block, io);
+                run.write(block, is_single, io);
                 continue;
             }
 
@@ -180,8 +183,8 @@ impl Run {
         (entry, payload)
     }
 
-    /// Adds the write of the run to `io`.
-    fn write(self, block: usize, io: &mut SegmentIo) {
+    /// Adds the write of the run to `io`, and its sync. The only run of a commit needs no separate operation for that.
+    fn write(self, block: usize, is_single: bool, io: &mut SegmentIo) {
         let SegmentFile { file, mode } = self.target;
         let written = mode.written_range(self.range, block);
 
@@ -202,6 +205,11 @@ impl Run {
         let len: usize = data.iter().map(|piece| piece.len()).sum();
         assert!(len as u64 == written.end - written.start, "the pieces cover the written range");
         io.bytes += len;
-        io.writes.push(Step::Write { file, offset: written.start, data, durable: mode == PlacementMode::Direct });
+
+        let needs_sync = mode == PlacementMode::Direct;
+        io.writes.push(Step::Write { file, offset: written.start, data, durable: needs_sync && is_single });
+        if needs_sync && !is_single && !io.syncs.contains(&file) {
+            io.syncs.push(file);
+        }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! A placed commit takes about two device operations per segment, whatever its size. A volume with a rate limit serves
 //! them at full speed until its allowance is used up, and then stalls. So commits on a congested device are spaced out
-//! until the stalls end, and the interval then shrinks again, slowly at first.
+//! until the stalls end, and the interval then shrinks again.
 
 use corelog_base::config::PlacementPolicy;
 use corelog_base::types::{Instant, Micros};
@@ -42,8 +42,6 @@ pub(super) struct Load {
     policy: PlacementPolicy,
     window_start: Totals,
     stalled_windows: u32,
-    /// Consecutive windows without a stall.
-    calm_windows: u64,
     /// The write rate at which the device was last congested, in bytes per second.
     congested_rate: u64,
     busy_until: Instant,
@@ -59,7 +57,6 @@ impl Load {
             policy,
             window_start: Totals::default(),
             stalled_windows: 0,
-            calm_windows: 0,
             congested_rate: 0,
             busy_until: Instant::ZERO,
             congested_until: Instant::ZERO,
@@ -97,7 +94,6 @@ impl Load {
 
         let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= CONGESTED_RATE_MIN;
         self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
-        self.calm_windows = if is_stalled { 0 } else { self.calm_windows + 1 };
 
         if self.stalled_windows >= STALLED_WINDOWS_MIN {
             self.congested_rate = rate;
@@ -125,10 +121,61 @@ impl Load {
     fn next_interval(&self, commit_period: u64) -> Micros {
         let interval = self.commit_interval.0;
         let next = match self.stalled_windows {
-            0 => interval - (interval * self.calm_windows.min(500)).div_ceil(1_000),
+            0 => interval - interval.div_ceil(16),
             1..STALLED_WINDOWS_MIN => interval + interval / 8,
             STALLED_WINDOWS_MIN.. => interval.max(commit_period) * 9 / 8,
         };
         Micros(next).min(INTERVAL_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs `windows` at `rate` bytes per second, on a device that stalls for the time that it lacks at `commits_max` per
+    /// window. Returns the total stall.
+    fn run(load: &mut Load, windows: u64, rate: u64, commits_max: u64) -> Micros {
+        let before = load.window_start.stalled;
+        for _ in 0..windows {
+            let period = load.commit_interval().0.max(500);
+            let mut totals = load.window_start;
+            totals.at = totals.at + WINDOW;
+            totals.bytes += rate * WINDOW.0 / 1_000_000;
+            totals.commits += commits_max.min(WINDOW.0 / period);
+            totals.stalled.0 += WINDOW.0.saturating_sub(commits_max * period);
+            load.update(totals);
+        }
+        Micros(load.window_start.stalled.0 - before.0)
+    }
+
+    #[test]
+    fn occasional_stall_is_not_congestion() {
+        let mut load = Load::new(PlacementPolicy::Auto);
+        for _ in 0..10 {
+            run(&mut load, 1, 8 << 20, 10);
+            run(&mut load, 3, 8 << 20, 1_000);
+        }
+        assert!(!load.allows(PlacementMode::Direct));
+        assert_eq!(load.commit_interval(), Micros(0));
+    }
+
+    #[test]
+    fn high_rate_allows_only_direct_placement() {
+        let mut load = Load::new(PlacementPolicy::Auto);
+        run(&mut load, 1, 2 * BUSY_RATE, 1_000);
+        assert!(load.allows(PlacementMode::Direct) && !load.allows(PlacementMode::Buffered));
+    }
+
+    #[test]
+    fn commits_are_spaced_out_while_the_load_lasts() {
+        let mut load = Load::new(PlacementPolicy::Auto);
+        run(&mut load, 5, 8 << 20, 50);
+        let stalled = run(&mut load, 500, 8 << 20, 50);
+        assert!(stalled.0 < 500 * WINDOW.0 / 25, "{stalled:?}");
+        assert!((3_500..5_000).contains(&load.commit_interval().0) && load.allows(PlacementMode::Buffered));
+
+        run(&mut load, HOLD.0 / WINDOW.0, 1 << 20, 1_000);
+        assert!(!load.allows(PlacementMode::Direct));
     }
 }
