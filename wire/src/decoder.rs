@@ -259,6 +259,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    #[inline(never)]
     fn nonempty_tagged_fields(
         &mut self,
         count: usize,
@@ -278,6 +279,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Skips a tagged field section.
+    #[inline]
     pub fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
         self.tagged_fields(|_, _| Ok(()))
     }

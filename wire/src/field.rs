@@ -27,6 +27,9 @@ pub trait Field<'a>: Copy {
     }
 }
 
+/// Marks the structs of message schemas, which share one nullable encoding.
+pub trait MessageStruct {}
+
 /// A field's type, for schema reflection in tests and tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldType {
@@ -74,25 +77,23 @@ pub struct FieldSchema {
     pub ignorable: bool,
 }
 
-/// How a field is encoded in a given version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// In declaration order.
-    Plain,
-    /// Among the tagged fields.
-    Tagged(u32),
-    /// Not encoded.
-    Absent,
-}
-
 impl FieldSchema {
+    /// Returns whether `version` encodes the field in declaration order.
     #[inline]
-    pub(crate) const fn place(&self, version: MessageVersion) -> Place {
-        match self.tag {
-            _ if !self.versions.contains(version.number) => Place::Absent,
-            None => Place::Plain,
-            Some(tag) => Place::Tagged(tag),
-        }
+    pub(crate) const fn is_plain(&self, version: MessageVersion) -> bool {
+        self.tag.is_none() && self.versions.contains(version.number)
+    }
+
+    /// Returns the tag, if `version` encodes the field among the tagged fields.
+    #[inline]
+    pub(crate) const fn tag_in(&self, version: MessageVersion) -> Option<u32> {
+        if self.versions.contains(version.number) { self.tag } else { None }
+    }
+
+    /// Returns whether the encoding of any version depends on whether the field has its default value.
+    pub(crate) const fn is_compared_with_default(&self) -> bool {
+        let is_in_all_versions = self.versions.min == 0 && self.versions.max == i16::MAX;
+        self.tag.is_some() || !(self.ignorable || is_in_all_versions)
     }
 
     #[inline]
@@ -121,13 +122,27 @@ impl FieldSchema {
         value.write(encoder, version).map_err(|error| error.in_field(self.name))
     }
 
-    /// Checks that a field may be omitted from a version that lacks it.
+    /// Returns whether a field that is not plain in `version` must be written as a tagged field.
+    ///
+    /// # Errors
+    /// [`EncodeErrorKind::NotInVersion`] if the version lacks the field, and it may not be omitted.
     #[inline]
-    pub(crate) fn check_omitted(&self, is_default: bool, version: MessageVersion) -> Result<(), EncodeError> {
+    pub(crate) fn needs_tag(&self, is_default: bool, version: MessageVersion) -> Result<bool, EncodeError> {
+        if self.tag_in(version).is_some() {
+            return Ok(!is_default);
+        }
         if self.ignorable || is_default {
-            return Ok(());
+            return Ok(false);
         }
         Err(EncodeError { kind: EncodeErrorKind::NotInVersion(version.number), field: self.name })
+    }
+}
+
+/// Returns whether any of the fields is tagged.
+pub(crate) const fn has_tags(fields: &[FieldSchema]) -> bool {
+    match fields {
+        [] => false,
+        [first, rest @ ..] => first.tag.is_some() || has_tags(rest),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::array::Array;
 use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use crate::encoder::{EncodeError, Encoder};
 use crate::error_code::ErrorCode;
-use crate::field::{Field, FieldType};
+use crate::field::{Field, FieldType, MessageStruct};
 use crate::ids::{ClientInstanceId, DirectoryId, TopicId};
 use crate::version::MessageVersion;
 
@@ -255,11 +255,29 @@ impl<'a> Field<'a> for Option<Records<'a>> {
     }
 }
 
-/// Reads a nullable struct's marker and returns whether the struct is present.
-pub(crate) fn decode_presence(decoder: &mut Decoder<'_>) -> Result<bool, DecodeError> {
-    match decoder.int8()? {
-        -1 => Ok(false),
-        1 => Ok(true),
-        marker => Err(DecodeErrorKind::InvalidPresence(marker).into()),
+/// Encoded as -1 for null, or 1 followed by the struct.
+impl<'a, T: Field<'a> + MessageStruct> Field<'a> for Option<T> {
+    const TYPE: FieldType = T::TYPE;
+    const HAS_NULL: bool = true;
+
+    fn read(decoder: &mut Decoder<'a>, version: MessageVersion) -> Result<Self, DecodeError> {
+        match decoder.int8()? {
+            -1 => Ok(None),
+            1 => T::read(decoder, version).map(Some),
+            marker => Err(DecodeErrorKind::InvalidPresence(marker).into()),
+        }
+    }
+
+    fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError> {
+        let Some(inner) = self else {
+            encoder.put_int8(-1);
+            return Ok(());
+        };
+        encoder.put_int8(1);
+        inner.write(encoder, version)
+    }
+
+    fn is_null(&self) -> bool {
+        self.is_none()
     }
 }

@@ -168,7 +168,6 @@ macro_rules! message_struct {
                 decoder: &mut $crate::decoder::Decoder<$lifetime>,
                 version: $crate::version::MessageVersion,
             ) -> Result<Self, $crate::decoder::DecodeError> {
-                use $crate::field::Place;
                 $(const {
                     let may_be_null = Self::$field.nullable.min <= Self::$field.nullable.max;
                     assert!(
@@ -177,18 +176,25 @@ macro_rules! message_struct {
                     );
                 })*
                 let mut message = Self::default();
-                $(if Self::$field.place(version) == Place::Plain {
+                $(if Self::$field.is_plain(version) {
                     message.$field = Self::$field.read(decoder, version)?;
                 })*
-                if version.flexible {
+                if !version.flexible {
+                    return Ok(message);
+                }
+
+                // The compiler generates no code for a branch whose `const` condition is false. Few structs have tags.
+                if const { $crate::field::has_tags(Self::SCHEMA) } {
                     decoder.tagged_fields(|tag, field| {
-                        $(if Self::$field.place(version) == Place::Tagged(tag) {
+                        $(if Self::$field.tag_in(version) == Some(tag) {
                             message.$field = Self::$field.read(field, version)?;
                             return field.finish();
                         })*
                         let _ = (tag, field);
                         Ok(())
                     })?;
+                } else {
+                    decoder.skip_tagged_fields()?;
                 }
                 Ok(message)
             }
@@ -198,17 +204,17 @@ macro_rules! message_struct {
                 encoder: &mut $crate::encoder::Encoder,
                 version: $crate::version::MessageVersion,
             ) -> Result<(), $crate::encoder::EncodeError> {
-                use $crate::field::Place;
                 let default = Self::default();
                 let mut tagged = 0;
-                $(match Self::$field.place(version) {
-                    Place::Plain => Self::$field.write(&self.$field, encoder, version)?,
-                    Place::Tagged(_) => tagged += u32::from(self.$field != default.$field),
-                    Place::Absent => Self::$field.check_omitted(self.$field == default.$field, version)?,
+                $(if Self::$field.is_plain(version) {
+                    Self::$field.write(&self.$field, encoder, version)?;
+                } else if const { Self::$field.is_compared_with_default() } {
+                    tagged += u32::from(Self::$field.needs_tag(self.$field == default.$field, version)?);
                 })*
                 if version.flexible {
                     encoder.put_uvarint(tagged);
-                    $(if let Place::Tagged(tag) = Self::$field.place(version)
+                    $(if const { Self::$field.tag.is_some() }
+                        && let Some(tag) = Self::$field.tag_in(version)
                         && self.$field != default.$field
                     {
                         encoder.put_tagged(tag, |encoder| Self::$field.write(&self.$field, encoder, version))?;
@@ -218,34 +224,7 @@ macro_rules! message_struct {
             }
         }
 
-        /// Encoded as -1 for null, or 1 followed by the struct.
-        impl<$lifetime> $crate::field::Field<$lifetime> for Option<$name $($generics)*> {
-            const TYPE: $crate::field::FieldType =
-                <$name $($generics)* as $crate::field::Field<$lifetime>>::TYPE;
-            const HAS_NULL: bool = true;
-
-            fn read(
-                decoder: &mut $crate::decoder::Decoder<$lifetime>,
-                version: $crate::version::MessageVersion,
-            ) -> Result<Self, $crate::decoder::DecodeError> {
-                $crate::primitives::decode_presence(decoder)?
-                    .then(|| $crate::field::Field::read(decoder, version))
-                    .transpose()
-            }
-
-            fn write(
-                &self,
-                encoder: &mut $crate::encoder::Encoder,
-                version: $crate::version::MessageVersion,
-            ) -> Result<(), $crate::encoder::EncodeError> {
-                encoder.put_int8(if self.is_some() { 1 } else { -1 });
-                self.iter().try_for_each(|inner| $crate::field::Field::write(inner, encoder, version))
-            }
-
-            fn is_null(&self) -> bool {
-                self.is_none()
-            }
-        }
+        impl $($generics)* $crate::field::MessageStruct for $name $($generics)* {}
     };
 }
 
