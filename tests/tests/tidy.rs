@@ -504,7 +504,6 @@ fn manifests() {
     assert_clean([violations, check_reasons(&third_party, &read("deny.toml"))].concat());
 }
 
-/// Not in the default tier, because Cargo has to download the optional dependencies.
 #[test]
 fn packages_optimize_every_crate() {
     let manifest = read("Cargo.toml");
@@ -516,11 +515,13 @@ fn packages_optimize_every_crate() {
     let mut expected = Vec::new();
     for line in overrides("release") {
         let (key, _) = line.split_once(" = ").unwrap();
-        expected.push(format!("{key} = 3"));
+        let value = if key.ends_with(".incremental") { "false" } else { "3" };
+        expected.push(format!("{key} = {value}"));
     }
     assert_eq!(overrides("dist"), expected);
 }
 
+/// Not in the default tier, because Cargo has to download the optional dependencies.
 #[test]
 #[ignore = "full tier"]
 fn third_party_packages() {
