@@ -78,6 +78,13 @@ pub struct FieldSchema {
 }
 
 impl FieldSchema {
+    /// Fails the build if the schema contradicts the field's type.
+    pub(crate) const fn checked(self, type_has_null: bool) -> Self {
+        let may_be_null = self.nullable.min <= self.nullable.max;
+        assert!(type_has_null == may_be_null, "a field is nullable if and only if its type is an Option");
+        self
+    }
+
     /// Returns whether `version` encodes the field in declaration order.
     #[inline]
     pub(crate) const fn is_plain(&self, version: MessageVersion) -> bool {

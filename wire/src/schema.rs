@@ -145,7 +145,7 @@ macro_rules! message_struct {
                 default: schema_default_text!($($options)*),
                 tag: schema_tag!($($options)*),
                 ignorable: schema_ignorable!($($options)*),
-            };)*
+            }.checked(<$ty as $crate::field::Field<'_>>::HAS_NULL);)*
         }
 
         #[allow(elided_lifetimes_in_paths)]
@@ -168,13 +168,6 @@ macro_rules! message_struct {
                 decoder: &mut $crate::decoder::Decoder<$lifetime>,
                 version: $crate::version::MessageVersion,
             ) -> Result<Self, $crate::decoder::DecodeError> {
-                $(const {
-                    let may_be_null = Self::$field.nullable.min <= Self::$field.nullable.max;
-                    assert!(
-                        <$ty as $crate::field::Field<$lifetime>>::HAS_NULL == may_be_null,
-                        "a field is nullable if and only if its type is an Option",
-                    );
-                })*
                 let mut message = Self::default();
                 $(if Self::$field.is_plain(version) {
                     message.$field = Self::$field.read(decoder, version)?;
