@@ -116,6 +116,7 @@ pub(crate) mod topics {
     mod mutation_quota;
     pub(crate) mod partition_changes;
     pub(crate) mod streams_topics;
+    mod topic_proposals;
 }
 
 pub(crate) mod transactions {

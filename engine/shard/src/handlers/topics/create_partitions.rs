@@ -16,17 +16,19 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::proposals::Proposals;
 use crate::handlers::topics::metadata::is_internal;
-use crate::handlers::topics::mutation_quota::MutationQuota;
-use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::topics::topic_proposals::{CreationApi, TopicProposals};
+use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 3;
 
-const TIMEOUT_MESSAGE: &str = "request timed out; the partitions may still be created";
+const API: CreationApi = CreationApi {
+    first_with_throttling: FIRST_WITH_THROTTLING,
+    timeout_message: "request timed out; the partitions may still be created",
+};
 
 #[derive(Debug)]
 struct Topic {
@@ -56,22 +58,14 @@ pub(crate) fn handle(
     let (topics, denied): (Vec<_>, Vec<_>) = request.topics.iter().map(to_new_partitions).partition(is_allowed);
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
 
-    let mut quota = MutationQuota::new(&request_cx.to, FIRST_WITH_THROTTLING);
-    let mut proposals = Proposals::default().with_timeout(Some(deadline), TIMEOUT_MESSAGE);
+    let mut proposals = TopicProposals::new(&API, request_cx, deadline, request.validate_only);
     let mut topics = Vec::with_capacity(results.len());
     for result in results {
-        let validated = match request_cx.attempt.permit {
-            WritePermit::TimedOut => Err(permit_timed_out()),
-            _ if result.outcome.is_ok() && is_internal(&result.name) => Err(internal_topic_error()),
-            _ => result.outcome,
-        };
-
-        let outcome = validated.and_then(|records| {
-            if !request.validate_only {
-                quota.charge(cx, records.iter().map(added_partition_count).sum())?;
-                proposals.insert(cx.metadata.propose(&records)?, topics.len());
+        let outcome = proposals.check_permit().and(result.outcome).and_then(|records| {
+            if is_internal(&result.name) {
+                return Err(internal_topic_error());
             }
-            Ok(())
+            proposals.propose(cx, topics.len(), &records, records.iter().map(added_partition_count).sum())
         });
         topics.push(Topic { name: result.name, outcome });
     }
@@ -82,7 +76,7 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |_, failures| {
+    Ok(proposals.respond_when_done(cx, move |_, failures, quota| {
         for (index, rejection) in failures {
             topics[index].outcome = Err(rejection);
         }

@@ -20,10 +20,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::proposals::Proposals;
 use crate::handlers::topics::creator;
 use crate::handlers::topics::mutation_quota::MutationQuota;
-use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::topics::topic_proposals::{CreationApi, TopicProposals};
+use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
@@ -35,7 +35,10 @@ const FIRST_WITH_THROTTLING: i16 = 6;
 /// Broker config sources, highest precedence first.
 const BROKER_SOURCES: [i8; 3] = [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE];
 
-const TIMEOUT_MESSAGE: &str = "request timed out; the topic may still be created";
+const API: CreationApi = CreationApi {
+    first_with_throttling: FIRST_WITH_THROTTLING,
+    timeout_message: "request timed out; the topic may still be created",
+};
 
 #[derive(Debug)]
 struct Topic {
@@ -71,23 +74,13 @@ pub(crate) fn handle(
     let results = creator::validate(cx, &topics, &mut services.topic_creator.rng_state, request.validate_only);
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();
 
-    let mut quota = MutationQuota::new(&request_cx.to, FIRST_WITH_THROTTLING);
-    let mut proposals = Proposals::default().with_timeout(Some(deadline), TIMEOUT_MESSAGE);
+    let mut proposals = TopicProposals::new(&API, request_cx, deadline, request.validate_only);
     let mut topics = Vec::with_capacity(results.len());
     for result in results {
-        let validated = match request_cx.attempt.permit {
-            WritePermit::TimedOut => Err(permit_timed_out()),
-            WritePermit::Granted | WritePermit::Deferred => result.outcome,
-        };
-
-        let outcome = validated.and_then(|mut created| {
-            if !request.validate_only {
-                if created.num_partitions > 0 {
-                    quota.charge(cx, created.num_partitions as usize)?;
-                }
-                let records = core::mem::take(&mut created.records);
-                proposals.insert(cx.metadata.propose(&records)?, topics.len());
-            }
+        let outcome = proposals.check_permit().and(result.outcome).and_then(|mut created| {
+            let records = core::mem::take(&mut created.records);
+            let partitions = usize::try_from(created.num_partitions).unwrap_or(0);
+            proposals.propose(cx, topics.len(), &records, partitions)?;
             Ok(created)
         });
 
@@ -104,11 +97,11 @@ pub(crate) fn handle(
     }));
 
     let to = request_cx.to;
-    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |cx, failures| {
+    Ok(proposals.respond_when_done(cx, move |cx, failures, quota| {
         for (index, rejection) in failures {
             topics[index].outcome = Err(rejection);
         }
-        respond(&to, cx.config, &topics, &quota)
+        respond(&to, cx.config, &topics, quota)
     }))
 }
 
