@@ -14,10 +14,11 @@ use alloc::vec::Vec;
 use corelog_base::types::{Now, Offset};
 use corelog_partition::{Admitted, FollowerAppendError, LeaderHandle, MARKER_BYTES, Marker, OFFSET_MAX, Offsets};
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::import::{ACTIVE_CONFIG, IMPORTED_PRODUCER_BIT, ImportHeader, empty_batch};
+use corelog_wire::record_batch::import::{IMPORTED_PRODUCER_BIT, ImportHeader, empty_batch};
 use corelog_wire::record_batch::{RecordBatch, batches};
 
-use super::{AppendStep, PartitionResult, Target};
+use super::admission::Target;
+use super::{AppendStep, PartitionResult};
 use crate::context::Context;
 
 /// The highest imported offset. It leaves room for the records that are produced later.
@@ -28,17 +29,6 @@ enum Interruption {
     /// It needs log capacity for this many bytes.
     Blocked(usize),
     Rejected(ErrorCode, String),
-}
-
-/// Rejects an import into an ordinary topic, or an ordinary batch for a topic that is being migrated.
-#[cold]
-pub(super) fn wrong_mode(result: PartitionResult, topic: &str, is_import: bool) -> PartitionResult {
-    let message = if is_import {
-        format!("Topic {topic} accepts no imports, because {ACTIVE_CONFIG} is false")
-    } else {
-        format!("Topic {topic} is read-only until its migration is cut over ({ACTIVE_CONFIG})")
-    };
-    result.with_error_message(ErrorCode::POLICY_VIOLATION, message)
 }
 
 /// Imports one partition's records. The result completes when the whole log is committed.

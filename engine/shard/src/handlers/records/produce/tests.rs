@@ -5,16 +5,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Offset};
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_storage::Durability;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use corelog_wire::api::produce::PartitionProduceData;
+use corelog_wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::compression::{Compression, decompress};
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, TimestampType};
+use corelog_wire::record_batch::{self, BatchBuilder, NewRecord, RecordBatch, TimestampType};
 
 use super::*;
 use crate::server::testing::{NODE_ID, TestBroker, batch, decode};

@@ -15,7 +15,7 @@ use corelog_wire::api::write_txn_markers::{
 };
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::import::{ACKS_IMPORT, prepare};
+use corelog_wire::record_batch::import::{ACKS_IMPORT, ACTIVE_CONFIG, prepare};
 use corelog_wire::record_batch::{
     BatchBuilder, ControlType, NewRecord, end_transaction_marker, set_base_offset, set_leader_epoch,
 };

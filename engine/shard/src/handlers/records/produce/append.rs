@@ -1,0 +1,199 @@
+//! Validates one batch, recompresses it if its topic requires that, and appends it.
+
+use alloc::boxed::Box;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use corelog_base::config::TopicConfig;
+use corelog_base::limits;
+use corelog_metadata::TopicImage;
+use corelog_wire::compression::Compression;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
+use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencoding, Validated};
+
+use super::admission::{AdmittedBatch, Target, check_append, check_size};
+use super::{AppendStep, PartitionResult, ProduceParams, import, verification};
+use crate::context::Context;
+
+/// A batch being recompressed with the topic's `compression.type`.
+#[derive(Debug)]
+pub(super) struct Recompression {
+    validated: Validated,
+    batch: Reencoded,
+}
+
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "always boxed")]
+enum Reencoded {
+    InProgress(Reencoding),
+    /// Waiting for log capacity. The result may be larger than the original batch.
+    Finished(Vec<u8>),
+}
+
+impl Recompression {
+    /// Returns the log capacity required, given the original batch size `len`.
+    pub(super) fn bytes(&self, len: usize) -> usize {
+        match &self.batch {
+            Reencoded::InProgress(_) => len,
+            Reencoded::Finished(bytes) => bytes.len(),
+        }
+    }
+}
+
+/// Validates and appends one partition's batch, resuming `work` if it was suspended.
+pub(super) fn append(
+    cx: &mut Context<'_>,
+    params: &ProduceParams<'_>,
+    topic: Option<&TopicImage>,
+    index: i32,
+    records: Option<&[u8]>,
+    work: Option<Box<Recompression>>,
+) -> AppendStep {
+    let AdmittedBatch { target, result, records } = match check_append(cx, params, topic, index, records) {
+        Ok(admitted) => admitted,
+        Err(result) => return AppendStep::Done(*result),
+    };
+    if params.is_import {
+        return import::append(cx, target, result, records);
+    }
+    if let Some(work) = work {
+        return recompress(cx, params, target, result, records, work);
+    }
+
+    let config = cx.partitions.replica(target.id).config();
+    let (batch, validated) = match record_batch::validate(records, &rules(params.version, config, cx.now.wall_ms)) {
+        Ok(validated) => validated,
+        Err(rejection) => {
+            // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
+            let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+            cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
+            cx.partitions.record_invalid(&rejection.counts);
+            return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
+        }
+    };
+
+    // Batches above the decompression limit are stored as received.
+    let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
+    let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
+    let uncompressed_bytes_max = config.reencoded_bytes_max();
+    if validated.compression != Compression::None {
+        // Compressed input costs CPU time regardless of its decompressed size.
+        let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+        cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
+    }
+
+    let Some((to, level)) = codec else {
+        return AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated));
+    };
+    match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
+        Ok(reencoding) => {
+            let work = Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) });
+            recompress(cx, params, target, result, records, work)
+        }
+        Err(error) => {
+            let failed = result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string());
+            AppendStep::Done(failed.with_log_start(cx, target.id))
+        }
+    }
+}
+
+/// Continues recompressing the validated batch in `records` within this iteration's budget, and appends the result.
+fn recompress(
+    cx: &mut Context<'_>,
+    params: &ProduceParams<'_>,
+    target: Target,
+    result: PartitionResult,
+    records: &[u8],
+    mut work: Box<Recompression>,
+) -> AppendStep {
+    let (source, _) = RecordBatch::split_from(records).expect("batch was validated");
+    while let Reencoded::InProgress(reencoding) = &mut work.batch {
+        let budget = cx.partitions.recompression_budget();
+        if budget == 0 {
+            return AppendStep::Suspended(work);
+        }
+        match reencoding.step(&source, budget) {
+            0 => break,
+            bytes => cx.partitions.charge_recompression(bytes),
+        }
+    }
+    let Recompression { validated, batch } = *work;
+    let bytes = match batch {
+        Reencoded::InProgress(reencoding) => reencoding.finish(&source),
+        Reencoded::Finished(bytes) => bytes,
+    };
+
+    // The batch may have grown.
+    if let Err((error, message)) = check_size(cx.partitions.replica(target.id).config(), bytes.len()) {
+        return AppendStep::Done(result.with_error_message(error, message).with_log_start(cx, target.id));
+    }
+    if !cx.partitions.has_capacity(bytes.len()) {
+        return AppendStep::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
+    }
+
+    let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
+    AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
+}
+
+/// Appends a batch in its final encoding, unless it belongs to a transaction that was not verified.
+fn append_batch(
+    cx: &mut Context<'_>,
+    params: &ProduceParams<'_>,
+    target: Target,
+    result: PartitionResult,
+    batch: &RecordBatch<'_>,
+    validated: &Validated,
+) -> PartitionResult {
+    let now = cx.now;
+    if validated.is_transactional {
+        let Some(verdicts) = params.verdicts else {
+            let message = "A transactional batch needs a transactional id";
+            return result.with_error_message(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message);
+        };
+        if let Err((code, message)) = verification::check(cx, params.version, verdicts, target.id, validated) {
+            // The sequence may be out of order only because the batch before it was refused.
+            if code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+                && let Err(error) = target.leader(cx).check_refusals(now, batch)
+            {
+                return result.with_append_error(error);
+            }
+            return result.with_error_message(code, message);
+        }
+    }
+
+    let mut leader = target.leader(cx);
+    match leader.append(now, target.admitted, batch, validated) {
+        Ok(appended) => PartitionResult {
+            base_offset: appended.base_offset,
+            log_append_time_ms: appended.log_append_time_ms,
+            log_start_offset: appended.log_start_offset,
+            ack: appended.ack,
+            commit: leader.replication_point(),
+            ..result
+        },
+        Err(error) => result.with_append_error(error).with_log_start(cx, target.id),
+    }
+}
+
+/// Returns the rules for validating a batch of a topic.
+fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRules {
+    let defaults = ProduceRules::default();
+    ProduceRules {
+        produce_version,
+        depth: Depth::AllRecords,
+        keys_required: config.cleanup_policy.compact,
+        timestamp_type: config.timestamp_type(),
+        now_ms,
+        timestamp_before_max_ms: config.timestamp_before_max_ms,
+        timestamp_after_max_ms: config.timestamp_after_max_ms,
+        decompressed_record_bytes_max: config.max_decompressed_record_bytes,
+        // Both recompression and the log cleaner decompress whole batches in memory.
+        decompressed_bytes_max: if config.compression.is_some() || config.cleanup_policy.compact {
+            config.reencoded_bytes_max().min(defaults.decompressed_bytes_max)
+        } else {
+            defaults.decompressed_bytes_max
+        },
+        ..defaults
+    }
+}
