@@ -274,6 +274,7 @@ macro_rules! schema_default {
 
 /// Covers rarely used schema features: nullable structs, floats and non-flexible messages.
 #[cfg(test)]
+#[allow(unreachable_pub, reason = "the macro declares public structs")]
 mod tests {
     use alloc::vec::Vec;
 
