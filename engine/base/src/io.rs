@@ -49,6 +49,15 @@ impl OpId {
         OpOwner::BY_TAG[(self.0 & 0xf) as usize]
     }
 
+    /// Returns the task that started the operation, if it is the log store's. Accepts any id.
+    #[inline]
+    pub fn task(self) -> Option<StorageTask> {
+        match OpOwner::BY_TAG.get((self.0 & 0xf) as usize)? {
+            OpOwner::Storage(task) => Some(*task),
+            OpOwner::Metadata | OpOwner::Superblock => None,
+        }
+    }
+
     /// Returns the shard that started the operation.
     #[inline]
     pub fn shard(self) -> ShardId {
@@ -70,8 +79,10 @@ pub enum OpOwner {
 /// The task of the log store that started an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageTask {
-    /// Journal commits with their segment writes, and the preparation of journal files.
+    /// Journal commits with their segment writes, and the retirement of journal files.
     Journal,
+    /// Allocating and zero-filling a journal file.
+    Preparation,
     /// Writing the tail cache to segments, and checkpoints.
     WriteBack,
     /// Reads from segment files.
@@ -94,8 +105,9 @@ pub enum StorageTask {
 
 impl OpOwner {
     /// The inverse of [`Self::tag`].
-    pub(crate) const BY_TAG: [Self; 12] = [
+    pub(crate) const BY_TAG: [Self; 13] = [
         Self::Storage(StorageTask::Journal),
+        Self::Storage(StorageTask::Preparation),
         Self::Storage(StorageTask::WriteBack),
         Self::Storage(StorageTask::Read),
         Self::Storage(StorageTask::Compaction),
@@ -113,8 +125,8 @@ impl OpOwner {
     #[inline]
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 10,
-            Self::Superblock => 11,
+            Self::Metadata => 11,
+            Self::Superblock => 12,
             Self::Storage(task) => task as u64,
         }
     }

@@ -429,6 +429,7 @@ impl Appender {
         cx.tails.closed_chunks.push(id, filled_chunks);
         cx.tails.memory += partition.tail.memory() - memory_before;
         cx.tails.dirty_bytes += u64::from(new.size);
+        cx.tails.appended_bytes += u64::from(new.size);
         cx.tails.set_dirty(partition, true);
         cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
         if partition.tracked_ordinal != location.ordinal {

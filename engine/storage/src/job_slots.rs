@@ -1,9 +1,6 @@
 //! Concurrency limit for background writes (write-back, compaction, index repair).
 //!
-//! A job holds a slot and an exclusive lock on its partition's directory. The bytes queued at the device are limited
-//! too, because journal syncs wait for them.
-
-use corelog_base::io::WRITE_PIECE_BYTES;
+//! A job holds a slot and an exclusive lock on its partition's directory.
 
 use crate::PartitionId;
 use crate::log::partition_log::PartitionLog;
@@ -17,8 +14,6 @@ const SHUTDOWN_JOBS_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct JobSlots {
     in_use: usize,
-    /// Upper bound on the bytes that running jobs have queued at the device.
-    pub(crate) bytes_at_device: u64,
     pub(crate) is_stopping: bool,
 }
 
@@ -33,11 +28,7 @@ impl JobSlots {
 
     /// Returns whether another bulk write may start.
     pub(crate) fn has_capacity(&self) -> bool {
-        if self.is_stopping {
-            self.in_use < SHUTDOWN_JOBS_MAX
-        } else {
-            !self.is_full() && self.bytes_at_device < WRITE_PIECE_BYTES
-        }
+        if self.is_stopping { self.in_use < SHUTDOWN_JOBS_MAX } else { !self.is_full() }
     }
 
     /// Takes a slot and locks the partition's directory.

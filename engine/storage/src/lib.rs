@@ -30,6 +30,7 @@ mod refusals;
 mod removal;
 pub mod repair_marker;
 mod retention;
+mod scheduler;
 pub mod scrub;
 mod store;
 mod submit;
@@ -52,6 +53,7 @@ use corelog_wire::error_code::ErrorCode;
 pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
 pub use log::aborted::AbortedTransaction;
 pub use refusals::RefusedTopic;
+pub use scheduler::Device;
 use smallvec::SmallVec;
 pub use store::LogStore;
 

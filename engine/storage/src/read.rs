@@ -178,6 +178,12 @@ impl ReadJob {
             self.end = p.committed_end();
         }
     }
+
+    /// Whether the job is a consumer's fetch. Commits may wait for followers, and requests for loading coordinators.
+    fn is_paced(&self) -> bool {
+        matches!(self.purpose, Purpose::Fetch { .. })
+            && matches!(self.id.owner(), ReadOwner::Request | ReadOwner::SharePartition)
+    }
 }
 
 /// The start of a scan, as suggested by the indexes.
@@ -209,6 +215,8 @@ pub(crate) struct Reads {
     claimed: VecDeque<(OpId, IoResult)>,
     /// Jobs waiting for memory or for the next iteration's budget.
     waiting: VecDeque<ReadJob>,
+    /// Fetches that the I/O scheduler has not admitted yet. They hold no memory, so they delay no other reads.
+    paced: VecDeque<ReadJob>,
     /// Jobs waiting for a compaction swap to finish.
     awaiting_swap: Vec<ReadJob>,
     cache: ReadCache,
@@ -282,8 +290,37 @@ impl Reads {
         job.is_zero_copy = zero_copy;
         job.is_follower = owner == ReadOwner::Follower;
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
-        self.read_segment(partition, job, cx);
+
+        if job.is_paced() && !(self.paced.is_empty() && cx.io.scheduler.admits_fetch()) {
+            self.paced.push_back(job);
+        } else {
+            self.read_segment(partition, job, cx);
+        }
         Read::Pending(id)
+    }
+
+    /// Returns the partition of the first fetch that waits for the I/O scheduler.
+    pub(crate) fn next_paced(&self) -> Option<PartitionId> {
+        self.paced.front().map(|job| job.partition)
+    }
+
+    /// Starts the fetch of [`Self::next_paced`].
+    pub(crate) fn start_paced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
+        let job = self.paced.pop_front().expect("a fetch is waiting");
+        if job.file_generation != p.compaction.file_generation {
+            self.restart(p, job, cx);
+        } else if is_deleted(p, job.segment) {
+            self.handle_deleted_segment(p, job, cx);
+        } else {
+            self.read_segment(p, job, cx);
+        }
+    }
+
+    /// Reports to the I/O scheduler that `job` reads or sends `bytes`.
+    fn charge(&self, job: &ReadJob, bytes: usize, cx: &mut ReadContext<'_>) {
+        if job.is_paced() {
+            cx.io.scheduler.charge_read(self.now, bytes);
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -392,7 +429,10 @@ impl Reads {
 
     fn start(&mut self, mut job: ReadJob, steps: Vec<Step>, cx: &mut ReadContext<'_>) {
         self.reserved_bytes += job.reserved;
-        self.started_bytes += if job.is_opening { 0 } else { job.reserved };
+        if !job.is_opening {
+            self.started_bytes += job.reserved;
+            self.charge(&job, job.reserved, cx);
+        }
         job.opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
     }
@@ -732,12 +772,13 @@ impl Reads {
             self.abandoned.insert(op, job);
         }
 
-        for job in self.waiting.iter().chain(&self.awaiting_swap) {
+        for job in self.waiting.iter().chain(&self.paced).chain(&self.awaiting_swap) {
             if job.partition == partition {
                 finish(job, Err(error), cx.events);
             }
         }
         self.waiting.retain(|job| job.partition != partition);
+        self.paced.retain(|job| job.partition != partition);
         self.awaiting_swap.retain(|job| job.partition != partition);
 
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
@@ -758,6 +799,7 @@ impl Reads {
             && self.abandoned.is_empty()
             && self.ahead.is_idle()
             && self.waiting.is_empty()
+            && self.paced.is_empty()
             && self.awaiting_swap.is_empty()
     }
 }

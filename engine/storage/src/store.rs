@@ -1,6 +1,7 @@
 //! The log store: all partition logs of a shard on one journal.
 
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use crate::read::{ReadContext, Reads};
 use crate::refusals::{Refusals, RefusedTopic};
 use crate::removal::Removals;
 use crate::retention::{Retention, RetentionContext, log_start_entry};
+use crate::scheduler::{Device, Input, Pressure, Scheduler};
 use crate::scrub::{Integrity, Scrubber};
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
@@ -66,12 +68,12 @@ pub struct LogStore {
     partitions: Partitions,
     appender: Appender,
     placement: Placement,
-    stall_tmp: (u64, Instant, Micros),
     /// Bytes recompressed in this iteration.
     recompressed_bytes: usize,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
+    scheduler: Scheduler,
     producer_limit: ProducerLimit,
     refusals: Refusals,
     write_back: WriteBack,
@@ -95,7 +97,7 @@ pub struct LogStore {
 /// A method would borrow the whole store, including the task that receives the context.
 macro_rules! context {
     (Io, $store:ident, $actions:ident) => {
-        Io { ids: &mut $store.ids, actions: &mut *$actions, block: $store.block }
+        Io { ids: &mut $store.ids, actions: &mut *$actions, scheduler: &mut $store.scheduler, block: $store.block }
     };
     ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
         &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
@@ -140,7 +142,14 @@ macro_rules! context {
 
 impl LogStore {
     /// Creates an empty store on a started journal.
-    pub fn new(block: usize, ids: Ids, journal: Journal, limits: LogLimits, write_back: WriteBack) -> Self {
+    pub fn new(
+        block: usize,
+        ids: Ids,
+        journal: Journal,
+        limits: LogLimits,
+        write_back: WriteBack,
+        device: Arc<Device>,
+    ) -> Self {
         let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
         let producer_limit = ProducerLimit::new(&limits);
         Self {
@@ -151,10 +160,10 @@ impl LogStore {
             partitions: Partitions::default(),
             appender: Appender::new(reached),
             placement: Placement::new(&limits),
-            stall_tmp: Default::default(),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
+            scheduler: Scheduler::new(device, reached.written),
             refusals: Refusals::new(producer_limit.limit.max(limits::PRODUCER_STATE_LIMIT_MIN)),
             retention: Retention::new(
                 limits.retention_check_ms,
@@ -363,6 +372,8 @@ impl LogStore {
             tail_bytes_max: self.tails.limit as u64,
             dirty_bytes: self.tails.dirty_bytes,
             write_back_jobs: jobs as u64,
+            spare_io_rate: self.scheduler.spare_rate(),
+            commit_stall_us: self.scheduler.stalled().0,
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
             reads: self.reads.counts,
@@ -911,8 +922,9 @@ impl LogStore {
         actions: &mut Vec<Action>,
     ) -> Result<(), StorageError> {
         let OpOwner::Storage(task) = op.owner() else { panic!("{op:?} was not started by the log store") };
+        let Some(result) = self.scheduler.handle_completion(task, op, result) else { return Ok(()) };
         match task {
-            StorageTask::Journal => {
+            StorageTask::Journal | StorageTask::Preparation => {
                 let is_known = self.journal.completed(op, &result, &mut self.ids, actions)?;
                 assert!(is_known, "the journal tracks its operations");
             }
@@ -964,15 +976,7 @@ impl LogStore {
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
-        let written = self.journal.written_sequence();
-        if written != self.stall_tmp.0 || written == self.journal.submitted_sequence() {
-            if written != self.stall_tmp.0 {
-                self.stall_tmp.2.0 += now.monotonic.0.saturating_sub(self.stall_tmp.1.0 + 8000);
-            }
-            self.stall_tmp.0 = written;
-            self.stall_tmp.1 = now.monotonic;
-        }
-        self.placement.poll(now.monotonic, self.stall_tmp.2, context!(Placement, self, actions));
+        self.placement.poll(now.monotonic, self.scheduler.stalled(), context!(Placement, self, actions));
         self.poll_truncations(now, actions);
         self.removals.poll(&mut context!(Io, self, actions));
 
@@ -989,6 +993,28 @@ impl LogStore {
             self.read_completed(op, result, actions);
         }
         self.reads.poll(now.monotonic, &self.partitions, context!(Read, self, actions));
+
+        if self.scheduler.is_due(now.monotonic) {
+            self.poll_scheduler(now.monotonic, actions);
+        }
+    }
+
+    /// Starts the background I/O and the fetches that the scheduler allows.
+    #[inline(never)]
+    fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let input = Input { appended: self.tails.appended_bytes, journaled: self.journal.submitted_bytes() };
+        let is_awaited = self.slots.is_stopping || !self.truncations.is_idle();
+        let pressure = Pressure::new(&self.journal, &self.tails, &self.write_back, is_awaited);
+        self.scheduler.refill(now, input, &pressure);
+
+        while self.scheduler.admits_fetch()
+            && let Some(id) = self.reads.next_paced()
+        {
+            let before = self.events.reads.len();
+            self.reads.start_paced(&self.partitions[id], context!(Read, self, actions));
+            self.count_reads(id, false, before);
+        }
+        self.scheduler.poll(now, &pressure, actions);
     }
 
     #[inline]
@@ -1041,9 +1067,14 @@ impl LogStore {
             self.journal.request_sync(&mut self.ids, actions);
         }
 
+        let first_action = actions.len();
         self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
+        if self.journal.is_preparing() {
+            self.scheduler.queue_preparation(actions, first_action);
+        }
         self.commits.submitted(self.journal.submitted_sequence(), now);
         self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
+        self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.unwritten_bytes());
     }
 
     /// Advances the index rebuilds and the scrubber.
@@ -1066,6 +1097,7 @@ impl LogStore {
             return;
         }
 
+        self.scheduler.commits.handle_progress(now.monotonic, reached);
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
 
@@ -1137,6 +1169,7 @@ impl LogStore {
             self.appender.flush_due,
             self.reads.next_deadline(),
             self.truncations.retry_at,
+            self.scheduler.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

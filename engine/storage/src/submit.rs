@@ -7,10 +7,13 @@ use alloc::vec::Vec;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, FileId, LogLevel, OpId, OpenMode, Step, StorageTask};
 
+use crate::scheduler::Scheduler;
+
 /// A task's access to the shard's action queue.
 pub(crate) struct Io<'a> {
     pub(crate) ids: &'a mut Ids,
     pub(crate) actions: &'a mut Vec<Action>,
+    pub(crate) scheduler: &'a mut Scheduler,
     /// Alignment of direct I/O, in bytes.
     pub(crate) block: usize,
 }
@@ -18,13 +21,13 @@ pub(crate) struct Io<'a> {
 impl Io<'_> {
     /// Returns a copy for the context of another task.
     pub(crate) fn reborrow(&mut self) -> Io<'_> {
-        Io { ids: self.ids, actions: self.actions, block: self.block }
+        Io { ids: self.ids, actions: self.actions, scheduler: self.scheduler, block: self.block }
     }
 
-    /// Starts an operation whose completion is routed to `task`.
+    /// Schedules an operation whose completion is routed to `task`.
     pub(crate) fn submit(&mut self, task: StorageTask, steps: Vec<Step>) -> OpId {
         let op = self.ids.op_for(task);
-        self.actions.push(Action::Io { op, steps: steps.into() });
+        self.scheduler.submit(task, op, steps, self.actions);
         op
     }
 

@@ -39,8 +39,10 @@ pub(crate) struct TailCache {
     /// Bytes not yet written back to segments.
     pub(crate) dirty_bytes: u64,
     /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
-    dirty_partitions: usize,
+    pub(crate) dirty_partitions: usize,
     dirty_partitions_max: usize,
+    /// Bytes of all batches appended since startup.
+    pub(crate) appended_bytes: u64,
     pub(crate) pool: ChunkPool,
     pub(crate) closed_chunks: ClosedChunks,
     shrink_cursor: usize,
@@ -60,6 +62,7 @@ impl TailCache {
             dirty_bytes: 0,
             dirty_partitions: 0,
             dirty_partitions_max: limit / 4 * 3 / block,
+            appended_bytes: 0,
             pool: ChunkPool::default(),
             closed_chunks: ClosedChunks::new(),
             shrink_cursor: 0,

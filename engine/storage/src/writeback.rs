@@ -30,9 +30,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::mem::discriminant;
 
-use corelog_base::io::{
-    EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, WRITE_PIECE_BYTES, is_full, is_transient,
-};
+use corelog_base::io::{EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, is_full, is_transient};
 use corelog_base::types::{Instant, Micros, Now, Offset};
 use foreign_dir::ForeignDir;
 use placed_backlog::PlacedBacklog;
@@ -84,16 +82,6 @@ enum WriteBackJob {
     Finalize { id: PartitionId },
     /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
     Checkpoint { first_ordinal: u64 },
-}
-
-impl WriteBackJob {
-    /// Maximum bytes this job has queued at the device at any time.
-    fn bytes_at_device(&self) -> u64 {
-        match self {
-            Self::WriteBack { write: SegmentWrite { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
-            Self::Syncfs { .. } | Self::LoadIndex { .. } | Self::Finalize { .. } | Self::Checkpoint { .. } => 0,
-        }
-    }
 }
 
 /// The phase of the current pass.
@@ -289,6 +277,11 @@ impl WriteBack {
         self.blocked_bytes = self.blocked_bytes.max(bytes).max(1);
     }
 
+    /// Returns whether appends wait or fail until the running pass ends.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.pass != Pass::Idle && (self.blocked_bytes > 0 || self.writes_all || self.out_of_space)
+    }
+
     /// Records that a partition has an entry in the journal file with this ordinal.
     pub(crate) fn track(&mut self, ordinal: u64, id: PartitionId) {
         let at = self.by_journal_file.partition_point(|(o, _)| *o < ordinal);
@@ -311,7 +304,6 @@ impl WriteBack {
     }
 
     fn submit(&mut self, job: WriteBackJob, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
-        cx.slots.bytes_at_device += job.bytes_at_device();
         let opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::WriteBack, steps), (job, opened));
     }
@@ -587,7 +579,6 @@ impl WriteBack {
         cx: &mut WriteBackContext<'_>,
     ) -> Result<(), StorageError> {
         let (job, opened) = self.jobs.remove(&op).expect("the operation is in flight");
-        cx.slots.bytes_at_device -= job.bytes_at_device();
 
         match (job, result) {
             // Indexes are only hints, so unreadable files count as empty.

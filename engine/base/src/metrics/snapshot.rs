@@ -213,6 +213,10 @@ pub struct LogStats {
     pub dirty_bytes: u64,
     /// Write-back, checkpoint and deletion jobs in flight.
     pub write_back_jobs: u64,
+    /// The I/O scheduler's spare rate, in bytes per second.
+    pub spare_io_rate: u64,
+    /// Total time for which the device stalled commits, in microseconds.
+    pub commit_stall_us: u64,
     /// Memory held by segment reads in flight.
     pub read_bytes: u64,
     /// Memory held by indexes of sealed segments.

@@ -28,6 +28,7 @@ mod tests;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ use corelog_storage::log::producer_snapshot;
 use corelog_storage::paths::TOPICS;
 use corelog_storage::superblock::{NewDirectory, Superblock};
 use corelog_storage::writeback::WriteBack;
-use corelog_storage::{LogLimits, LogStore};
+use corelog_storage::{Device, LogLimits, LogStore};
 use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
@@ -210,6 +211,7 @@ fn recover_directory(
     let mut ids: Vec<Ids> =
         ShardTopology::all(options.shards).map(|topology| Ids::of_shard(topology.shard_id)).collect();
     let mut recovery = Recovery {
+        device: Arc::new(Device::new(options.shards)),
         disk,
         options,
         ids: Ids::of_shard(NO_SHARD),
@@ -321,6 +323,8 @@ struct Recovery<'a> {
     /// A shard directory restored from an older backup was accepted.
     has_stale_shard: bool,
     repair: RepairPolicy,
+    /// Shared by all shards, since each has partitions in every log directory.
+    device: Arc<Device>,
 }
 
 impl Recovery<'_> {
@@ -417,7 +421,8 @@ impl Recovery<'_> {
         let seed = self.options.seed ^ u64::from(shard.topology.shard_id.0).wrapping_mul(SEED_STEP);
         let limits = log_limits(config, seed);
         let write_back = WriteBack::new(shard.dir, contents.incarnation, shard.generation, &limits);
-        let mut logs = LogStore::new(contents.block as usize, ids, journal, limits, write_back);
+        let mut logs =
+            LogStore::new(contents.block as usize, ids, journal, limits, write_back, Arc::clone(&self.device));
         logs.set_metadata_offset(image.offset().0);
         logs.log_dirs.usable = config.usable_log_dirs();
         let mut actions = Vec::new();

@@ -111,6 +111,11 @@ const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_write_back_jobs", "Write-back, checkpoint and deletion jobs in flight.", |reactor| {
         reactor.shard.logs.write_back_jobs
     }),
+    (
+        "corelog_shard_io_spare_bytes_per_second",
+        "Estimated rate of background I/O that does not delay commits.",
+        |reactor| reactor.shard.logs.spare_io_rate,
+    ),
     ("corelog_shard_tail_capacity_bytes", "Memory limit of the tail cache.", |reactor| {
         reactor.shard.logs.tail_bytes_max
     }),
@@ -152,6 +157,10 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.counter("corelog_shard_cpu_seconds", "CPU time of the shard's thread.")?;
     for (shard, reactor) in page.snapshots() {
         family.sample_f64(&[("shard", &shard.to_string())], reactor.cpu_us as f64 / 1e6)?;
+    }
+    let mut family = out.counter("corelog_shard_commit_stall_seconds", "Time for which the disk stalled commits.")?;
+    for (shard, reactor) in page.snapshots() {
+        family.sample_f64(&[("shard", &shard.to_string())], reactor.shard.logs.commit_stall_us as f64 / 1e6)?;
     }
     for (name, help, value) in COUNTERS {
         let mut family = out.counter(name, help)?;

@@ -47,8 +47,8 @@ pub(super) struct CompactionJob {
     pub(super) stage: CompactionStage,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
-    /// Size of the write in flight, and the files it opens.
-    pub(super) writing: Option<(u64, Vec<FileId>)>,
+    /// The files that the write in flight opens.
+    pub(super) writing: Option<Vec<FileId>>,
 }
 
 #[derive(Debug)]
@@ -346,7 +346,7 @@ impl CompactionJob {
         pacer.stats.bytes_written += bytes;
         pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
         cx.slots.acquire(&mut cx.partitions[self.id]);
-        self.writing = Some(submit_write(bytes, steps, cx));
+        self.writing = Some(submit_write(steps, cx));
         self.stage = CompactionStage::Writing { output, at, last };
         StepResult::Wait
     }
@@ -439,7 +439,7 @@ impl CompactionJob {
         for base in sources {
             cx.reads.segment_removed(self.id, *base);
         }
-        self.writing = Some(submit_write(0, steps, cx));
+        self.writing = Some(submit_write(steps, cx));
         let sequence = *sequence;
         let replacement = replacement.clone();
         let sources = sources.clone();
@@ -471,8 +471,7 @@ impl CompactionJob {
         pacer: &mut Pacer,
         cx: &mut CompactionContext<'_>,
     ) -> Result<StepResult, StorageError> {
-        let Some((bytes, opened)) = self.writing.take() else { return Ok(self.handle_read(result, cx)) };
-        cx.slots.bytes_at_device -= bytes;
+        let Some(opened) = self.writing.take() else { return Ok(self.handle_read(result, cx)) };
         if result.is_err() {
             cx.io.close(opened);
         }
@@ -560,12 +559,11 @@ impl CompactionJob {
     }
 }
 
-/// Starts a write of `bytes` and returns the value for [`CompactionJob::writing`]. Its completion releases the job slot.
-fn submit_write(bytes: u64, steps: Vec<Step>, cx: &mut CompactionContext<'_>) -> (u64, Vec<FileId>) {
+/// Starts a write and returns the value for [`CompactionJob::writing`]. Its completion releases the job slot.
+fn submit_write(steps: Vec<Step>, cx: &mut CompactionContext<'_>) -> Vec<FileId> {
     let opened = opened_files(&steps);
-    cx.slots.bytes_at_device += bytes;
     cx.io.submit(StorageTask::Compaction, steps);
-    (bytes, opened)
+    opened
 }
 
 /// Classifies an I/O error that occurred before the replacement was journaled.

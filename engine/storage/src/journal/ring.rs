@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, FileId, IoError, LogLevel, Mark, OpId, OpenMode, Step, is_transient};
+use corelog_base::io::{Action, FileId, IoError, LogLevel, Mark, OpId, OpenMode, Step, StorageTask, is_transient};
 use corelog_base::types::{Instant, Micros};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
@@ -144,6 +144,13 @@ impl Ring {
         (self.free.len() + released).saturating_sub(self.extra_reserve)
     }
 
+    /// Returns the unused bytes of the newest file and the spare ones, without the reserve.
+    pub(super) fn prepared_bytes(&self) -> u64 {
+        let file_len = self.geometry.file_len;
+        let in_newest = self.in_use.back().map_or(0, |used| file_len.saturating_sub(used.bytes));
+        (self.spare() as u64 * file_len + in_newest).saturating_sub(file_len)
+    }
+
     /// Returns whether `files` can be used now without taking the reserve.
     pub(super) fn has_free(&self, files: usize) -> bool {
         self.free() >= files && self.spare() > files
@@ -238,7 +245,10 @@ impl Ring {
         }
 
         let (slot, file, steps) = self.start_preparation(ids);
-        let op = ids.op();
+        let op = match self.geometry.kind {
+            JournalKind::Shard => ids.op_for(StorageTask::Preparation),
+            JournalKind::Metadata => ids.op(),
+        };
         let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
         self.preparing = Some(Preparing { op, slot, file, was_open, task: Task::Prepare });
         actions.push(Action::Io { op, steps: steps.into() });

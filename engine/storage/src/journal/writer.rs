@@ -359,6 +359,17 @@ impl Journal {
         }
     }
 
+    /// Returns the bytes that producers can append before a file must be prepared or released.
+    pub(crate) fn prepared_bytes(&self) -> u64 {
+        self.ring.prepared_bytes()
+    }
+
+    /// Returns whether a file is being prepared, removed or retired.
+    #[inline]
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.ring.is_preparing()
+    }
+
     /// Returns the disk space needed to grow to the maximum number of files.
     pub fn growth_bytes(&self) -> u64 {
         self.ring.growth_bytes()

@@ -42,6 +42,11 @@ impl PlacedBacklog {
         self.bytes(journal) > self.bytes_max
     }
 
+    /// Returns the bytes that can be placed until the backlog is nearly full.
+    pub(crate) fn headroom(&self, journal: &Journal) -> u64 {
+        (self.bytes_max / 8 * 7).saturating_sub(self.bytes(journal))
+    }
+
     #[inline]
     pub(super) fn needs_pass(&self, journal: &Journal) -> bool {
         self.bytes(journal) > self.trigger.min(self.bytes_max / 2)

@@ -1,0 +1,165 @@
+//! Measurement of commit latency against its recent minimum.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use core::sync::atomic::AtomicU64;
+use core::sync::atomic::Ordering::Relaxed;
+
+use corelog_base::types::{Instant, Micros};
+
+use crate::JournalWatermarks;
+
+/// A device is busy for one to two times this long after a commit.
+pub(super) const BUSY_TIME: Micros = Micros::from_millis(20);
+/// The minimum latency covers one to two windows of this length.
+const WINDOW: Micros = Micros::from_secs(10);
+/// Large commits are expected to take longer, as on a device with this throughput.
+const BYTES_PER_MICROSECOND: u64 = 512;
+/// A commit is *delayed* beyond twice the minimum latency plus this.
+const DELAY_MARGIN: Micros = Micros(500);
+/// A commit is *stalled* beyond four times the minimum latency plus this.
+const STALL_MARGIN: Micros = Micros::from_millis(4);
+
+/// The commit activity and delay of all shards on a storage device.
+///
+/// The values are monotonic times in microseconds. They only guide pacing, so they need no memory ordering.
+#[derive(Debug)]
+pub struct Device {
+    shards: u32,
+    busy_until: AtomicU64,
+    /// The total time for which any commit was delayed, counted up to `delayed_until`.
+    delay: AtomicU64,
+    delayed_until: AtomicU64,
+}
+
+impl Device {
+    /// Creates the state of an idle device that `shards` shards use.
+    pub fn new(shards: u32) -> Self {
+        Self { shards, busy_until: AtomicU64::new(0), delay: AtomicU64::new(0), delayed_until: AtomicU64::new(0) }
+    }
+
+    pub(super) fn shards(&self) -> u32 {
+        self.shards
+    }
+
+    fn record_delay(&self, from: Instant, to: Instant) {
+        let counted_until = self.delayed_until.fetch_max(to.0, Relaxed);
+        self.delay.fetch_add(to.0.saturating_sub(from.0.max(counted_until)), Relaxed);
+    }
+}
+
+/// The commits that one iteration submitted.
+#[derive(Clone, Copy, Debug)]
+struct Submission {
+    last_sequence: u64,
+    at: Instant,
+    /// Includes earlier commits in flight, for which these may wait.
+    unwritten_bytes: u64,
+}
+
+/// The minimum of the current and the previous window.
+#[derive(Clone, Copy, Debug)]
+struct RecentMinimum {
+    current: u64,
+    previous: u64,
+    window_end: Instant,
+}
+
+impl RecentMinimum {
+    const EMPTY: Self = Self { current: u64::MAX, previous: u64::MAX, window_end: Instant::ZERO };
+
+    /// Adds a sample and returns the minimum.
+    fn update(&mut self, now: Instant, sample: u64) -> u64 {
+        if now >= self.window_end {
+            *self = Self { current: sample, previous: self.current, window_end: now + WINDOW };
+        }
+        self.current = self.current.min(sample);
+        self.current.min(self.previous)
+    }
+}
+
+/// Times a shard's commits from their submission until they are written.
+#[derive(Debug)]
+pub(crate) struct CommitLatency {
+    device: Arc<Device>,
+    in_flight: VecDeque<Submission>,
+    submitted: u64,
+    /// For commits without and with a sync.
+    minimum: [RecentMinimum; 2],
+    /// Earliest next update of [`Device::busy_until`]. One per commit would contend for its cache line.
+    publish_at: Instant,
+    /// The total time for which a commit was stalled, counted up to `stalled_until`.
+    stalled: Micros,
+    stalled_until: Instant,
+}
+
+impl CommitLatency {
+    pub(super) fn new(device: Arc<Device>, sequence: u64) -> Self {
+        Self {
+            device,
+            in_flight: VecDeque::new(),
+            submitted: sequence,
+            minimum: [RecentMinimum::EMPTY; 2],
+            publish_at: Instant::ZERO,
+            stalled: Micros::ZERO,
+            stalled_until: Instant::ZERO,
+        }
+    }
+
+    /// Records that the commits up to `sequence` have been submitted.
+    #[inline]
+    pub(crate) fn handle_submitted(&mut self, now: Instant, sequence: u64, unwritten_bytes: usize) {
+        if sequence > self.submitted {
+            self.submitted = sequence;
+            let unwritten_bytes = unwritten_bytes as u64;
+            self.in_flight.push_back(Submission { last_sequence: sequence, at: now, unwritten_bytes });
+        }
+    }
+
+    /// Samples the latency of the commits that are now written.
+    #[inline]
+    pub(crate) fn handle_progress(&mut self, now: Instant, reached: JournalWatermarks) {
+        while let Some(commit) = self.in_flight.pop_front_if(|commit| commit.last_sequence <= reached.written) {
+            // A commit that took no time needs no protection. So nothing waits for a clock that does not advance.
+            if now > commit.at {
+                self.sample(now, commit, commit.last_sequence <= reached.durable);
+            }
+        }
+    }
+
+    fn sample(&mut self, now: Instant, commit: Submission, is_synced: bool) {
+        if now >= self.publish_at {
+            self.publish_at = now + BUSY_TIME;
+            self.device.busy_until.fetch_max((self.publish_at + BUSY_TIME).0, Relaxed);
+        }
+
+        let minimum = self.minimum[usize::from(is_synced)].update(now, now.0 - commit.at.0);
+        let transferred_at = commit.at + Micros(commit.unwritten_bytes / BYTES_PER_MICROSECOND);
+        let delayed_from = transferred_at + Micros(2 * minimum) + DELAY_MARGIN;
+        if now <= delayed_from {
+            return;
+        }
+        self.device.record_delay(delayed_from, now);
+
+        let stalled_from = (transferred_at + Micros(4 * minimum) + STALL_MARGIN).max(self.stalled_until);
+        if now > stalled_from {
+            self.stalled.0 += now.0 - stalled_from.0;
+            self.stalled_until = now;
+        }
+    }
+
+    #[inline]
+    pub(super) fn stalled(&self) -> Micros {
+        self.stalled
+    }
+
+    /// Returns the total time for which a commit of any shard was delayed.
+    pub(super) fn device_delay(&self) -> Micros {
+        Micros(self.device.delay.load(Relaxed))
+    }
+
+    /// Returns whether any shard has committed recently, or this one is waiting for a commit.
+    pub(super) fn is_device_busy(&self, now: Instant) -> bool {
+        now.0 < self.device.busy_until.load(Relaxed) || self.in_flight.front().is_some_and(|commit| commit.at < now)
+    }
+}
