@@ -133,7 +133,7 @@ pub(crate) fn run_with_mode<D: StateMachine>(
         reactor.verifier = verifier;
         if is_control_plane {
             // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
-            reactor.ring.offload_file_ops();
+            reactor.files.offload_all();
         }
         reactor.run(ready)
     };

@@ -9,7 +9,7 @@ use corelog_wire::buffer::AlignedBuf;
 use nix::libc;
 
 use super::backend::IoBackend;
-use super::ring::{Completion, Features, FileOp, Op, Ring, Token};
+use super::ring::{Completion, Dispatch, Features, FileOp, Op, Ring, Token};
 
 /// A ring with fixed buffers, on the backend chosen by [`IoBackend::detect`].
 ///
@@ -42,7 +42,7 @@ impl BareRing {
     /// Starts writing a buffer at `offset` with `RWF_DSYNC`.
     pub fn write_durably(&mut self, buffer: usize, offset: u64) {
         let (fd, buf, len) = self.acquire(buffer);
-        self.start(buffer, Op::File(FileOp::Write { fd, buf, len, offset, flags: libc::RWF_DSYNC }));
+        self.start(buffer, Op::File(FileOp::Write { fd, buf, len, offset, flags: libc::RWF_DSYNC }, Dispatch::COMMIT));
     }
 
     /// Starts filling a buffer from the socket. The result is short only at the end of the stream.

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 
 use bytes::Bytes;
-use corelog_base::io::{FileId, IoError, OpId, OpenMode, Step, Steps, WRITE_PIECE_BYTES};
+use corelog_base::io::{FileId, IoError, OpId, OpenMode, Step, Steps, StorageTask, WRITE_PIECE_BYTES};
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
@@ -27,7 +27,7 @@ use slab::Slab;
 use super::crash_points::{self, Phase};
 use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
-use super::ring::{FileOp, Op, Quiesced, Ring, Token};
+use super::ring::{Dispatch, FileOp, Op, Quiesced, Ring, Token};
 use super::shared_file::{LeasedFile, ReadBuffers};
 
 /// Vectors per write (`UIO_MAXIOV`).
@@ -60,6 +60,10 @@ pub(crate) struct FileOps {
     chains: Slab<Chain>,
     finished: VecDeque<Finished>,
     truncate_on_ring: bool,
+    /// See [`Self::offload_all`].
+    offloads_all: bool,
+    /// The number of chains with [`Chain::is_background_sync`].
+    background_syncs: usize,
 }
 
 /// The result of a chain.
@@ -76,6 +80,9 @@ struct Chain {
     index: usize,
     reads: Vec<Bytes>,
     call: Call,
+    dispatch: Dispatch,
+    /// Whether it is background work that may commit the file system's journal.
+    is_background_sync: bool,
 }
 
 /// State of the current step's in-flight operation.
@@ -115,7 +122,19 @@ enum Progress {
 impl FileOps {
     pub(crate) fn new(files: DiskFiles, ring: &Ring) -> Self {
         let truncate_on_ring = ring.features().truncate;
-        Self { files, chains: Slab::new(), finished: VecDeque::new(), truncate_on_ring }
+        Self {
+            files,
+            chains: Slab::new(),
+            finished: VecDeque::new(),
+            truncate_on_ring,
+            offloads_all: false,
+            background_syncs: 0,
+        }
+    }
+
+    /// Runs all later operations on worker threads, as the epoll backend always does.
+    pub(crate) fn offload_all(&mut self) {
+        self.offloads_all = true;
     }
 
     /// Number of running chains.
@@ -148,9 +167,25 @@ impl FileOps {
 
     /// Starts a chain, which may finish synchronously.
     pub(crate) fn start(&mut self, ring: &mut Ring, op: OpId, steps: Steps) {
+        let mut dispatch = dispatch_of(op);
+        let is_background_sync = dispatch == Dispatch::BACKGROUND && steps.iter().any(is_sync);
+        self.background_syncs += usize::from(is_background_sync);
+
+        // A commit takes the slower path through a worker only while it is likely to block.
+        dispatch.is_offloaded |= self.offloads_all || (dispatch.is_commit && self.background_syncs > 0);
+
         let mut steps = steps.into_iter();
         let step = steps.next().expect("a chain is never empty");
-        let key = self.chains.insert(Chain { op, steps, step, index: 0, reads: Vec::new(), call: Call::Plain });
+        let key = self.chains.insert(Chain {
+            op,
+            steps,
+            step,
+            index: 0,
+            reads: Vec::new(),
+            call: Call::Plain,
+            dispatch,
+            is_background_sync,
+        });
         self.run(ring, key as u32);
     }
 
@@ -222,6 +257,7 @@ impl FileOps {
 
     fn end(&mut self, key: u32, outcome: Result<(), Errno>) {
         let chain = self.chains.remove(key as usize);
+        self.background_syncs -= usize::from(chain.is_background_sync);
         let result = match outcome {
             Ok(()) => Ok(chain.reads),
             Err(errno) => Err(io_error(chain.index, errno, &chain.step, &self.files)),
@@ -234,7 +270,7 @@ impl FileOps {
         match file_op(&mut self.files, &chain.step, &mut chain.call) {
             // SAFETY: The operation points to heap memory owned by the chain's step and call, which stay unchanged in the
             // slab until the completion, or are leaked.
-            Ok(op) => unsafe { ring.push(Op::File(op), Token::File(key)) },
+            Ok(op) => unsafe { ring.push(Op::File(op, chain.dispatch), Token::File(key)) },
             Err(errno) => self.end(key, Err(errno)),
         }
     }
@@ -334,6 +370,27 @@ impl DiskFiles {
         assert!(previous.is_none(), "{file:?} was opened twice");
         Ok(())
     }
+}
+
+fn dispatch_of(op: OpId) -> Dispatch {
+    let Some(task) = op.task() else { return Dispatch::COMMIT };
+    match task {
+        StorageTask::Journal => Dispatch::COMMIT,
+        StorageTask::Placement => Dispatch { is_commit: true, is_offloaded: true },
+        StorageTask::Read => Dispatch::READ,
+        StorageTask::Preparation
+        | StorageTask::WriteBack
+        | StorageTask::Compaction
+        | StorageTask::IndexRepair
+        | StorageTask::Removal
+        | StorageTask::Truncation
+        | StorageTask::Scrub
+        | StorageTask::Close => Dispatch::BACKGROUND,
+    }
+}
+
+fn is_sync(step: &Step) -> bool {
+    matches!(step, Step::Sync { .. } | Step::SyncAll | Step::SyncDir { .. } | Step::Write { durable: true, .. })
 }
 
 /// Takes an exclusive lock on the file's description without waiting.

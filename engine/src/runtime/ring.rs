@@ -19,7 +19,7 @@ use io_uring::cqueue;
 use nix::errno::Errno;
 
 use self::epoll::EpollDriver;
-pub(crate) use self::op::{FileOp, Op};
+pub(crate) use self::op::{Dispatch, FileOp, Op};
 use self::selection::check_io_uring;
 use self::uring::Uring;
 use super::backend::{BackendChoice, IoBackend, diagnose, report_fallback};
@@ -329,21 +329,11 @@ impl Ring {
         }
     }
 
-    /// Makes each later durable write count as `weight` completions in [`Ring::submit_and_wait_for`]. It still has one
+    /// Makes the durable write of each later commit count as `weight` completions in [`Ring::submit_and_wait_for`]. It still has one
     /// [`Completion`].
     pub(crate) fn set_commit_weight(&mut self, weight: usize) {
         if let Driver::Uring(uring) = &mut self.driver {
             uring.commit_weight = weight;
-        }
-    }
-
-    /// Runs all later file operations on worker threads, as the epoll backend always does.
-    ///
-    /// Otherwise io_uring first tries them in the submitting thread. That is faster, but may wait for the disk: a write
-    /// on ext4 updates the file's modification time, which waits for a commit of the file system's journal.
-    pub(crate) fn offload_file_ops(&mut self) {
-        if let Driver::Uring(uring) = &mut self.driver {
-            uring.offloads_file_ops = true;
         }
     }
 
@@ -488,7 +478,7 @@ mod tests {
             ring.set_commit_weight(32);
             let write = FileOp::Write { fd, buf: b"abc".as_ptr(), len: 3, offset: 0, flags: nix::libc::RWF_DSYNC };
             // SAFETY: The buffer is static.
-            unsafe { ring.push(Op::File(write), Token::File(1)) };
+            unsafe { ring.push(Op::File(write, Dispatch::COMMIT), Token::File(1)) };
             let mut completions = Vec::new();
             let until_us = monotonic_us() + 60_000_000;
             while completions.is_empty() {

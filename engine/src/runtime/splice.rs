@@ -21,7 +21,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag};
 use nix::libc;
 
-use super::ring::{FileOp, Op, Ring, Token};
+use super::ring::{Dispatch, FileOp, Op, Ring, Token};
 use super::shared_file;
 
 /// Requested pipe capacity: the default maximum for unprivileged processes.
@@ -64,7 +64,7 @@ impl Pipe {
         let pipe = self.write.as_raw_fd();
         let splice = FileOp::Splice { fd, offset, pipe, len };
         // SAFETY: The operation holds no pointer.
-        unsafe { ring.push(Op::File(splice), token) };
+        unsafe { ring.push(Op::File(splice, Dispatch::READ), token) };
     }
 
     /// Records that `count` bytes entered the pipe.

@@ -15,7 +15,7 @@ use nix::libc;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
-use super::op::{BACKOFF_US, FileOp, Op};
+use super::op::{BACKOFF_US, Op};
 use super::pool::Pool;
 use super::{Completion, DRAIN_MAX, Token};
 use crate::runtime::clock;
@@ -25,6 +25,11 @@ use crate::runtime::provided::{CHUNK_BYTES, ProvidedBuffers};
 /// Event data of the timer and of the pools' notifier. All other events carry their descriptor.
 const TIMER: u64 = u64::MAX;
 const POOLS: u64 = u64::MAX - 1;
+
+/// A commit may sync many files, and concurrent syncs share a device flush.
+const COMMIT_THREADS_MAX: usize = 32;
+/// Twice the number of background jobs, which leaves threads for reads.
+const BULK_THREADS_MAX: usize = 16;
 
 const READ_EDGE: EpollFlags = EpollFlags::EPOLLIN.union(EpollFlags::EPOLLET);
 const SOCKET_EDGES: EpollFlags = READ_EDGE.union(EpollFlags::EPOLLOUT).union(EpollFlags::EPOLLRDHUP);
@@ -46,7 +51,7 @@ pub(super) struct EpollDriver {
     /// Provides microsecond timeouts, which `epoll_wait` lacks.
     timer: TimerFd,
     timer_at_us: Option<u64>,
-    /// Runs durable writes, so that a journal commit never queues behind write-back or reads.
+    /// Runs commits, so that they never queue after write-back or reads.
     commit_pool: Pool,
     bulk_pool: Pool,
     notifier: Arc<Notifier>,
@@ -96,8 +101,8 @@ impl EpollDriver {
             backoffs: VecDeque::new(),
             timer,
             timer_at_us: None,
-            commit_pool: Pool::new(Arc::clone(&notifier))?,
-            bulk_pool: Pool::new(Arc::clone(&notifier))?,
+            commit_pool: Pool::new(COMMIT_THREADS_MAX, Arc::clone(&notifier))?,
+            bulk_pool: Pool::new(BULK_THREADS_MAX, Arc::clone(&notifier))?,
             notifier,
             waits: 0,
         })
@@ -180,13 +185,8 @@ impl EpollDriver {
                 }
                 return self.completions.push_back(Completion::new(token, Ok(0)));
             }
-            Op::File(op) => {
-                let pool = match op {
-                    FileOp::Write { flags: libc::RWF_DSYNC, .. } | FileOp::Writev { flags: libc::RWF_DSYNC, .. } => {
-                        &mut self.commit_pool
-                    }
-                    _ => &mut self.bulk_pool,
-                };
+            Op::File(op, dispatch) => {
+                let pool = if dispatch.is_commit { &mut self.commit_pool } else { &mut self.bulk_pool };
                 // SAFETY: Guaranteed by the caller of `push`.
                 return unsafe { pool.submit(op, token) };
             }
@@ -280,7 +280,7 @@ impl Source {
             Op::PollReadable { multishot: true, .. } => Ok(complete(libc::POLLIN as usize).with_more()),
             Op::PollReadable { .. } => Ok(complete(libc::POLLIN as usize)),
             Op::PollWritable { .. } => Ok(complete(libc::POLLOUT as usize)),
-            Op::Backoff | Op::Cancel { .. } | Op::File(_) => unreachable!("{op:?} does not wait for readiness"),
+            Op::Backoff | Op::Cancel { .. } | Op::File(..) => unreachable!("{op:?} does not wait for readiness"),
         }
     }
 

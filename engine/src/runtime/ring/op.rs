@@ -47,7 +47,23 @@ pub(crate) enum Op {
         fd: RawFd,
         target: Token,
     },
-    File(FileOp),
+    File(FileOp, Dispatch),
+}
+
+/// How a [`FileOp`] is executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Dispatch {
+    /// An acknowledgement may wait for the operation, so it must not queue after others.
+    pub(crate) is_commit: bool,
+    /// io_uring must not try it in the submitting thread. That is faster, but may wait for the disk: a write on ext4
+    /// updates the file's modification time, which waits for a commit of the file system's journal.
+    pub(crate) is_offloaded: bool,
+}
+
+impl Dispatch {
+    pub(crate) const COMMIT: Self = Self { is_commit: true, is_offloaded: false };
+    pub(crate) const READ: Self = Self { is_commit: false, is_offloaded: false };
+    pub(crate) const BACKGROUND: Self = Self { is_commit: false, is_offloaded: true };
 }
 
 /// An operation that may block on a disk.

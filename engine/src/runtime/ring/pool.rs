@@ -16,11 +16,10 @@ use super::op::FileOp;
 use super::{Completion, Token};
 use crate::runtime::notifier::Notifier;
 
-const THREADS_MAX: usize = 8;
-
 pub(super) struct Pool {
     shared: Arc<Shared>,
     threads: usize,
+    threads_max: usize,
     /// Operations whose completions have not been collected.
     in_flight: usize,
 }
@@ -40,9 +39,9 @@ struct Queues {
 
 impl Pool {
     /// Starts a pool with one thread. `notifier` is signalled after each completion.
-    pub(super) fn new(notifier: Arc<Notifier>) -> io::Result<Self> {
+    pub(super) fn new(threads_max: usize, notifier: Arc<Notifier>) -> io::Result<Self> {
         let shared = Arc::new(Shared { queues: Mutex::default(), submitted: Condvar::new(), notifier });
-        let mut pool = Self { shared, threads: 0, in_flight: 0 };
+        let mut pool = Self { shared, threads: 0, threads_max, in_flight: 0 };
         pool.spawn()?;
         Ok(pool)
     }
@@ -60,7 +59,7 @@ impl Pool {
         self.shared.lock().jobs.push_back((op, token));
         self.shared.submitted.notify_one();
         self.in_flight += 1;
-        if self.threads < self.in_flight.min(THREADS_MAX) {
+        if self.threads < self.in_flight.min(self.threads_max) {
             // On failure the existing threads do the work.
             let _ = self.spawn();
         }

@@ -8,7 +8,7 @@ use io_uring::types::{CancelBuilder, Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, Probe, opcode, squeue};
 use nix::libc;
 
-use super::op::{BACKOFF_US, FileOp, Op};
+use super::op::{BACKOFF_US, Dispatch, FileOp, Op};
 use super::{Completion, Features, Token};
 use crate::runtime::backend::IoBackend;
 use crate::runtime::clock;
@@ -18,8 +18,9 @@ use crate::runtime::provided::{CHUNK_BYTES, GROUP, ProvidedBuffers};
 pub(super) const SUBMISSIONS: u32 = 512;
 /// Completion queue size. The kernel buffers any overflow.
 const COMPLETIONS: u32 = 4096;
-/// Limits on kernel worker threads for files and for sockets.
-const WORKERS_MAX: [u32; 2] = [8, 64];
+/// Limits on kernel worker threads for files and for sockets. The first is well above the number of background jobs
+/// and splices, so that the syncs of a commit do not queue after them.
+const WORKERS_MAX: [u32; 2] = [64, 64];
 /// `IORING_RECVSEND_POLL_FIRST`: skip the initial receive attempt.
 const POLL_FIRST: u16 = 1;
 
@@ -60,8 +61,6 @@ pub(super) struct Uring {
     /// See [`super::Ring::set_commit_weight`].
     pub(super) commit_weight: usize,
     pub(super) is_weighted: bool,
-    /// See [`super::Ring::offload_file_ops`].
-    pub(super) offloads_file_ops: bool,
 }
 
 impl Uring {
@@ -84,14 +83,7 @@ impl Uring {
         let _ = uring.submitter().register_iowq_max_workers(&mut { WORKERS_MAX });
         let provided = ProvidedBuffers::new(Some(&uring), buffers)?;
         Ok((
-            Self {
-                uring,
-                backlog: VecDeque::new(),
-                enters: 0,
-                commit_weight: 1,
-                is_weighted: false,
-                offloads_file_ops: false,
-            },
+            Self { uring, backlog: VecDeque::new(), enters: 0, commit_weight: 1, is_weighted: false },
             provided,
             features,
         ))
@@ -111,11 +103,12 @@ impl Uring {
     #[inline(always)]
     pub(super) unsafe fn push_op(&mut self, op: Op, token: Token) {
         let mut entry = entry(op).user_data(token.encode());
-        if matches!(op, Op::File(_)) && self.offloads_file_ops {
+        if matches!(op, Op::File(_, Dispatch { is_offloaded: true, .. })) {
             entry = entry.flags(squeue::Flags::ASYNC);
         }
-        if let Op::File(FileOp::Write { flags: libc::RWF_DSYNC, .. } | FileOp::Writev { flags: libc::RWF_DSYNC, .. }) =
-            op
+        if let Op::File(FileOp::Write { flags, .. } | FileOp::Writev { flags, .. }, dispatch) = op
+            && flags == libc::RWF_DSYNC
+            && dispatch.is_commit
         {
             // io_uring waits for a number of completions, not for a particular one. Linked no-ops complete that number.
             self.is_weighted = self.commit_weight > 1;
@@ -222,7 +215,7 @@ pub(super) fn entry(op: Op) -> squeue::Entry {
         Op::PollWritable { fd } => opcode::PollAdd::new(Fd(fd), libc::POLLOUT as u32).build(),
         Op::Backoff => opcode::Timeout::new(&raw const BACKOFF).build(),
         Op::Cancel { target, .. } => opcode::AsyncCancel::new(target.encode()).build(),
-        Op::File(op) => file_entry(op),
+        Op::File(op, _) => file_entry(op),
     }
 }
 
