@@ -75,13 +75,13 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 #[derive(Debug)]
 enum WriteBackJob {
     /// Writes part of a segment. With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
-    WriteBack { write: SegmentWrite, syncfs: bool },
+    WriteBack { write: SegmentWrite, syncfs: bool, first_sync: Option<usize> },
     /// Syncs the file system, and with it the `written` segments.
     Syncfs { written: Vec<SegmentWrite> },
     /// Reads the index files that a previous process began, before they are appended to.
     LoadIndex { id: PartitionId, segment: Offset },
     /// Completes the files of an active segment at shutdown.
-    Finalize { id: PartitionId },
+    Finalize { id: PartitionId, first_sync: Option<usize> },
     /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
     Checkpoint { first_ordinal: u64 },
 }
@@ -575,7 +575,8 @@ impl WriteBack {
         if syncfs {
             strip_syncs(&mut steps);
         }
-        self.submit(WriteBackJob::WriteBack { write, syncfs }, steps, cx);
+        let first_sync = first_sync(&steps);
+        self.submit(WriteBackJob::WriteBack { write, syncfs, first_sync }, steps, cx);
     }
 
     /// Handles the completion of an operation. Fails unless its error, if any, is one that may pass.
@@ -602,11 +603,11 @@ impl WriteBack {
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
-            (WriteBackJob::WriteBack { write, syncfs: true }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: true, .. }, Ok(_)) => {
                 cx.slots.release_slot();
                 self.syncfs.ended(Some(write));
             }
-            (WriteBackJob::WriteBack { write, syncfs: false }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: false, .. }, Ok(_)) => {
                 cx.slots.release_slot();
                 self.written_back(write, cx);
             }
@@ -616,7 +617,7 @@ impl WriteBack {
                     self.written_back(write, cx);
                 }
             }
-            (WriteBackJob::Finalize { id }, Ok(_)) => {
+            (WriteBackJob::Finalize { id, .. }, Ok(_)) => {
                 if let Some(p) = cx.partitions.get_mut(id) {
                     p.has_dir = true;
                 }
@@ -639,7 +640,7 @@ impl WriteBack {
         error: &IoError,
         cx: &mut WriteBackContext<'_>,
     ) -> Result<(), StorageError> {
-        if !is_retriable(error) {
+        if !is_retriable(error) || may_have_dropped_runs(&job, error, cx.partitions) {
             return Err(StorageError::Io(error.clone()));
         }
 
@@ -656,13 +657,14 @@ impl WriteBack {
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
 
         if is_path_taken
-            && let WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, .. } | WriteBackJob::Finalize { id } = &job
+            && let WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, .. } | WriteBackJob::Finalize { id, .. } =
+                &job
         {
             self.handle_path_taken(now, *id, error, cx);
         }
 
         match job {
-            WriteBackJob::WriteBack { write, syncfs } => {
+            WriteBackJob::WriteBack { write, syncfs, .. } => {
                 if syncfs {
                     self.syncfs.ended(None);
                 }
@@ -675,7 +677,7 @@ impl WriteBack {
                     self.requeue(write.id, true, cx);
                 }
             }
-            WriteBackJob::Finalize { id } => {
+            WriteBackJob::Finalize { id, .. } => {
                 Self::mark_partial_dir(id, error.step > 0, cx);
                 self.to_finalize.push_back(id);
                 cx.slots.release(id, cx.partitions, cx.removals);
@@ -706,14 +708,6 @@ impl WriteBack {
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
     fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
         Self::mark_partial_dir(id, has_begun, cx);
-
-        // After a failed sync, the kernel may have dropped the dirty pages, so they must be written again.
-        if let Some(log) = cx.partitions.get_mut(id)
-            && log.segments[log.segment_of(log.flushed.segment)].is_buffered
-        {
-            log.placed.drop_segment(log.flushed.segment);
-        }
-
         if has_begun {
             self.queue.push_front(id);
         } else {
@@ -860,7 +854,7 @@ impl WriteBack {
             }
 
             let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
-            self.submit(WriteBackJob::Finalize { id }, steps, cx);
+            self.submit(WriteBackJob::Finalize { id, first_sync: first_sync(&steps) }, steps, cx);
         }
 
         let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
@@ -906,6 +900,25 @@ fn bytes_to_carry(
 /// Returns whether the partition has a closed segment that is not sealed and that the cleaner's round covers.
 fn cleaner_awaits_seal(p: &PartitionLog) -> bool {
     p.flushed.segment < p.compaction.round_end.min(p.active().base_offset)
+}
+
+/// Returns the index of the first sync of a file. In an existing directory, that file is the segment.
+fn first_sync(steps: &[Step]) -> Option<usize> {
+    steps.iter().position(|step| matches!(step, Step::Sync { .. }))
+}
+
+/// Returns whether `job` failed to sync buffered runs. The kernel may then drop their pages, and a retry would succeed
+/// without writing them.
+fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &Partitions) -> bool {
+    match job {
+        WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, first_sync, .. }
+        | WriteBackJob::Finalize { id, first_sync } => {
+            *first_sync == Some(error.step)
+                && partitions.get(*id).is_some_and(PartitionLog::has_unflushed_buffered_runs)
+        }
+        WriteBackJob::Syncfs { .. } => partitions.iter().any(PartitionLog::has_unflushed_buffered_runs),
+        WriteBackJob::LoadIndex { .. } | WriteBackJob::Checkpoint { .. } => false,
+    }
 }
 
 /// Returns whether a failed operation may succeed later.

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::io::{ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
@@ -18,7 +19,7 @@ use corelog_storage::paths;
 
 use super::entry::{PlacedBatch, ReplayEntry};
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, run_chain, start_error};
 
 /// Evidence of which writes had been durable before the crash.
 #[derive(Clone, Copy, Default)]
@@ -29,7 +30,14 @@ pub(super) struct DurabilityMarks {
     pub(super) clean_incarnation: u64,
 }
 
-/// A decoded reference entry.
+/// A reference entry that awaits replay.
+pub(super) struct ReferenceEntry {
+    pub(super) entry: ReplayEntry,
+    /// The offset from which a log end entry has voided its batches, or [`Offset::MAX`].
+    pub(super) void_from: Offset,
+}
+
+/// A decoded reference entry, without its void batches.
 struct Run {
     header: EntryHeader,
     ordinal: u64,
@@ -50,7 +58,7 @@ impl Resolver<'_> {
     /// Adds the batches of `references`, which are in offset order. Returns whether all of them were found.
     pub(super) fn resolve(
         mut self,
-        references: Vec<ReplayEntry>,
+        references: Vec<ReferenceEntry>,
         recovery: &mut Recovery<'_>,
     ) -> Result<bool, StartError> {
         let runs = self.decode(references)?;
@@ -65,6 +73,13 @@ impl Resolver<'_> {
 
             let segment = runs[0].header.segment_base_offset;
             let Some(verified) = self.read(runs, recovery)? else {
+                // A recovery that ends the log at its start offset deletes the segment before the new end is durable.
+                if segment < self.log_start && synced_end.max(self.partition.flushed().offset) <= self.log_start {
+                    self.add_deleted(runs);
+                    self.records.retain(|_, entry| entry.header.last_offset < self.log_start);
+                    return Ok(false);
+                }
+
                 let message =
                     format!("{} is missing; it held acknowledged records", self.partition.segment_path(segment));
                 recovery.accept_replica_loss(Scope::Log(self.partition), message)?;
@@ -81,37 +96,45 @@ impl Resolver<'_> {
                     continue;
                 }
 
-                let Some(first_lost) = self.first_needed(run) else { continue };
-                if first_lost >= synced_end {
+                // Write-back may have synced only the first batches of a buffered run.
+                let first_unsynced = self.first_missing(run, synced_end);
+                self.add(run, verified);
+                if self.first_missing(run, Offset(0)).is_some_and(|offset| offset < synced_end) {
+                    self.accept_corruption(run, recovery)?;
+                    is_complete = false;
+                }
+                if let Some(log_end) = first_unsynced {
                     recovery.report.events.insert(RecoveryEvent::TornPlacement);
-                    self.records.split_off(&first_lost);
+                    self.records.split_off(&log_end);
                     return Ok(false);
                 }
-
-                let path = self.partition.segment_path(segment);
-                let written = &run.reference.written;
-                let message = format!(
-                    "segment is corrupt and acknowledged records are lost: {path}, bytes {} to {}",
-                    written.start, written.end
-                );
-                recovery.accept_replica_loss(Scope::Log(self.partition), message)?;
-                self.add(run, verified);
-                is_complete = false;
             }
         }
         Ok(is_complete)
     }
 
-    fn decode(&self, references: Vec<ReplayEntry>) -> Result<Vec<Run>, StartError> {
+    fn accept_corruption(&self, run: &Run, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+        let path = self.partition.segment_path(run.header.segment_base_offset);
+        let Range { start, end } = run.reference.written;
+        let message = format!("segment is corrupt and acknowledged records are lost: {path}, bytes {start} to {end}");
+        recovery.accept_replica_loss(Scope::Log(self.partition), message)
+    }
+
+    fn decode(&self, references: Vec<ReferenceEntry>) -> Result<Vec<Run>, StartError> {
         let mut runs = Vec::with_capacity(references.len());
-        for ReplayEntry { header, payload, ordinal, .. } in references {
-            let Some(reference) = Reference::decode(&header, payload, self.block) else {
+        for ReferenceEntry { entry, void_from } in references {
+            let ReplayEntry { mut header, payload, ordinal, .. } = entry;
+            let Some(mut reference) = Reference::decode(&header, payload, self.block) else {
                 let dir = self.partition.dir();
                 return Err(start_error(format!(
                     "{dir} offset {}: invalid reference in the journal",
                     header.base_offset
                 )));
             };
+
+            reference.batches.retain(|batch| batch.entry.last_offset < void_from);
+            let Some(last) = reference.batches.last() else { continue };
+            header.last_offset = last.entry.last_offset;
             runs.push(Run { header, ordinal, reference });
         }
         Ok(runs)
@@ -175,10 +198,11 @@ impl Resolver<'_> {
         Ok(Some(verified))
     }
 
-    /// Returns the base offset of the first batch of `run` that is neither flushed nor carried.
-    fn first_needed(&self, run: &Run) -> Option<Offset> {
+    /// Returns the first base offset of `run` at or above `from` whose batch is neither flushed nor among the records.
+    fn first_missing(&self, run: &Run, from: Offset) -> Option<Offset> {
+        let from = from.max(self.partition.flushed().offset);
         let mut offsets = run.reference.batches.iter().map(|batch| batch.entry.base_offset);
-        offsets.find(|offset| *offset >= self.partition.flushed().offset && !self.records.contains_key(offset))
+        offsets.find(|offset| *offset >= from && !self.records.contains_key(offset))
     }
 
     /// Adds the valid batches of a run. Unless it is intact, write-back must write them again.
@@ -220,17 +244,20 @@ pub(super) fn check_unlocked(log: &PartitionLog, recovery: &mut Recovery<'_>) ->
     if recovery.report.was_clean || log.active().len == 0 {
         return Ok(());
     }
-    if let Some(file) = lock_segment(log, log.active().base_offset, recovery)? {
-        recovery.disk.run(Step::Close { file }).map_err(start_error)?;
+    match lock_segment(log, log.active().base_offset, recovery) {
+        Ok(Some(file)) => recovery.disk.run(Step::Close { file }).map(drop).map_err(start_error),
+        Err(error) if error.kind == StartErrorKind::Locked => Err(error),
+        // Recovery does not need the file. Write-back reports a path that cannot be opened.
+        Ok(None) | Err(_) => Ok(()),
     }
-    Ok(())
 }
 
 /// Removes the files of unsealed segments that are no longer part of a log that has lost its end.
 pub(super) fn remove_lost_segments(log: &PartitionLog, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
     let dir = log.dir();
+    let entries = recovery.disk.list(&dir).map_err(start_error)?;
     let mut steps = Vec::new();
-    for entry in recovery.disk.list(&dir).map_err(start_error)? {
+    for entry in &entries {
         if let Some((base, _)) = paths::parse_name(&entry.name)
             && base > log.flushed().segment
             && log.segments()[log.segment_of(base)].base_offset != base
@@ -239,7 +266,8 @@ pub(super) fn remove_lost_segments(log: &PartitionLog, recovery: &mut Recovery<'
         }
     }
 
-    if !steps.is_empty() {
+    // A killed recovery may have removed the files without a sync.
+    if !entries.is_empty() {
         steps.push(Step::SyncDir { path: dir });
     }
     run_chain(recovery.disk, steps).map(drop).map_err(start_error)

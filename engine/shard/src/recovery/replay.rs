@@ -25,7 +25,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
 use super::entry::ReplayEntry;
-use super::placed::{self, DurabilityMarks, Resolver};
+use super::placed::{self, DurabilityMarks, ReferenceEntry, Resolver};
 use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 
@@ -47,7 +47,7 @@ enum InvalidBatch {
 pub(super) struct Replay {
     records: BTreeMap<(TopicId, i32), BTreeMap<Offset, ReplayEntry>>,
     /// Reference entries, in offset order.
-    references: BTreeMap<(TopicId, i32), Vec<ReplayEntry>>,
+    references: BTreeMap<(TopicId, i32), Vec<ReferenceEntry>>,
     /// The partitions whose end an earlier recovery has discarded.
     shortened: BTreeSet<(TopicId, i32)>,
     log_starts: BTreeMap<(TopicId, i32), Offset>,
@@ -101,15 +101,16 @@ impl Replay {
             }
             EntryKind::Reference => {
                 if self.checkpointed(header).is_none_or(|state| header.last_offset >= state.flushed_offset) {
-                    self.references.entry(key).or_default().push(ReplayEntry::new(header, payload, ordinal));
+                    let entry = ReplayEntry::new(header, payload, ordinal);
+                    self.references.entry(key).or_default().push(ReferenceEntry { entry, void_from: Offset::MAX });
                 }
             }
             EntryKind::LogEnd => {
                 if let Some(records) = self.records.get_mut(&key) {
                     records.split_off(&header.base_offset);
                 }
-                if let Some(references) = self.references.get_mut(&key) {
-                    references.retain(|entry| entry.header.last_offset < header.base_offset);
+                for reference in self.references.get_mut(&key).into_iter().flatten() {
+                    reference.void_from = reference.void_from.min(header.base_offset);
                 }
                 self.shortened.insert(key);
             }

@@ -256,7 +256,7 @@ fn check_corruption(
             EntryKind::LogStart => p.log_start >= entry.base_offset,
             EntryKind::Replaced => p.cleanings >= entry.last_offset.0.unsigned_abs(),
             // Without such an entry, replay would restore the batches that it discarded.
-            kind if kind.is_state() => false,
+            kind if kind.is_state() || kind == EntryKind::LogEnd => false,
             _ => p.flushed_offset > entry.last_offset,
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()

@@ -598,7 +598,8 @@ mod tests {
         fn entry_header()(
             kind in prop::sample::select(&[EntryKind::Records, EntryKind::CarriedRecords, EntryKind::LogStart,
                 EntryKind::SparseRecords, EntryKind::Truncate, EntryKind::Reset, EntryKind::Create, EntryKind::Drop,
-                EntryKind::Replaced, EntryKind::RaftEntries, EntryKind::RaftHardState][..]),
+                EntryKind::Replaced, EntryKind::Reference, EntryKind::LogEnd, EntryKind::RaftEntries,
+                EntryKind::RaftHardState][..]),
             level in prop::sample::select(&[Durability::Fsync, Durability::Write, Durability::Memory][..]),
             numbers in any::<[u32; 3]>(), longs in any::<[u64; 2]>(), topic_id in any::<[u8; 16]>(),
             ints in any::<[i32; 2]>(), offsets in any::<[i64; 3]>(),

@@ -20,6 +20,8 @@ use crate::log::segment::{SEGMENT_BYTES_MAX, can_span};
 const PREFIX_LEN: usize = 16;
 /// A batch's length field counts the bytes after this position.
 const LENGTH_END: u64 = 12;
+/// Further reads of a range that fails verification.
+const READ_RETRIES: usize = 2;
 /// Maximum total size of the batches of one reference.
 pub(crate) const RUN_BYTES_MAX: usize = 16 << 20;
 
@@ -193,6 +195,7 @@ pub struct VerifiedRun {
 
 /// Reads the referenced ranges of one segment file, with read-ahead.
 pub struct SegmentReader {
+    file: FileId,
     reader: FileReader,
     block: usize,
 }
@@ -200,7 +203,7 @@ pub struct SegmentReader {
 impl SegmentReader {
     /// Creates a reader for references that end at or before position `end` of the open `file`.
     pub fn new(file: FileId, block: usize, end: u64) -> Self {
-        Self { reader: FileReader::new(file, block, end.next_multiple_of(block as u64)), block }
+        Self { file, reader: FileReader::new(file, block, end.next_multiple_of(block as u64)), block }
     }
 
     /// Reads and verifies the batches of `reference`. Unreadable blocks count as corrupt.
@@ -210,6 +213,122 @@ impl SegmentReader {
     pub fn read(&mut self, disk: &mut dyn Disk, reference: &Reference) -> Result<VerifiedRun, IoError> {
         let Range { start, end } = reference.written;
         let len = ((end - start) as usize).next_multiple_of(self.block);
-        Ok(reference.verify(&self.reader.read(disk, start, len, true)?))
+        let mut run = reference.verify(&self.reader.read(disk, start, len, true)?);
+
+        // A transient read fault would pass for a torn write, and discard acknowledged records.
+        for _ in 0..READ_RETRIES {
+            if !run.is_intact {
+                let mut reader = FileReader::new(self.file, self.block, self.reader.len());
+                run = reference.verify(&reader.read(disk, start, len, false)?);
+            }
+        }
+        Ok(run)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+
+    use super::*;
+    use crate::Durability;
+
+    const BLOCK: usize = 512;
+    const POSITION: usize = 600;
+    const MODES: [PlacementMode; 2] = [PlacementMode::Direct, PlacementMode::Buffered];
+    const ENTRY: EntryHeader = EntryHeader {
+        kind: EntryKind::Reference,
+        level: Durability::Fsync,
+        payload_len: 0,
+        payload_crc: 0,
+        sequence: 1,
+        incarnation: 1,
+        topic_id: [1; 16],
+        partition: 0,
+        leader_epoch: LeaderEpoch(3),
+        base_offset: Offset(10),
+        last_offset: Offset(12),
+        segment_base_offset: Offset(5),
+        gap: 0,
+    };
+
+    /// Of a direct run, the first batch is in the segment, the last one in the remainder, and the second in both.
+    fn batches() -> [Vec<u8>; 3] {
+        [(10, 100), (11, 300), (12, 10)].map(|(offset, size)| {
+            let mut builder = BatchBuilder::new().base_offset(offset).leader_epoch(3);
+            builder.append(&NewRecord { value: Some(&vec![7; size]), ..NewRecord::default() });
+            builder.build()
+        })
+    }
+
+    /// Returns a reference's payload, and the bytes that its commit writes to the segment.
+    fn encoded(mode: PlacementMode) -> (Bytes, Bytes) {
+        let batches = batches();
+        let segment = [vec![9; POSITION], batches.concat()].concat();
+        let end = mode.written_range(POSITION as u64..segment.len() as u64, BLOCK).end as usize;
+        let headers = batches.iter().map(|batch| batch.first_chunk().unwrap());
+        let payload = encode(mode, POSITION as u64, &segment[BLOCK..POSITION], headers, &segment[end..]);
+        (payload.into(), Bytes::copy_from_slice(&segment[BLOCK..end]))
+    }
+
+    fn flipped(bytes: &[u8], bit: usize) -> Bytes {
+        let mut bytes = bytes.to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        bytes.into()
+    }
+
+    #[test]
+    fn round_trips() {
+        for mode in MODES {
+            let (payload, written) = encoded(mode);
+            let reference = Reference::decode(&ENTRY, payload, BLOCK).unwrap();
+            let run = reference.verify(&written);
+            assert!(run.is_intact && reference.mode == mode);
+            assert_eq!(run.batches, batches().map(|batch| Some(batch.into())));
+        }
+    }
+
+    #[test]
+    fn detects_any_change_of_the_written_range() {
+        for (payload, written) in MODES.map(encoded) {
+            let reference = Reference::decode(&ENTRY, payload, BLOCK).unwrap();
+            for at in 0..written.len() {
+                assert!(!reference.verify(&flipped(&written, 8 * at)).is_intact, "byte {at}");
+                assert!(!reference.verify(&written.slice(..at)).is_intact, "{at} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_wrong_lengths_and_offsets() {
+        for (payload, _) in MODES.map(encoded) {
+            for len in 0..payload.len() {
+                assert!(Reference::decode(&ENTRY, payload.slice(..len), BLOCK).is_none(), "{len} bytes");
+            }
+            assert!(Reference::decode(&ENTRY, [&payload[..], &[0]].concat().into(), BLOCK).is_none());
+
+            for entry in [
+                EntryHeader { base_offset: Offset(9), ..ENTRY },
+                EntryHeader { last_offset: Offset(13), ..ENTRY },
+                EntryHeader { segment_base_offset: Offset(11), ..ENTRY },
+            ] {
+                assert!(Reference::decode(&entry, payload.clone(), BLOCK).is_none(), "{entry:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn corrupt_payload_yields_no_wrong_batch() {
+        let batches = batches();
+        for (payload, written) in MODES.map(encoded) {
+            for bit in 0..8 * payload.len() {
+                let Some(reference) = Reference::decode(&ENTRY, flipped(&payload, bit), BLOCK) else { continue };
+                for (found, expected) in reference.verify(&written).batches.into_iter().zip(&batches) {
+                    assert!(found.is_none_or(|found| found == *expected), "bit {bit}");
+                }
+            }
+        }
     }
 }

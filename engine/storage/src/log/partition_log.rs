@@ -809,6 +809,12 @@ impl PartitionLog {
         self.has_buffered_writes = true;
     }
 
+    /// Returns whether the page cache may have the only written copy of some batches.
+    pub(crate) fn has_unflushed_buffered_runs(&self) -> bool {
+        let mut unsealed = self.segments.range(self.segment_of(self.flushed.segment)..);
+        !self.placed.is_empty() && unsealed.any(|segment| segment.is_buffered)
+    }
+
     /// Advances the flush point, and the producer state kept for it.
     pub fn written_back(&mut self, after: FlushPoint) {
         assert!(
@@ -940,6 +946,7 @@ impl PartitionLog {
     pub fn mark_dir_lost(&mut self, has_remains: bool) {
         self.has_dir = false;
         self.has_partial_dir = has_remains;
+        self.placed = PlacedRanges::default();
     }
 
     /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.

@@ -88,11 +88,6 @@ impl PlacedRanges {
     pub(crate) fn drop_flushed(&mut self, flushed: &FlushPoint) {
         self.0.retain(|(segment, range)| (*segment, range.end) > (flushed.segment, flushed.position));
     }
-
-    /// Forgets the ranges of a segment, so that write-back writes them again.
-    pub(crate) fn drop_segment(&mut self, segment: Offset) {
-        self.0.retain(|(of, _)| *of != segment);
-    }
 }
 
 #[cfg(test)]
