@@ -10,7 +10,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 27] = [
+const TARGETS: [(&str, TargetFn); 28] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -22,6 +22,7 @@ const TARGETS: [(&str, TargetFn); 27] = [
     ("jaas", sasl::jaas),
     ("journal", disk_formats::journal),
     ("journal_file", disk_formats::journal_file),
+    ("journal_reference", disk_formats::journal_reference),
     ("key_store", tls::key_store),
     ("metadata_log", disk_formats::metadata_log),
     ("metadata_records", disk_formats::metadata_records),

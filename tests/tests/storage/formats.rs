@@ -230,6 +230,22 @@ fn load(dir: &Path, below: &str, disk: &mut FaultDisk) {
     }
 }
 
+pub(crate) fn load_fixture(name: &str) -> FaultDisk {
+    let mut disk = FaultDisk::new(BLOCK, 0);
+    load(&dir(name), "", &mut disk);
+    disk
+}
+
+/// Writes `disk` as a fixture into the directory `CORELOG_WRITE_FORMATS`, if that is set.
+pub(crate) fn save_if_requested(disk: &FaultDisk, name: &str) {
+    let Some(target) = std::env::var_os("CORELOG_WRITE_FORMATS") else { return };
+    for path in disk.paths() {
+        let target = Path::new(&target).join(name).join(&path);
+        std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+        std::fs::write(target, disk.bytes(&path).unwrap()).unwrap();
+    }
+}
+
 #[test]
 fn current_format_round_trips() {
     let disks = write();
@@ -237,13 +253,7 @@ fn current_format_round_trips() {
         for part in ["shard-0/checkpoint-", "metadata/snapshot-", "metadata/journal-", ".log", ".index", ".timeindex"] {
             assert!(disk.paths().iter().any(|path| path.contains(part)), "{name} has a {part}: {:?}", disk.paths());
         }
-        if let Some(target) = std::env::var_os("CORELOG_WRITE_FORMATS") {
-            for path in disk.paths() {
-                let target = Path::new(&target).join(name).join(&path);
-                std::fs::create_dir_all(target.parent().unwrap()).unwrap();
-                std::fs::write(target, disk.bytes(&path).unwrap()).unwrap();
-            }
-        }
+        save_if_requested(disk, name);
     }
     disks.into_iter().for_each(verify);
 }
@@ -251,8 +261,6 @@ fn current_format_round_trips() {
 #[test]
 fn fixtures_open() {
     for name in FIXTURES {
-        let mut disk = FaultDisk::new(BLOCK, 0);
-        load(&dir(name), "", &mut disk);
-        verify(disk);
+        verify(load_fixture(name));
     }
 }

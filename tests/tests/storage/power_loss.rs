@@ -12,6 +12,7 @@ mod groups;
 mod indexes;
 mod journal_shrinking;
 mod model;
+mod placement;
 mod replicas;
 mod resharding;
 mod stale_dir;
@@ -20,15 +21,17 @@ mod transactions;
 mod truncation;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, sync_channel};
 
+use corelog_base::config::BrokerConfig;
 use corelog_base::types::Durability;
+use corelog_shard::recovery::RecoveryEvent;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
-use model::{NodeModel, Shutdown, config};
+use model::{NodeModel, Shutdown, config, placing_config};
 use world::{World, interrupted_recoveries};
 
 /// A crashed disk and its expected contents.
@@ -43,7 +46,7 @@ struct CrashState {
 const FAILURES_MAX: usize = 8;
 
 /// Recovers the disk and verifies it against the model. Some cases also continue writing or crash again.
-fn check(job: CrashState) {
+fn check(job: CrashState) -> BTreeSet<RecoveryEvent> {
     let CrashState { number, disk, mut model, end } = job;
     let crash_again = number % 16 == 5;
     if crash_again {
@@ -71,18 +74,20 @@ fn check(job: CrashState) {
         let node = model.restart(disk, Shutdown::Clean);
         model.check_dirs(&node);
     }
+    model.recovery_events
 }
 
-/// Worker loop that checks crash states and collects failures.
-fn check_all(jobs: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) {
+/// Worker loop that checks crash states and collects failures. Returns the events of the recoveries.
+fn check_all(jobs: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) -> BTreeSet<RecoveryEvent> {
+    let mut events = BTreeSet::new();
     loop {
         let job = jobs.lock().unwrap().recv();
-        let Ok(job) = job else { return };
+        let Ok(job) = job else { return events };
         if failures.lock().unwrap().len() >= FAILURES_MAX {
             continue;
         }
         let label = format!("CORELOG_CUT={} ({:?})", job.number, job.end);
-        if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(job))) {
+        if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| events.extend(check(job)))) {
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             failures.lock().unwrap().push(format!("{label}: {message}"));
         }
@@ -91,14 +96,14 @@ fn check_all(jobs: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) 
 
 /// Runs the script on one shard, simulating a crash at every `stride`th boundary and during rare step kinds.
 fn run_with_crashes(seed: u64, stride: u64, journal_file: u64, iterations: usize, size_max: usize) -> (World, Report) {
-    run_shards_with_crashes(1, seed, stride, journal_file, iterations, size_max)
+    run_shards_with_crashes(1, seed, stride, config(journal_file, journal_file * 16), iterations, size_max)
 }
 
 fn run_shards_with_crashes(
     shards: u32,
     seed: u64,
     stride: u64,
-    journal_file: u64,
+    config: BrokerConfig,
     iterations: usize,
     size_max: usize,
 ) -> (World, Report) {
@@ -108,9 +113,7 @@ fn run_shards_with_crashes(
     let mut report = Report::default();
     let only = env_number("CORELOG_CUT");
     let world = std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| check_all(&receive, &failures));
-        }
+        let workers = [(); 2].map(|()| scope.spawn(|| check_all(&receive, &failures)));
         let mut probe = |disk: &FaultDisk, model: &NodeModel| {
             report.boundaries += 1;
             let number = report.boundaries;
@@ -131,9 +134,10 @@ fn run_shards_with_crashes(
             };
             let _ = send.send(CrashState { number, disk, model: model.clone(), end });
         };
-        let mut world = World::with_shards(config(journal_file, journal_file * 16), seed, size_max, shards);
+        let mut world = World::with_shards(config, seed, size_max, shards);
         script(&mut world, iterations, &mut probe);
         drop(send);
+        report.recovery_events = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
         world
     });
     let failures = failures.into_inner().unwrap();
@@ -146,6 +150,7 @@ struct Report {
     boundaries: u64,
     cuts: u64,
     kinds: BTreeMap<StepKind, u64>,
+    recovery_events: BTreeSet<RecoveryEvent>,
 }
 
 fn script(world: &mut World, iterations: usize, probe: &mut world::Probe<'_>) {
@@ -225,7 +230,7 @@ fn power_loss_on_two_shards() {
     let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
-        let (world, report) = run_shards_with_crashes(2, seed, stride, 64 << 10, 80, 14_000);
+        let (world, report) = run_shards_with_crashes(2, seed, stride, config(64 << 10, 1 << 20), 80, 14_000);
         println!("script {seed}: {report:?}\n{:?}", world.coverage);
         let model = &world.model;
         assert!(report.boundaries > 2_000 && model.acknowledged > 300, "the script is long enough");
@@ -237,6 +242,23 @@ fn power_loss_on_two_shards() {
         assert_eq!(world.coverage.restarts.len(), 3, "all shutdown kinds are covered");
         assert_eq!(model.deleted.len(), 2, "topics were deleted");
         assert!(world.coverage.journal_ordinal > 10, "files were recycled");
+    }
+}
+
+#[test]
+fn power_loss_with_placement() {
+    let scripts = env_number("CORELOG_SEEDS");
+    let stride = if scripts.is_some() { 1 } else { by_tier(211, 53, 7) };
+    let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(by_tier(1, 2, 6)), |seed| seed..seed + 1);
+    for seed in seeds {
+        let config = placing_config(512 << 10, 2 << 20);
+        let (world, report) = run_shards_with_crashes(1 + seed as u32 % 2, seed, stride, config, 80, 45_000);
+        let coverage = &world.coverage;
+        println!("script {seed}: {report:?}\n{coverage:?}");
+        assert!(coverage.direct_runs > 20 && coverage.buffered_runs > 20 && coverage.removed_segments);
+        for event in [RecoveryEvent::PlacedRecords, RecoveryEvent::TornPlacement] {
+            assert!(env_number("CORELOG_CUT").is_some() || report.recovery_events.contains(&event), "{event}");
+        }
     }
 }
 

@@ -133,7 +133,9 @@ fn output_matches_fixture() {
         }
     }
     for path in FILES {
-        let kept = std::fs::read(fixture().join(path)).unwrap();
+        // The superblock's version has changed since the journal's.
+        let dir = if path.starts_with("superblock") { fixture().with_file_name("v4-superblock") } else { fixture() };
+        let kept = std::fs::read(dir.join(path)).unwrap();
         assert!(disk.bytes(path).unwrap() == kept, "{path} differs from the fixture");
     }
 }

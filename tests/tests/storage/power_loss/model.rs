@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::config::{BrokerConfig, MemoryBudget, PlacementPolicy};
 use corelog_base::io::LogLevel;
 use corelog_base::types::{ConnectionId, Durability, Instant, Now};
+use corelog_shard::recovery::RecoveryEvent;
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -53,6 +54,13 @@ pub(crate) fn config(journal_file: u64, memory: u64) -> BrokerConfig {
     }
     config.validate().unwrap();
     config.memory = MemoryBudget::from_total(memory);
+    config
+}
+
+/// Like [`config`], with direct placement.
+pub(crate) fn placing_config(journal_file: u64, memory: u64) -> BrokerConfig {
+    let mut config = config(journal_file, memory);
+    config.placement = PlacementPolicy::Always;
     config
 }
 
@@ -110,6 +118,8 @@ pub(crate) struct NodeModel {
     pub(crate) acknowledged: u64,
     pub(crate) duplicates: u64,
     pub(crate) fetched: u64,
+    /// The events of all recoveries so far.
+    pub(crate) recovery_events: BTreeSet<RecoveryEvent>,
     next_value: u64,
 }
 
@@ -128,6 +138,7 @@ impl NodeModel {
             acknowledged: 0,
             duplicates: 0,
             fetched: 0,
+            recovery_events: BTreeSet::new(),
             next_value: 0,
         }
     }
@@ -298,6 +309,7 @@ impl NodeModel {
         let (node, report) = Node::start_with(disk, &self.config, self.now, false, self.shards)
             .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
         assert!(report.was_clean || end != Shutdown::Clean, "clean shutdown was not detected");
+        self.recovery_events.extend(report.events);
         self.verify(node, end)
     }
 

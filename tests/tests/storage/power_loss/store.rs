@@ -1,16 +1,17 @@
 //! A log store on a simulated disk, driven directly as a follower drives it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::config::BrokerConfig;
-use corelog_base::io::{Action, LogLevel};
+use corelog_base::config::{BrokerConfig, MemoryBudget, PlacementPolicy};
+use corelog_base::io::{Action, LogLevel, Step};
 use corelog_base::types::{LeaderEpoch, Now, Offset};
 use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
 use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, PreviousShutdown};
-use corelog_shard::recovery::{StartOptions, recover};
+use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
+use corelog_shard::shard::StartError;
 use corelog_storage::{
     AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner, ReadRequest,
-    TimestampTarget, TruncateError,
+    StorageError, TimestampTarget, TruncateError,
 };
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
@@ -23,6 +24,8 @@ use super::world::World;
 pub(super) const TOPIC: TopicId = TopicId([1; 16]);
 /// The metadata has this node lead partition 0 and follow partition 2. Partition 1 is assigned to another broker.
 pub(super) const PARTITIONS: usize = 3;
+/// The size of a disk that is not full.
+pub(super) const CAPACITY: u64 = 2 << 40;
 
 pub(super) fn parse(bytes: &[u8]) -> RecordBatch<'_> {
     RecordBatch::split_from(bytes).unwrap().0
@@ -46,6 +49,11 @@ pub(super) fn build(base: i64, epoch: LeaderEpoch, timestamp: i64, size: usize, 
     builder.build()
 }
 
+fn written_bytes(step: &Step) -> usize {
+    let Step::Write { data, .. } = step else { return 0 };
+    data.iter().map(|piece| piece.len()).sum()
+}
+
 /// The log store of a single shard and its disk.
 pub(super) struct Store {
     pub(super) logs: LogStore,
@@ -58,6 +66,11 @@ pub(super) struct Store {
     pub(super) corrupt: Vec<PartitionId>,
     /// Caps the high watermark of every partition.
     pub(super) committed: Offset,
+    /// The settings of the next start.
+    pub(super) config: BrokerConfig,
+    pub(super) recovery_events: BTreeSet<RecoveryEvent>,
+    /// Total size of the writes since recovery.
+    pub(super) written_bytes: usize,
 }
 
 impl Store {
@@ -90,7 +103,21 @@ impl Store {
 
     /// Like [`Self::new`], but partition 0 can have a follower.
     pub(super) fn create(seed: u64, segment_bytes: u64, is_replicated: bool) -> Self {
-        let mut world = World::new(Self::config(), seed, 0);
+        Self::with_config(Self::config(), seed, segment_bytes, is_replicated)
+    }
+
+    /// Like [`Self::new`], with direct placement. The seed also selects the memory budget and the `syncfs` threshold.
+    pub(super) fn placing(seed: u64, segment_bytes: u64) -> Self {
+        let mut random = Random::new(seed);
+        let mut config = Self::config();
+        config.syncfs_partitions_min = *random.one_of(&[1, 1_000]);
+        config.memory = MemoryBudget::from_total(*random.one_of(&[1 << 20, 4 << 20]));
+        config.placement = PlacementPolicy::Always;
+        Self::with_config(config, seed, segment_bytes, false)
+    }
+
+    pub(super) fn with_config(config: BrokerConfig, seed: u64, segment_bytes: u64, is_replicated: bool) -> Self {
+        let mut world = World::new(config.clone(), seed, 0);
         let local = BrokerId(world.model.config.node_id);
         let other = BrokerId(77);
         let register = MetadataRecord::RegisterBroker {
@@ -113,21 +140,56 @@ impl Store {
             MetadataRecord::TopicConfig { topic_id: TOPIC, key, value },
         ]);
         world.node.run_until_idle();
-        Self::start(world.node.disk.kill(seed), world.node.now)
+        Self::open(world.node.disk.kill(seed), config, &Self::options(world.node.now, 1)).unwrap()
     }
 
-    pub(super) fn start(mut disk: FaultDisk, now: Now) -> Self {
-        let mut logs = recover(&mut disk, Self::config(), &Self::options(now, 1)).unwrap().0.logs.remove(0).1;
-        let config = logs.iter().next().unwrap().config().clone();
+    pub(super) fn start(disk: FaultDisk, now: Now) -> Self {
+        Self::open(disk, Self::config(), &Self::options(now, 1)).unwrap()
+    }
+
+    /// Recovers a store with the same settings from `disk`, which gets free space.
+    pub(super) fn reopen(&self, mut disk: FaultDisk) -> Result<Self, StartError> {
+        disk.set_capacity(CAPACITY);
+        Self::open(disk, self.config.clone(), &Self::options(self.now, 1))
+    }
+
+    pub(super) fn reopen_accepting_loss(&self, disk: FaultDisk) -> Self {
+        let options = StartOptions { accept_loss: true, ..Self::options(self.now, 1) };
+        Self::open(disk, self.config.clone(), &options).unwrap()
+    }
+
+    fn open(mut disk: FaultDisk, config: BrokerConfig, options: &StartOptions) -> Result<Self, StartError> {
+        let (mut node, report) = recover(&mut disk, config.clone(), options)?;
+        let mut logs = node.logs.remove(0).1;
+        let topic_config = logs.iter().next().unwrap().config().clone();
         if logs.find(TOPIC, 1).is_none() {
-            logs.create(TOPIC, "t", 1, LeaderEpoch(0), config);
+            logs.create(TOPIC, "t", 1, LeaderEpoch(0), topic_config);
         }
         // The scripts raise leader epochs without the metadata.
         for (id, epoch) in logs.iter().filter_map(|log| Some((log.id(), log.epochs().latest()?))).collect::<Vec<_>>() {
             logs.set_leader_epoch(id, epoch.max(logs.leader_epoch(id)));
         }
         let (actions, reads, truncated, lookups, corrupt) = Default::default();
-        Self { logs, disk, now, actions, reads, truncated, lookups, corrupt, committed: Offset::MAX }
+        Ok(Self {
+            logs,
+            disk,
+            now: options.now,
+            actions,
+            reads,
+            truncated,
+            lookups,
+            corrupt,
+            committed: Offset::MAX,
+            config,
+            recovery_events: report.events,
+            written_bytes: 0,
+        })
+    }
+
+    /// Returns coverage labels for the placed runs that recovery has found.
+    pub(super) fn placement_coverage(&self) -> impl Iterator<Item = &'static str> {
+        let labels = [(RecoveryEvent::PlacedRecords, "placed run"), (RecoveryEvent::TornPlacement, "torn run")];
+        labels.into_iter().filter(|(event, _)| self.recovery_events.contains(event)).map(|(_, label)| label)
     }
 
     /// Returns the store after a power loss or kill, and sometimes an interrupted recovery or a change of the shard count.
@@ -135,15 +197,16 @@ impl Store {
         let mut random = Random::new(seed);
         let now = self.now;
         let mut disk = if random.chance(75) { self.disk.restart(seed) } else { self.disk.kill(seed) };
+        disk.set_capacity(CAPACITY);
         if random.chance(30) {
             let options = Self::options(now, 1 + random.below(2) as u32);
             let mut recovered = disk.clone();
-            recover(&mut recovered, Self::config(), &options).unwrap();
+            recover(&mut recovered, self.config.clone(), &options).unwrap();
             disk.cut_at(random.below(recovered.boundaries() as usize * 3 / 2) as u64);
-            drop(recover(&mut disk, Self::config(), &options));
+            drop(recover(&mut disk, self.config.clone(), &options));
             disk = disk.restart(seed);
         }
-        Self::start(disk, now)
+        self.reopen(disk).unwrap()
     }
 
     pub(super) fn id(&self, index: usize) -> PartitionId {
@@ -152,15 +215,24 @@ impl Store {
 
     /// Polls the store and completes one disk step. Returns `false` if there was none.
     pub(super) fn step(&mut self) -> bool {
+        self.try_step().unwrap()
+    }
+
+    /// Like [`Self::step`], but returns a fatal error.
+    pub(super) fn try_step(&mut self) -> Result<bool, StorageError> {
         self.logs.advance_watermarks(self.now, &mut self.actions);
         self.apply_committed();
         self.logs.poll(self.now, &mut self.actions);
         let events = self.logs.take_events();
         for action in self.actions.drain(..) {
             match action {
-                Action::Io { op, steps } => self.disk.submit(op, steps),
+                Action::Io { op, steps } => {
+                    self.written_bytes += steps.iter().map(written_bytes).sum::<usize>();
+                    self.disk.submit(op, steps);
+                }
                 Action::Log { level: LogLevel::Error | LogLevel::Warn, message } => {
-                    assert!(message.contains("errno 28") || !events.corrupt.is_empty(), "{message}")
+                    let is_injected = message.contains("errno 28") || message.contains("errno 24");
+                    assert!(is_injected || !events.corrupt.is_empty(), "{message}")
                 }
                 _ => {}
             }
@@ -170,11 +242,11 @@ impl Store {
         self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
         self.truncated.extend(events.truncated);
         match self.disk.advance() {
-            Advance::Idle | Advance::PowerOff => return false,
+            Advance::Idle | Advance::PowerOff => return Ok(false),
             Advance::Stepped => {}
-            Advance::Done(op, result) => self.logs.handle_completion(self.now, op, result, &mut self.actions).unwrap(),
+            Advance::Done(op, result) => self.logs.handle_completion(self.now, op, result, &mut self.actions)?,
         }
-        true
+        Ok(true)
     }
 
     /// Keeps retention and compaction below [`Self::committed`], as the replica layer does.

@@ -106,6 +106,8 @@ struct Script {
     states: Vec<(Option<AckPoint>, Model)>,
     /// One in this many I/O boundaries is checked.
     stride: usize,
+    /// Upper bound on the size of a record.
+    size_max: usize,
     coverage: BTreeSet<&'static str>,
 }
 
@@ -177,7 +179,9 @@ impl Script {
         self.states.drain(..self.states.iter().rposition(is_reached).unwrap());
         let seed = self.random.next_u64();
         if moved && seed.is_multiple_of(self.stride as u64) {
-            self.verify(&mut self.store.crash(seed), self.store.committed);
+            let mut store = self.store.crash(seed);
+            self.coverage.extend(store.placement_coverage());
+            self.verify(&mut store, self.store.committed);
         }
         moved
     }
@@ -235,7 +239,7 @@ impl Script {
                 store.logs.set_replicated_end(id, store.committed);
                 return store.logs.set_high_watermark_hint(id, store.committed);
             }
-            _ if !store.logs.has_capacity(4_000) => return,
+            _ if !store.logs.has_capacity(self.size_max + 1_000) => return,
             choice => {
                 // Producer 0 rarely ends its transactions, so that they span segments.
                 let producer = random.below(5) as i64;
@@ -245,7 +249,7 @@ impl Script {
                         Entry::Record { producer: random.chance(85).then_some(producer), key: random.below(25) as i64 }
                     }
                 };
-                let bytes = encode(entry, model.end(), epoch, store.now.wall_ms, random.below(3_000));
+                let bytes = encode(entry, model.end(), epoch, store.now.wall_ms, random.below(self.size_max));
                 model.entries.push(entry);
                 model.leader_epochs.push(epoch.0);
                 Some(store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap().ack)
@@ -254,14 +258,19 @@ impl Script {
         states.push((ack, model));
     }
 
-    fn run(seed: u64, stride: usize) -> BTreeSet<&'static str> {
+    fn run(seed: u64, stride: usize, is_placing: bool) -> BTreeSet<&'static str> {
         println!("CORELOG_SEED={seed}");
         let mode = [Mode::Unclean, Mode::Replicated, Mode::Compacted][seed as usize % 3];
-        let mut store = Store::new(seed, if mode != Mode::Compacted && seed % 2 == 1 { 128 << 10 } else { 16 << 10 });
+        let segment_bytes = if mode != Mode::Compacted && seed % 2 == 1 { 128 << 10 } else { 16 << 10 };
+        let (mut store, size_max) = match is_placing {
+            true => (Store::placing(seed, 6 * segment_bytes), 18_000),
+            false => (Store::new(seed, segment_bytes), 3_000),
+        };
         store.committed = if mode == Mode::Unclean { Offset::MAX } else { Offset(0) };
         let id = store.id(0);
         let states = vec![(Some(AckPoint::NOW), Model::default())];
-        let mut script = Self { store, id, mode, random: Random::new(seed), states, stride, coverage: BTreeSet::new() };
+        let mut script =
+            Self { store, id, mode, random: Random::new(seed), states, stride, size_max, coverage: BTreeSet::new() };
         script.resume(script.store.crash(0));
         for number in 1..=600 {
             script.request();
@@ -320,8 +329,19 @@ fn scripts_survive_power_loss() {
     let (count, stride) =
         env_number("CORELOG_SEEDS").map_or((by_tier(3, 9, 30), by_tier(97, 23, 7)), |count| (count, 1));
     if let Some(seed) = env_number("CORELOG_SEED") {
-        return drop(Script::run(seed, stride));
+        return drop(Script::run(seed, stride, false));
     }
-    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride)).collect();
+    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, false)).collect();
     assert!(count < 3 || coverage.len() == 3, "{coverage:?}");
+}
+
+#[test]
+fn scripts_with_placement_survive_power_loss() {
+    let (count, stride) =
+        env_number("CORELOG_SEEDS").map_or((by_tier(1, 3, 30), by_tier(61, 23, 7)), |count| (count, 1));
+    if let Some(seed) = env_number("CORELOG_SEED") {
+        return drop(Script::run(seed, stride, true));
+    }
+    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, true)).collect();
+    assert!(coverage.contains("placed run") && (count < 3 || coverage.len() == 5), "{coverage:?}");
 }

@@ -92,6 +92,8 @@ struct Script {
     ids: [PartitionId; PARTITIONS],
     /// One in this many I/O boundaries is checked.
     stride: usize,
+    /// Upper bound on the size of a record.
+    size_max: usize,
     coverage: BTreeSet<&'static str>,
 }
 
@@ -112,6 +114,7 @@ impl Script {
         let seed = self.random.next_u64();
         if moved && seed.is_multiple_of(self.stride as u64) {
             let mut store = self.store.crash(seed);
+            self.coverage.extend(store.placement_coverage());
             (0..PARTITIONS).for_each(|index| drop(store.verify(index, &self.states[index])));
         }
         moved
@@ -174,7 +177,7 @@ impl Script {
                 ack = Some(point);
             }
             14..24 => return drop(store.begin_read(id, Offset(offset))),
-            _ if !store.logs.has_capacity(8_000) => return,
+            _ if !store.logs.has_capacity(2 * self.size_max + 2_000) => return,
             choice => {
                 let base = model.end
                     + match choice {
@@ -187,7 +190,7 @@ impl Script {
                     states.push((None, Model { end: base, ..model.clone() }));
                 }
                 let producer = random.chance(60).then(|| random.below(4) as i64);
-                let bytes = build(base, epoch, store.now.wall_ms + number, random.below(3_000), producer);
+                let bytes = build(base, epoch, store.now.wall_ms + number, random.below(self.size_max), producer);
                 store.logs.reconfigure(id, config);
                 store.logs.set_high_watermark_hint(id, durable_end);
                 ack = Some(store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap().ack);
@@ -213,12 +216,16 @@ impl Script {
         self.states[index].push((None, Model { assigned_at, ..Model::default() }));
     }
 
-    fn run(seed: u64, stride: usize) -> BTreeSet<&'static str> {
+    fn run(seed: u64, stride: usize, is_placing: bool) -> BTreeSet<&'static str> {
         println!("CORELOG_SEED={seed}");
-        let store = Store::new(seed, [16 << 10, 1 << 20][seed as usize % 2]);
+        let (store, size_max) = match is_placing {
+            true => (Store::placing(seed, [64 << 10, 1 << 20][seed as usize % 2]), 14_000),
+            false => (Store::new(seed, [16 << 10, 1 << 20][seed as usize % 2]), 3_000),
+        };
         let ids = std::array::from_fn(|index| store.id(index));
         let states = std::array::from_fn(|_| vec![(Some(AckPoint::NOW), Model::default())]);
-        let mut script = Self { store, random: Random::new(seed), states, ids, stride, coverage: BTreeSet::new() };
+        let mut script =
+            Self { store, random: Random::new(seed), states, ids, stride, size_max, coverage: BTreeSet::new() };
         for number in 1..=500 {
             let index = script.random.below(PARTITIONS);
             script.request(index, number);
@@ -251,10 +258,21 @@ fn scripts_survive_power_loss() {
     let (count, stride) =
         env_number("CORELOG_SEEDS").map_or((by_tier(4, 8, 32), by_tier(97, 23, 7)), |count| (count, 1));
     if let Some(seed) = env_number("CORELOG_SEED") {
-        return drop(Script::run(seed, stride));
+        return drop(Script::run(seed, stride, false));
     }
-    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride)).collect();
+    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, false)).collect();
     assert!(count < 4 || coverage.len() == 6, "{coverage:?}");
+}
+
+#[test]
+fn scripts_with_placement_survive_power_loss() {
+    let (count, stride) =
+        env_number("CORELOG_SEEDS").map_or((by_tier(2, 4, 32), by_tier(61, 23, 7)), |count| (count, 1));
+    if let Some(seed) = env_number("CORELOG_SEED") {
+        return drop(Script::run(seed, stride, true));
+    }
+    let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, true)).collect();
+    assert!(coverage.contains("placed run") && (count < 4 || coverage.len() == 8), "{coverage:?}");
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub(crate) struct Coverage {
     pub(crate) checkpoints: u64,
     pub(crate) snapshots: u64,
     pub(crate) carried: usize,
+    pub(crate) direct_runs: usize,
+    pub(crate) buffered_runs: usize,
     pub(crate) closing_commits: usize,
     pub(crate) log_starts: usize,
     pub(crate) segments: usize,
@@ -348,6 +350,10 @@ impl World {
                     match part {
                         Part::Entry(_, header) if header.kind == EntryKind::CarriedRecords => carried += 1,
                         Part::Entry(_, header) if header.kind == EntryKind::LogStart => log_starts += 1,
+                        Part::Entry(_, header) if header.kind == EntryKind::Reference => match header.level {
+                            Durability::Fsync => self.coverage.direct_runs += 1,
+                            Durability::Write | Durability::Memory => self.coverage.buffered_runs += 1,
+                        },
                         Part::Commit(_, header) if header.flags != 0 => self.coverage.closing_commits += 1,
                         _ => {}
                     }
