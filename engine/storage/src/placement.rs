@@ -398,8 +398,8 @@ impl PlacementFile {
                 return NextStep::Submit(FileJob::Sync, vec![Step::Sync { file }]);
             }
 
-            // An idle segment may not be sealed for days.
-            let len = log.active().len.next_multiple_of(cx.io.block as u64);
+            // An idle segment may not be sealed for days. The length is exact, since shutdown may already have set it.
+            let len = log.active().len;
             if self.idle_sweeps > IDLE_SWEEPS_MAX && log.active().base_offset == segment && len < self.allocated {
                 if log.busy {
                     return NextStep::Wait;
