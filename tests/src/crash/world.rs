@@ -19,6 +19,9 @@ use crate::sim::random::Random;
 const CORES_MAX: usize = 3;
 const CHECKS_PER_FULL_READ: usize = 20;
 const SYNCFS_THRESHOLD: &str = "corelog.syncfs.partitions.min";
+const PLACEMENT: &str = "corelog.direct.placement";
+/// The segment size of the producers' topic. Only the runs after a segment's first one can be placed.
+const TOPIC_SEGMENT_BYTES: &str = "131072";
 
 /// Returns options with a journal and segments small enough to roll constantly.
 #[must_use]
@@ -45,6 +48,7 @@ fn sized(journal_bytes: u32, files: u32, message_bytes: u32, segment_bytes: u32)
         .set("log.segment.bytes", &segment_bytes.to_string())
         .set("log.cleaner.backoff.ms", "20")
         .set(SYNCFS_THRESHOLD, "3")
+        .set(PLACEMENT, "always")
         .set("offsets.topic.num.partitions", "2")
 }
 
@@ -71,7 +75,8 @@ impl World {
     #[must_use]
     pub fn new(broker: Broker, seed: u64) -> Self {
         let mut client = Client::connect(broker.address()).expect("connect");
-        assert!(client.create_topic(TOPIC, index(PARTITIONS)).expect("response").is_none());
+        let settings = [("segment.bytes", TOPIC_SEGMENT_BYTES)];
+        assert!(client.create_topic_with(TOPIC, index(PARTITIONS), &settings).expect("response").is_none());
         let id = client.producer_id().expect("a producer id");
         Self {
             invariants: Invariants::new(&mut client),
@@ -233,7 +238,7 @@ impl World {
 
     /// Checks the broker's state before and after retrying unacknowledged batches. Periodically rereads the whole log.
     ///
-    /// Also picks whether the next run's write-back mostly uses `syncfs` or syncs each file and directory.
+    /// Also picks whether the next run places records directly, and whether its write-back mostly uses `syncfs`.
     ///
     /// # Panics
     /// If an invariant is violated.
@@ -250,7 +255,8 @@ impl World {
             self.check_all(&mut client);
         }
         let threshold = *self.random.one_of(&["3", "1000"]);
-        self.broker.change_options(|options| options.set(SYNCFS_THRESHOLD, threshold));
+        let placement = *self.random.one_of(&["always", "always", "never"]);
+        self.broker.change_options(|options| options.set(SYNCFS_THRESHOLD, threshold).set(PLACEMENT, placement));
     }
 
     /// Restarts the broker cleanly, checks everything and returns the record count.

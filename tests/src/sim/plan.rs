@@ -8,6 +8,7 @@ mod compaction;
 mod consumer_groups;
 mod fault_free;
 mod minority;
+mod placement;
 mod producers;
 mod queues;
 mod scenarios;
@@ -337,6 +338,7 @@ impl Plan {
             .with_some_consumer_protocol()
             .with_optional_acls()
             .with_some_epoch_producers()
+            .with_some_placement()
     }
 
     fn without_transactions(seed: u64) -> Self {

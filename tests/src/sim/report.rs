@@ -167,7 +167,12 @@ fn required_of_cluster(seeds: u64) -> Vec<String> {
         labels.extend(Fault::KINDS.into_iter().filter(|label| label.starts_with("fault")));
         labels.extend([CORRUPTION_FOUND, FOLLOWER_SPLICED]);
     }
-    labels.into_iter().map(str::to_owned).collect()
+
+    let mut labels: Vec<_> = labels.into_iter().map(str::to_owned).collect();
+    if seeds >= CLUSTER_COVERAGE_SEEDS {
+        labels.push(format!("recovery: {}", RecoveryEvent::PlacedRecords));
+    }
+    labels
 }
 
 /// Returns the faults, backpressure states and recovery events that `seeds` standalone plans must reach.

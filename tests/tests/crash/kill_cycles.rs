@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use corelog_tests::crash::mounts;
 use corelog_tests::crash::world::{self, World};
-use corelog_tests::harness::broker::Options;
+use corelog_tests::harness::broker::{Options, shard_metrics};
 use corelog_tests::harness::{by_tier, env_number};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
@@ -43,6 +43,29 @@ fn kills_with_a_small_journal() {
 #[test]
 fn kills_without_io_uring() {
     corelog_harness::without_io_uring(|| run(world::tiny(), 3));
+}
+
+/// Shows that the load of the crash tests is placed, with both backends.
+#[test]
+fn kills_after_direct_placement() {
+    let run = || {
+        let mut world = World::new(world::tiny().metrics().start(), 6);
+        let mut clients = world.clients().unwrap();
+        let has_placed = |line: &str| line.starts_with("corelog_shard_placed_bytes") && !line.ends_with(" 0");
+        while !shard_metrics(world.broker.metrics()).unwrap().lines().any(has_placed) {
+            assert!(world.acknowledged() < 100_000, "no records were placed");
+            world.load(&mut clients, 60).unwrap();
+        }
+        println!("placed after {} records", world.acknowledged());
+
+        world.broker.kill();
+        world.drain_after_crash(&mut clients);
+        world.restart();
+        world.check();
+        world.finish();
+    };
+    run();
+    corelog_harness::without_io_uring(run);
 }
 
 /// ramfs has no `O_DIRECT` or `fallocate`, and reports a size of zero.

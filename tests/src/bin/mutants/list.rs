@@ -7,6 +7,7 @@ mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
+mod placement;
 mod producers;
 mod queues;
 mod reads;
@@ -30,9 +31,11 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 14] = [
+const LISTS: [(&[Mutant], &[&str]); 16] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
+    (placement::MUTANTS, &["--scenario", "standalone-placement"]),
+    (placement::CLUSTER_MUTANTS, &["--cluster", "--scenario", "placement"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),

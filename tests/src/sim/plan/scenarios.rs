@@ -55,6 +55,10 @@ pub enum Scenario {
     Import,
     /// The imports of a migration into one node with random faults
     StandaloneImport,
+    /// Direct placement of large bursts, on a cluster with random faults
+    Placement,
+    /// Direct placement of large bursts, on one node with random faults
+    StandalonePlacement,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -87,7 +91,9 @@ impl Scenario {
             | Self::Queues
             | Self::StandaloneQueues
             | Self::Import
-            | Self::StandaloneImport => return None,
+            | Self::StandaloneImport
+            | Self::Placement
+            | Self::StandalonePlacement => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -154,6 +160,9 @@ impl Plan {
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 Scenario::Import | Scenario::StandaloneImport => {
                     Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
+                }
+                Scenario::Placement | Scenario::StandalonePlacement => {
+                    Self::dense(seed, scenario == Scenario::Placement, Target::Leader, Self::configure_placement)
                 }
                 _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
             };

@@ -8,11 +8,15 @@ use corelog_shard::recovery::{StartOptions, start};
 use corelog_shard::shard::Shard;
 
 use super::super::disk::FaultDisk;
+use super::super::plan::Scenario;
 use super::faults::opens;
 use super::{SimEvent, World};
 
 /// Mean number of iterations between random probes.
 const ITERATIONS_PER_PROBE: usize = 1_500;
+
+/// The same for the placement scenario, whose commits consist of several writes.
+const ITERATIONS_PER_PLACEMENT_PROBE: usize = 100;
 
 /// Maximum delay between the start of a rare operation and its probe.
 const PROBE_US_MAX: usize = 2_000;
@@ -26,7 +30,9 @@ const KILL_FIRST_PERCENT: u32 = 25;
 impl World {
     /// Probes with a small probability.
     pub(super) fn probe_sometimes(&mut self, node: usize) {
-        if self.random.below(ITERATIONS_PER_PROBE) == 0 {
+        let is_placing = self.plan.scenario == Some(Scenario::StandalonePlacement);
+        let iterations = if is_placing { ITERATIONS_PER_PLACEMENT_PROBE } else { ITERATIONS_PER_PROBE };
+        if self.random.below(iterations) == 0 {
             self.probe_if_busy(node);
         }
     }

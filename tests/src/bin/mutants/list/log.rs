@@ -18,8 +18,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "segment-not-synced",
         breaks: "a checkpoint covers unsynced segment data",
         file: STEPS,
-        original: "steps.push(Step::Write { file, offset: plan.from, data, durable });",
-        mutated: "steps.push(Step::Write { file, offset: plan.from, data, durable: durable && !MUTANT });",
+        original: "steps.push(Step::Write { file, offset: range.start, data, durable });",
+        mutated: "steps.push(Step::Write { file, offset: range.start, data, durable: durable && !MUTANT });",
     },
     Mutant {
         name: "segment-name-not-synced",

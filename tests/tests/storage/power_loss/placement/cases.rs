@@ -241,8 +241,8 @@ fn failed_sync_of_buffered_runs_is_not_retried() {
 
 /// Returns a store whose journal has references of both modes, and a log end entry that voids offsets 3 and 4 of partition 0.
 fn write_fixture() -> Store {
-    let config = placing_config(256 << 10, 16 << 20);
-    let mut store = Store::with_config(config, 0, 64 << 10, false);
+    let config = placing_config(96 << 10, 16 << 20);
+    let mut store = Store::with_config(config, 0, 48 << 10, false);
     store.set_durability(0, Durability::Write);
     for count in [1, 1, 1, 2] {
         store.commit(0, count);

@@ -1,0 +1,103 @@
+//! Direct placement: an addition to random plans, and dense plans in which most records are placed.
+
+use std::time::Duration;
+
+use corelog_base::config::{MemoryBudget, PlacementPolicy};
+use corelog_client::producer::ProducerConfig;
+
+use super::super::random::Random;
+use super::super::workload::{Operation, ProducerPlan, TopicSpec};
+use super::cluster::topic;
+use super::{ClientPlan, Plan};
+
+/// The first run of a segment is journaled, so a segment must have room for several.
+const SEGMENT_BYTES: &str = "98304";
+
+/// The memory budget that holds about as many of these segments as that of other plans holds of theirs.
+const MEMORY_BYTES: u64 = 4 << 20;
+
+/// With slower checkpoints or segments, a follower could not keep up with the bursts.
+const SLOWDOWN_MAX: u64 = 100;
+
+impl Plan {
+    /// Enables placement in two thirds of the plans. Half of those get a topic with bursts that are long enough for it.
+    pub(super) fn with_some_placement(mut self) -> Self {
+        if self.seed % 3 == 2 {
+            return self;
+        }
+        let mut random = Random::for_stream(self.seed, 0x91ac);
+        self.enable_placement(&mut random);
+
+        if self.seed % 3 == 1 {
+            let durability = *random.one_of(&["fsync", "fsync", "write"]);
+            let interval = Duration::from_millis(if self.is_cluster() { 400 } else { 1_500 });
+            let clients = self.add_bulk_topic("bulk", &[("corelog.durability", durability)], interval);
+            let first = self.clients.len() + self.faults.len();
+            self.clients.extend((first..).zip(clients));
+        }
+        self
+    }
+
+    /// Adds the topics and settings of a dense plan, and returns its clients.
+    pub(super) fn configure_placement(&mut self, random: &mut Random) -> Vec<ClientPlan> {
+        self.enable_placement(random);
+        let weak = ("corelog.durability", *random.one_of(&["write", "write", "memory"]));
+        let any = *random.one_of(&[weak, ("corelog.durability", "fsync")]);
+        let (name, configs) = *random.one_of(&[
+            ("short", [any, ("retention.bytes", "20000")]),
+            ("trimmed", [any, ("cleanup.policy", "delete")]),
+            ("keyed", [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.1")]),
+        ]);
+
+        let interval = Duration::from_millis(if self.is_cluster() { 150 } else { 80 });
+        let mut clients = self.add_bulk_topic("plain", &[], interval);
+        clients.extend(self.add_bulk_topic("weak", &[weak], 2 * interval));
+        clients.extend(self.add_bulk_topic(name, &configs, interval));
+        if name == "trimmed" {
+            clients.push(match self.is_cluster() {
+                true => ClientPlan::Operator(vec![Operation::DeleteRecords], None, interval),
+                false => ClientPlan::Admin(interval, Some((name.to_owned(), 1))),
+            });
+        }
+        clients
+    }
+
+    fn enable_placement(&mut self, random: &mut Random) {
+        for node in &mut self.nodes {
+            node.config.placement = PlacementPolicy::Always;
+            node.config.placement_files_max = *random.one_of(&[3, 128, 128]);
+        }
+    }
+
+    /// Adds a topic with one partition. Returns a producer whose bursts have up to about 30 kB, and a reader.
+    fn add_bulk_topic(&mut self, name: &str, configs: &[(&str, &str)], interval: Duration) -> Vec<ClientPlan> {
+        for node in &mut self.nodes {
+            node.config.memory = MemoryBudget::from_total(MEMORY_BYTES);
+            node.disk_slowdown.1 = node.disk_slowdown.1.min(SLOWDOWN_MAX);
+        }
+
+        let mut topic = TopicSpec { replication_factor: self.is_cluster().then_some(3), ..topic(name, 1, configs) };
+        topic.configs.retain(|(key, _)| !key.starts_with("segment."));
+        topic.configs.push(("segment.bytes".to_owned(), SEGMENT_BYTES.to_owned()));
+
+        // A fragmented batch is never placed.
+        let batch_bytes = (self.nodes[0].config.journal.file_bytes as usize / 5).min(12_000);
+        let config = ProducerConfig {
+            linger: Duration::ZERO,
+            batch_bytes,
+            buffer_bytes: 100_000,
+            idempotent: true,
+            ..ProducerConfig::default()
+        };
+        let plan = ProducerPlan {
+            topic: name.to_owned(),
+            interval,
+            burst: 20..200,
+            keys: if topic.rules.is_compacted { 20 } else { 0 },
+            is_idempotent: true,
+            is_committed_on_ack: true,
+        };
+        self.topics.push(topic);
+        vec![ClientPlan::Producer(plan, config), ClientPlan::Reader(name.to_owned())]
+    }
+}
