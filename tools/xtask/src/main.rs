@@ -15,7 +15,7 @@ const USAGE: &str = "\
 usage: cargo xtask TASK [--help | ARGUMENT...]
 
   test       run a test tier; the same as tests/run
-  versus     compare one Corelog node with Apache Kafka
+  versus     compare Corelog with Apache Kafka and an earlier build
   curves     plot the CPU cost per record of Corelog and Kafka
   migration  compare `corelog migrate` with MirrorMaker 2
   tuned      build a profile-guided binary for this machine";

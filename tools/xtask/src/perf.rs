@@ -1,6 +1,8 @@
 //! Benchmarks that need several brokers or builds. `corelog bench` does the measuring; see `perf/README.md`.
 
 pub(crate) mod curves;
+mod device;
+mod keyed;
 mod launcher;
 mod medians;
 pub(crate) mod migration;

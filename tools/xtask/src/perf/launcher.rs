@@ -17,7 +17,12 @@ use crate::process::{self, CpuTime, Process, TemporaryDirectory};
 use crate::workspace::{Workspace, read_log, recreate_directory, variable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Short, because start-up times are measured.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const WAIT_LIMIT: Duration = Duration::from_secs(600);
+
+/// Kafka's own default. That of `kafka.sh` is a small size for tests.
+pub(super) const KAFKA_SEGMENT_BYTES: &str = "1073741824";
 
 /// Makes Corelog choose a free port, which it names in its `ready` line.
 pub(super) const ANY_PORT: [&str; 2] = ["--listen", "127.0.0.1:0"];
@@ -29,18 +34,6 @@ pub(super) struct Launcher<'a> {
     /// The directory of the logs and results, which is kept.
     pub(super) output: PathBuf,
     work: TemporaryDirectory,
-}
-
-/// The settings of a single Kafka node that differ between benchmarks.
-pub(super) struct KafkaSettings<'a> {
-    /// A CPU list for taskset(1).
-    pub(super) cores: Option<&'a str>,
-    /// The argument of `-Xmx`.
-    pub(super) heap: &'a str,
-    /// The port of the plaintext listener.
-    pub(super) port: u16,
-    /// Lines of `server.properties`, which must define the listeners and the controller quorum.
-    pub(super) properties: &'a str,
 }
 
 impl<'a> Launcher<'a> {
@@ -119,38 +112,50 @@ impl<'a> Launcher<'a> {
 
         let server = self.spawn(name, &mut command)?;
         let address = server.wait_until_ready()?;
-        Ok(Broker { pid: server.process.id(), address, server, directory })
+        Ok(Broker { pid: server.process.id(), address, server, _directory: directory })
     }
 
-    /// Starts Kafka with an empty data directory, and waits until it is ready. Downloads it if necessary.
-    pub(super) fn start_kafka(&self, name: &str, settings: &KafkaSettings<'_>) -> Result<Broker> {
-        let directory = TemporaryDirectory::create(self.work().join(name))?;
-        let properties = directory.path().join("settings");
-        fs::write(&properties, settings.properties)?;
-
-        let mut command = self.command("tests/clients/kafka.sh", settings.cores);
-        command.arg(settings.port.to_string()).arg(directory.path());
-        command.env("KAFKA_PROPERTIES", properties).env("KAFKA_HEAP", settings.heap);
-        // The script's default is a small size for tests. This is Kafka's own default.
-        command.env("KAFKA_SEGMENT_BYTES", "1073741824");
-
-        let server = self.spawn(name, &mut command)?;
-        let address = server.wait_until_ready()?;
-
-        let script = server.process.id().to_string();
-        let java = process::output(self.workspace.command("pgrep").args(["-P", &script, "java"]))?;
-        let pid = java.trim().parse().map_err(|_| Error::Message(format!("not one Java process: {java}")))?;
-        Ok(Broker { pid: Pid::from_raw(pid), address, server, directory })
-    }
-
-    /// Starts Kafka with one plaintext listener on a free port.
+    /// Starts Kafka with an empty data directory on a free port, and waits until it is ready. Downloads it if necessary.
     pub(super) fn start_plaintext_kafka(&self, name: &str, cores: Option<&str>, heap: &str) -> Result<Broker> {
         let [port, controller] = free_ports()?;
+        let directory = TemporaryDirectory::create(self.work().join(name))?;
+        let settings = directory.path().join("settings");
         let properties = format!(
             "listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
              controller.quorum.voters=1@127.0.0.1:{controller}\n"
         );
-        self.start_kafka(name, &KafkaSettings { cores, heap, port, properties: &properties })
+        fs::write(&settings, properties)?;
+
+        let mut command = self.command("tests/clients/kafka.sh", cores);
+        command.arg(port.to_string()).arg(directory.path());
+        command.env("KAFKA_PROPERTIES", settings).env("KAFKA_HEAP", heap);
+        command.env("KAFKA_SEGMENT_BYTES", KAFKA_SEGMENT_BYTES);
+
+        let server = self.spawn(name, &mut command)?;
+        let address = server.wait_until_ready()?;
+        Ok(Broker { pid: server.java_child()?, address, server, _directory: directory })
+    }
+
+    /// Runs `corelog topic ARGUMENTS` for the broker at `address`. The arguments are split at spaces.
+    pub(super) fn topic(&self, arguments: &str, address: &str) -> Result<String> {
+        let log_path = self.output.join("topic.log");
+        let mut command = self.workspace.command(&self.corelog);
+        command.arg("topic").args(arguments.split(' ')).args(["--bootstrap", address]);
+
+        process::output(command.stderr(File::create(&log_path)?))
+            .map_err(|error| Error::Message(format!("{error}: {}", read_log(&log_path).unwrap_or_default())))
+    }
+
+    /// Returns the sum of a topic's end offsets. Fails if one is unavailable.
+    pub(super) fn count_offsets(&self, topic: &str, address: &str) -> Result<u64> {
+        const NEXT_OFFSET_COLUMN: usize = 7;
+
+        let mut sum = 0;
+        for line in self.topic(&format!("describe {topic}"), address)?.lines() {
+            let offset = line.split('\t').nth(NEXT_OFFSET_COLUMN).and_then(|offset| offset.parse::<u64>().ok());
+            sum += offset.ok_or_else(|| Error::Message(format!("no end offset: {line}")))?;
+        }
+        Ok(sum)
     }
 
     /// Writes all dirty pages, which would otherwise be written during the next measurement.
@@ -167,24 +172,59 @@ pub(super) struct Server {
 
 impl Server {
     /// Polls until there is a value. Fails with the end of the log if the server exits first, or after [`WAIT_LIMIT`].
-    pub(super) fn wait_for<T>(&self, mut poll: impl FnMut() -> Option<T>) -> Result<T> {
+    pub(super) fn wait_for<T>(&self, poll: impl FnMut() -> Option<T>) -> Result<T> {
+        self.poll_every(POLL_INTERVAL, poll)
+    }
+
+    fn poll_every<T>(&self, interval: Duration, mut poll: impl FnMut() -> Option<T>) -> Result<T> {
         let deadline = Instant::now() + WAIT_LIMIT;
         loop {
             if let Some(value) = poll() {
                 return Ok(value);
             }
-            if !self.process.is_running() {
-                return Err(self.failure("exited"));
-            }
+            self.require_running()?;
             if Instant::now() >= deadline {
                 return Err(self.failure("timed out"));
             }
-            thread::sleep(POLL_INTERVAL);
+            thread::sleep(interval);
         }
     }
 
-    fn wait_until_ready(&self) -> Result<String> {
-        self.wait_for(|| Some(ready_address(&read_log(&self.log_path).ok()?)?.to_owned()))
+    /// Returns the address in the `ready` line.
+    pub(super) fn wait_until_ready(&self) -> Result<String> {
+        self.poll_every(READY_POLL_INTERVAL, || Some(ready_address(&read_log(&self.log_path).ok()?)?.to_owned()))
+    }
+
+    /// Waits for the process to exit with status 0, for at most [`WAIT_LIMIT`].
+    pub(super) fn wait_for_success(self) -> Result<()> {
+        let deadline = Instant::now() + WAIT_LIMIT;
+        while self.process.is_running() {
+            if Instant::now() >= deadline {
+                return Err(self.failure("timed out"));
+            }
+            thread::sleep(READY_POLL_INTERVAL);
+        }
+
+        let failure = self.failure("failed");
+        if self.process.wait()? == 0 { Ok(()) } else { Err(failure) }
+    }
+
+    pub(super) fn require_running(&self) -> Result<()> {
+        if self.process.is_running() { Ok(()) } else { Err(self.failure("exited")) }
+    }
+
+    pub(super) fn id(&self) -> Pid {
+        self.process.id()
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.process.signal(signal);
+    }
+
+    /// Returns the JVM that a script has started.
+    pub(super) fn java_child(&self) -> Result<Pid> {
+        let java = process::output(Command::new("pgrep").args(["-P", &self.id().to_string(), "java"]))?;
+        java.trim().parse().map(Pid::from_raw).map_err(|_| Error::Message(format!("not one Java process: {java}")))
     }
 
     fn failure(&self, reason: &str) -> Error {
@@ -206,18 +246,10 @@ pub(super) struct Broker {
     /// The process that does the work. For Kafka, that is a child of the script.
     pub(super) pid: Pid,
     server: Server,
-    directory: TemporaryDirectory,
+    _directory: TemporaryDirectory,
 }
 
 impl Broker {
-    pub(super) fn data_directory(&self) -> PathBuf {
-        self.directory.path().join("data")
-    }
-
-    pub(super) fn cpu_time(&self) -> Result<Duration> {
-        Ok(CpuTime::of(self.pid)?.own)
-    }
-
     /// Lets the broker exit normally, and waits for it.
     pub(super) fn shut_down(self) -> Result<()> {
         self.server.process.signal(Signal::SIGTERM);

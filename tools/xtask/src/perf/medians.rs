@@ -1,5 +1,7 @@
 //! Summarizes several runs of `corelog bench` as rows of a Markdown table.
 
+use std::fmt;
+
 use crate::error::{Error, Result};
 
 /// One value of one run.
@@ -9,6 +11,12 @@ pub(super) struct Sample {
     /// `GROUP: NAME`, such as `Acknowledged: records/s`.
     pub(super) metric: String,
     pub(super) value: f64,
+}
+
+impl fmt::Display for Sample {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.metric, format_number(self.value))
+    }
 }
 
 /// Parses the output of `corelog bench`, and keeps the metrics that contain one of the `patterns`. A pattern that ends
@@ -68,7 +76,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 }
 
 /// Formats a number with three significant digits, or from 100 as an integer with thousands separators.
-fn format_number(value: f64) -> String {
+pub(super) fn format_number(value: f64) -> String {
     if value >= 100.0 && value.is_finite() {
         let mut digits = format!("{value:.0}");
         for position in (1..digits.len()).rev().skip(2).step_by(3) {

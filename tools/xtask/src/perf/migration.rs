@@ -1,7 +1,6 @@
 //! Compares the copy rate of `corelog migrate` with that of MirrorMaker 2.
 
 use std::fs;
-use std::process::Stdio;
 use std::time::Instant;
 
 use super::launcher::{ANY_PORT, Broker, Launcher, Server};
@@ -89,7 +88,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     let fill =
         format!("consume --fill {records} --partitions {partitions} --topic {TOPIC} --keep --warm-up 0 --duration 2");
     process::run(launcher.bench(&fill, &source.address).stdout(fs::File::create(launcher.output.join("fill.log"))?))?;
-    let total = count_records(&launcher, &source);
+    let total = launcher.count_offsets(TOPIC, &source.address)?;
     if total == 0 {
         return Err(Error::Message("cannot count the records in Kafka".to_owned()));
     }
@@ -159,19 +158,8 @@ impl Comparison<'_> {
     /// Waits until the target has at least `minimum` records, and returns their number.
     fn wait_for_records(&self, tool: &Server, target: &Broker, minimum: u64) -> Result<u64> {
         tool.wait_for(|| {
-            let count = count_records(self.launcher, target);
+            let count = self.launcher.count_offsets(TOPIC, &target.address).ok()?;
             if count >= minimum { Some(count) } else { None }
         })
     }
-}
-
-/// Returns the sum of the topic's end offsets, or 0 while it cannot be described.
-fn count_records(launcher: &Launcher<'_>, broker: &Broker) -> u64 {
-    const NEXT_OFFSET_COLUMN: usize = 7;
-
-    let mut describe = launcher.workspace.command(&launcher.corelog);
-    describe.args(["topic", "describe", TOPIC, "--bootstrap", &broker.address]).stderr(Stdio::null());
-    let partitions = process::output(&mut describe).unwrap_or_default();
-
-    partitions.lines().filter_map(|line| line.split('\t').nth(NEXT_OFFSET_COLUMN)?.parse::<u64>().ok()).sum()
 }

@@ -1,256 +1,271 @@
-//! Compares one Corelog node with Apache Kafka.
+//! Compares Corelog with Apache Kafka and with an earlier build.
 
+mod deployment;
+mod measure;
 mod rows;
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
+use self::deployment::{Competitor, Deployment, Setup};
+use self::measure::{evict_from_page_cache, measure, read_rate, warm_up_deployment};
 use self::rows::{Load, ROWS, Row};
-use super::launcher::{ANY_PORT, Broker, KafkaSettings, Launcher, free_ports};
-use super::medians;
+use super::launcher::Launcher;
+use super::medians::{self, Sample};
 use crate::error::{Error, Result, parse_count};
-use crate::process;
 use crate::workspace::Workspace;
 
 pub(crate) const USAGE: &str = "\
-Compares one Corelog node with Apache Kafka, and optionally with an earlier build. Prints medians as a Markdown table.
+Compares Corelog with Apache Kafka, and optionally with an earlier build. Prints medians as a Markdown table.
 
-usage: cargo xtask versus [--base BINARY] [--rounds N] [--seconds N] [SUITE...]
+usage: cargo xtask versus [OPTION...] [SUITE[/ROW][@BROKER,...]...]
 
-Suites: write read transactions tls queue groups (default: all). The earlier build takes part in write and read.
-All brokers run on core 0 and take turns; the load generator runs on core 1. Each row has an unmeasured warm-up round.
+  --list               print the rows
+  --base BINARY        add an earlier build
+  --brokers NAME,...   any of corelog, base and kafka, for rows without @ (default: all)
+  --rounds N           default: 3, and 1 for latency rows
+  --seconds N          default: 5, 15 on a limited disk, and 60 for latency rows
+  --latency-seconds N  overrides --seconds for latency rows
+  --warm-up N          seconds of Kafka's warm-up, after its start and before each row (default: 10)
+  --set KEY=VALUE      a broker setting for this build; may be repeated
+
+Suites: write read transactions tls queue groups (the default); limited replicated (125 MB/s, 3,000 writes/s; need root).
+Single brokers run on core 0 and take turns; the load generator runs on core 1.
 CORELOG_BIN names a binary to use instead of a new release build. Results are saved under target/versus.";
 
-const BROKER_CORE: Option<&str> = Some("0");
-const LOAD_CORE: &str = "1";
-
-/// The default size of the records that `corelog bench` writes.
-const RECORD_BYTES: usize = 200;
-
+#[derive(Default)]
 struct Options {
+    lists_rows: bool,
     base: Option<PathBuf>,
-    rounds: u64,
-    seconds: u64,
-    /// Empty for all suites.
-    suites: Vec<String>,
+    brokers: Option<Vec<String>>,
+    rounds: Option<u64>,
+    seconds: Option<u64>,
+    latency_seconds: Option<u64>,
+    warm_up: u64,
+    properties: String,
+    selectors: Vec<Selector>,
+}
+
+/// A suite or a row, and optionally the brokers that run it.
+struct Selector {
+    name: String,
+    brokers: Option<Vec<String>>,
+}
+
+impl Selector {
+    fn parse(text: &str) -> Result<Self> {
+        let selector = match text.split_once('@') {
+            Some((name, brokers)) => Self { name: name.to_owned(), brokers: Some(parse_brokers(brokers)?) },
+            None => Self { name: text.to_owned(), brokers: None },
+        };
+        if ROWS.iter().any(|row| selector.matches(row)) { Ok(selector) } else { Err(Error::Usage(USAGE)) }
+    }
+
+    fn matches(&self, row: &Row) -> bool {
+        self.name == row.suite || self.name == row.id()
+    }
+}
+
+fn parse_brokers(list: &str) -> Result<Vec<String>> {
+    if !list.split(',').all(|name| matches!(name, "corelog" | "base" | "kafka")) {
+        return Err(Error::Usage(USAGE));
+    }
+    Ok(list.split(',').map(str::to_owned).collect())
 }
 
 impl Options {
     fn parse(arguments: &[String]) -> Result<Self> {
-        let mut options = Self { base: None, rounds: 3, seconds: 5, suites: Vec::new() };
+        let mut options = Self { warm_up: 10, ..Self::default() };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
+                "--list" => options.lists_rows = true,
                 "--base" => options.base = Some(arguments.next().ok_or(Error::Usage(USAGE))?.into()),
-                "--rounds" => options.rounds = parse_count(arguments.next(), USAGE)?,
-                "--seconds" => options.seconds = parse_count(arguments.next(), USAGE)?,
-                suite if ROWS.iter().any(|row| row.suite == suite) => options.suites.push(suite.to_owned()),
-                _ => return Err(Error::Usage(USAGE)),
+                "--brokers" => options.brokers = Some(parse_brokers(arguments.next().ok_or(Error::Usage(USAGE))?)?),
+                "--rounds" => options.rounds = Some(parse_count(arguments.next(), USAGE)?),
+                "--seconds" => options.seconds = Some(parse_count(arguments.next(), USAGE)?),
+                "--latency-seconds" => options.latency_seconds = Some(parse_count(arguments.next(), USAGE)?),
+                "--warm-up" => options.warm_up = parse_count(arguments.next(), USAGE)?,
+                "--set" => options.properties += &format!("{}\n", arguments.next().ok_or(Error::Usage(USAGE))?),
+                selector => options.selectors.push(Selector::parse(selector)?),
             }
         }
         Ok(options)
     }
 
-    fn includes(&self, row: &Row) -> bool {
-        self.suites.is_empty() || self.suites.iter().any(|suite| suite == row.suite)
+    fn includes(&self, row: &Row, competitor: &Competitor) -> bool {
+        let brokers = match self.selectors.iter().rfind(|selector| selector.matches(row)) {
+            Some(selector) => selector.brokers.as_ref().or(self.brokers.as_ref()),
+            None if self.selectors.is_empty() && row.setup() == Setup::Unlimited => self.brokers.as_ref(),
+            None => return false,
+        };
+        row.applies_to(competitor) && brokers.is_none_or(|names| names.contains(&competitor.name.to_lowercase()))
     }
-}
 
-/// A broker, and its column of the table.
-struct Competitor {
-    name: &'static str,
-    broker: Broker,
-    /// An earlier build has only the plaintext listener.
-    tls_address: Option<String>,
-}
+    fn seconds(&self, row: &Row) -> u64 {
+        if row.is_latency {
+            return self.latency_seconds.or(self.seconds).unwrap_or(60);
+        }
+        self.seconds.unwrap_or(if row.setup() == Setup::Unlimited { 5 } else { 15 })
+    }
 
-impl Competitor {
-    fn takes_part_in(&self, row: &Row) -> bool {
-        self.name != "Base" || matches!(row.suite, "write" | "read")
+    fn competitors(&self, corelog: PathBuf) -> Vec<Competitor> {
+        let mut all = vec![Competitor { name: "Corelog", binary: Some(corelog), properties: self.properties.clone() }];
+        if self.base.is_some() {
+            all.push(Competitor { name: "Base", binary: self.base.clone(), properties: String::new() });
+        }
+        all.push(Competitor { name: "Kafka", binary: None, properties: String::new() });
+
+        all.retain(|competitor| ROWS.iter().any(|row| self.includes(row, competitor)));
+        all
+    }
+
+    fn needs_tls(&self, competitor: &Competitor) -> bool {
+        ROWS.iter().any(|row| row.uses_tls() && self.includes(row, competitor))
     }
 }
 
 pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     let options = Options::parse(arguments)?;
-    let launcher = Launcher::new(workspace, "versus")?;
-    let competitors = start_competitors(&launcher, options.base.as_deref())?;
-    let names: Vec<&str> = competitors.iter().map(|competitor| competitor.name).collect();
+    if options.lists_rows {
+        for row in ROWS {
+            println!("{:21}{:3} s  {}", row.id(), options.seconds(row), row.description());
+        }
+        return Ok(());
+    }
 
-    // Rows are saved as they are measured, so that a failure does not lose the earlier ones.
+    let launcher = Launcher::new(workspace, "versus")?;
+    let competitors = options.competitors(launcher.corelog.clone());
+    let names: Vec<&str> = competitors.iter().map(|competitor| competitor.name).collect();
+    if competitors.is_empty() {
+        return Err(Error::Message("none of the selected brokers runs the selected rows".to_owned()));
+    }
+    if competitors.iter().any(|competitor| options.needs_tls(competitor)) {
+        launcher.run_shell_functions(
+            "certificates.sh",
+            r#"authority ca
+               key=rsa:2048 certificate server /CN=broker subjectAltName=IP:127.0.0.1
+               client_properties >"$pki/client.properties""#,
+        )?;
+    }
+
+    // Rows are saved as they are measured, so that an interrupt does not lose the earlier ones.
     let mut table = String::new();
     let mut publish = |text: &str| {
         print!("{text}");
         table += text;
         fs::write(launcher.output.join("table.md"), &table)
     };
-    publish(&format!("| `corelog bench ...` | metric | {} |\n", names.join(" | ")))?;
+    publish(&format!("| row | metric | {} |\n", names.join(" | ")))?;
     publish(&format!("|---|---{}|\n", "|---:".repeat(names.len())))?;
 
-    for row in ROWS.iter().filter(|row| options.includes(row)) {
-        let output = measure_row(&launcher, &options, &competitors, row)?;
-        publish(&medians::table_rows(&row.label(), &names, &medians::parse_samples(&output, row.metrics)?))?;
-    }
+    let mut comparison = Comparison { launcher: &launcher, options: &options, running: BTreeMap::new(), failures: 0 };
+    let mut footnote = String::new();
+    for row in ROWS {
+        publish(&medians::table_rows(&row.id(), &names, &comparison.measure_row(row, &competitors)))?;
 
-    // The disk's own rate puts the cold reads into perspective.
-    let segment = launcher.work().join("Kafka/data/long-0/00000000000000000000.log");
-    if segment.exists() {
-        evict_from_page_cache(&launcher, &segment)?;
-        let direct = read_rate(&launcher, &segment, "iflag=direct")?;
-        let buffered = read_rate(&launcher, &segment, "")?;
-        publish(&format!("\nCold reads with dd: {direct} direct, {buffered} through the page cache.\n"))?;
+        // The disk's own rate puts the cold reads into perspective.
+        let segment = launcher.work().join("Kafka-1/data/long-0/00000000000000000000.log");
+        if matches!(row.load, Load::ColdBench(_)) && footnote.is_empty() && segment.exists() {
+            evict_from_page_cache(&launcher, &segment)?;
+            let direct = read_rate(&launcher, &segment, "iflag=direct")?;
+            let buffered = read_rate(&launcher, &segment, "")?;
+            footnote = format!("\nCold reads with dd: {direct} direct, {buffered} through the page cache.\n");
+        }
+    }
+    publish(&footnote)?;
+
+    if comparison.failures > 0 {
+        return Err(Error::Message(format!("failed runs: {}", comparison.failures)));
     }
     Ok(())
 }
 
-fn start_competitors(launcher: &Launcher<'_>, base: Option<&Path>) -> Result<Vec<Competitor>> {
-    launcher.run_shell_functions(
-        "certificates.sh",
-        r#"authority ca
-           key=rsa:2048 certificate server /CN=broker subjectAltName=IP:127.0.0.1
-           client_properties >"$pki/client.properties""#,
-    )?;
-    let mut competitors = Vec::new();
-
-    let settings = Settings::new(launcher.work())?;
-    let path = launcher.work().join("corelog.properties");
-    fs::write(&path, &settings.properties)?;
-    let broker = launcher.start_corelog("Corelog", &launcher.corelog, BROKER_CORE, &[Path::new("--config"), &path])?;
-    competitors.push(Competitor { name: "Corelog", broker, tls_address: Some(settings.tls_address) });
-
-    if let Some(base) = base {
-        let broker = launcher.start_corelog("Base", base, BROKER_CORE, &ANY_PORT)?;
-        competitors.push(Competitor { name: "Base", broker, tls_address: None });
-    }
-
-    let Settings { port, tls_address, properties } = Settings::new(launcher.work())?;
-    let settings = KafkaSettings { cores: BROKER_CORE, heap: "2g", port, properties: &properties };
-    let broker = launcher.start_kafka("Kafka", &settings)?;
-    competitors.push(Competitor { name: "Kafka", broker, tls_address: Some(tls_address) });
-    Ok(competitors)
+struct Comparison<'a> {
+    launcher: &'a Launcher<'a>,
+    options: &'a Options,
+    /// By competitor. A deployment starts when a row first needs it.
+    running: BTreeMap<&'static str, Deployment<'a>>,
+    failures: usize,
 }
 
-/// The configuration of Corelog and of Kafka, which differs only in the ports.
-struct Settings {
-    port: u16,
-    tls_address: String,
-    properties: String,
-}
+impl<'a> Comparison<'a> {
+    /// Prints each run to standard error. A failed run does not stop the others.
+    fn measure_row(&mut self, row: &Row, competitors: &'a [Competitor]) -> Vec<Sample> {
+        let options = self.options;
+        self.running.retain(|_, deployment| deployment.setup == row.setup());
 
-impl Settings {
-    fn new(certificates: &Path) -> Result<Self> {
-        let [port, tls, controller] = free_ports()?;
-        let listeners = format!("PLAINTEXT://127.0.0.1:{port},SSL://127.0.0.1:{tls}");
-        let certificates = certificates.display();
-
-        let properties = format!(
-            "listeners={listeners},CONTROLLER://127.0.0.1:{controller}\n\
-             advertised.listeners={listeners}\n\
-             controller.listener.names=CONTROLLER\n\
-             controller.quorum.voters=1@127.0.0.1:{controller}\n\
-             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT\n\
-             socket.listen.backlog.size=4096\n\
-             share.coordinator.state.topic.replication.factor=1\n\
-             share.coordinator.state.topic.min.isr=1\n\
-             ssl.keystore.type=PEM\n\
-             ssl.keystore.location={certificates}/server.pem\n\
-             ssl.truststore.type=PEM\n\
-             ssl.truststore.location={certificates}/ca.crt\n"
-        );
-        Ok(Self { port, tls_address: format!("127.0.0.1:{tls}"), properties })
-    }
-}
-
-/// Returns the output of all measured runs.
-fn measure_row(launcher: &Launcher<'_>, options: &Options, competitors: &[Competitor], row: &Row) -> Result<String> {
-    let competitors: Vec<&Competitor> = competitors.iter().filter(|competitor| competitor.takes_part_in(row)).collect();
-
-    for competitor in &competitors {
-        // The JVM needs a longer warm-up, to compile.
-        let seconds = if competitor.name == "Kafka" { 4 * options.seconds } else { options.seconds };
-        measure(launcher, competitor, row, seconds, None)?;
-    }
-
-    // The brokers alternate, so that a slow period of the machine affects all of them.
-    let results = launcher.output.join("runs.json");
-    let mut output = String::new();
-    for _ in 0..options.rounds {
-        for competitor in &competitors {
-            output += &measure(launcher, competitor, row, options.seconds, Some(&results))?;
+        // The brokers alternate, so that a slow period of the machine affects all of them.
+        let mut samples = Vec::new();
+        for round in 0..options.rounds.unwrap_or(if row.is_latency { 1 } else { 3 }) {
+            for competitor in competitors.iter().filter(|competitor| options.includes(row, competitor)) {
+                let started = Instant::now();
+                let summary = match self.measure_once(row, competitor, round == 0) {
+                    Ok(run) => {
+                        let summary = run.iter().map(Sample::to_string).collect::<Vec<_>>().join("; ");
+                        samples.extend(run);
+                        summary
+                    }
+                    Err(error) => {
+                        self.failures += 1;
+                        format!("FAILED: {error}")
+                    }
+                };
+                eprintln!("{} {} ({} s): {summary}", row.id(), competitor.name, started.elapsed().as_secs());
+            }
         }
+        samples
     }
-    Ok(output)
-}
 
-/// Runs a row once, and returns the metrics as `corelog bench` prints them. Also appends the run to `results`.
-fn measure(
-    launcher: &Launcher<'_>,
-    competitor: &Competitor,
-    row: &Row,
-    seconds: u64,
-    results: Option<&Path>,
-) -> Result<String> {
-    let broker = &competitor.broker;
-    launcher.sync()?;
+    /// A failure discards the deployment, so the next run starts a new one.
+    fn measure_once(&mut self, row: &Row, competitor: &'a Competitor, is_first: bool) -> Result<Vec<Sample>> {
+        let options = self.options;
+        let mut deployment = match self.running.remove(competitor.name) {
+            Some(deployment) => deployment,
+            None => {
+                let mut new = Deployment::new(self.launcher, competitor, row.setup(), options.needs_tls(competitor))?;
+                warm_up_deployment(&mut new, options.warm_up)?;
+                new
+            }
+        };
 
-    let arguments = match row.load {
-        Load::Bench(arguments) => format!("{arguments} --warm-up 1 --duration {seconds}"),
-        Load::ColdBench(arguments) => {
-            evict_from_page_cache(launcher, &broker.data_directory())?;
-            // The run is short enough that no record is read twice.
-            format!("{arguments} --warm-up 0 --duration 1")
-        }
-        Load::Kcat { topic } => return consume_with_kcat(launcher, competitor, topic),
-    };
+        // Corelog needs a warm-up run only to fill the topics and caches of rows that read.
+        let warm_up = match (is_first, competitor.is_kafka()) {
+            (true, true) => options.warm_up,
+            (true, false) if row.topic.is_none() => 3,
+            _ => 0,
+        };
+        let output = measure(&mut deployment, row, warm_up, options.seconds(row))?;
 
-    let mut bench = match &competitor.tls_address {
-        Some(address) if row.uses_tls() => {
-            let mut bench = launcher.bench(&arguments, address);
-            bench.arg("--command-config").arg(launcher.work().join("client.properties"));
-            bench
-        }
-        _ => launcher.bench(&arguments, &broker.address),
-    };
-    bench.args(["--broker-pid", &broker.pid.to_string(), "--pin", LOAD_CORE, "--name", competitor.name]);
-    if let Some(results) = results {
-        bench.arg("--output").arg(results);
+        self.running.insert(competitor.name, deployment);
+        medians::parse_samples(&output, row.metrics)
     }
-    process::output(&mut bench)
 }
 
-/// Reads partition 0 of a topic, and returns metrics in the format of `corelog bench`.
-fn consume_with_kcat(launcher: &Launcher<'_>, competitor: &Competitor, topic: &str) -> Result<String> {
-    let Competitor { name, broker, .. } = competitor;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    // The format prints one byte for each record.
-    let mut kcat = launcher.command("kcat", Some(LOAD_CORE));
-    kcat.args(["-C", "-q", "-e", "-b", &broker.address, "-t", topic, "-p", "0", "-o", "beginning", "-f", "\\n"]);
-    kcat.args(["-X", "fetch.wait.max.ms=10"]);
-    // librdkafka pauses for a second whenever its queue is full.
-    kcat.args(["-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=2000000"]);
+    fn selected(arguments: &str) -> Result<Vec<String>> {
+        let options = Options::parse(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+        let mut runs = Vec::new();
+        for competitor in options.competitors(PathBuf::new()) {
+            for row in ROWS.iter().filter(|row| options.includes(row, &competitor)) {
+                runs.push(format!("{} {} {}", competitor.name, row.id(), options.seconds(row)));
+            }
+        }
+        Ok(runs)
+    }
 
-    let cpu_before = broker.cpu_time()?;
-    let started = Instant::now();
-    let records = process::output(&mut kcat)?.len();
-    let seconds = started.elapsed().as_secs_f64();
-    let cpu_seconds = (broker.cpu_time()? - cpu_before).as_secs_f64();
-
-    let bytes = (records * RECORD_BYTES) as f64;
-    let rate = bytes / 1e6 / seconds;
-    let cost = cpu_seconds / (bytes / 1e9);
-    Ok(format!("{name}\tReceived\tMB/s\t{rate}\n{name}\tCPU seconds per GB\tprocess\t{cost}\n"))
-}
-
-/// Evicts the large segments at or below `path`.
-fn evict_from_page_cache(launcher: &Launcher<'_>, path: &Path) -> Result<()> {
-    let arguments = "-name *.log -size +1M -exec dd status=none iflag=nocache count=0 if={} ;";
-    process::run(launcher.workspace.command("find").arg(path).args(arguments.split(' ')))
-}
-
-/// Reads a file with dd, and returns the rate that it reports, such as `1.2 GB/s`.
-fn read_rate(launcher: &Launcher<'_>, file: &Path, flags: &str) -> Result<String> {
-    let script = format!(r#"dd "if=$1" of=/dev/null bs=4M {flags} 2>&1"#);
-    let mut shell = launcher.workspace.command("sh");
-    let report = process::output(shell.args(["-c", &script, "sh"]).arg(file))?;
-    Ok(report.trim_end().rsplit(", ").next().unwrap_or_default().to_owned())
+    #[test]
+    fn selects_rows_and_brokers() {
+        let runs = selected("--brokers corelog write/max limited/250k@kafka").unwrap();
+        assert_eq!(runs, ["Corelog write/max 5", "Kafka limited/250k 60"]);
+        assert_eq!(selected("--seconds 2 limited/wide-write").unwrap(), ["Corelog limited/wide-write 2"]);
+        assert!(selected("--rounds 1").unwrap().iter().all(|run| !run.contains("limited")));
+        assert!(selected("write/unknown").is_err());
+        assert!(selected("write@unknown").is_err());
+    }
 }

@@ -1,0 +1,223 @@
+//! The running nodes of one competitor.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use crate::error::Result;
+use crate::perf::device::{Volume, Writes};
+use crate::perf::launcher::{KAFKA_SEGMENT_BYTES, Launcher, Server, free_ports};
+use crate::process::{self, TemporaryDirectory};
+
+/// With the default intervals, neither retention nor compaction would happen within a run.
+const MAINTENANCE_PROPERTIES: &str = "\
+    log.initial.task.delay.ms=1000\n\
+    log.retention.check.interval.ms=5000\n\
+    log.segment.delete.delay.ms=1000\n\
+    log.cleaner.backoff.ms=500\n";
+
+/// A broker, and its column of the table.
+pub(super) struct Competitor {
+    pub(super) name: &'static str,
+    /// `None` for Kafka.
+    pub(super) binary: Option<PathBuf>,
+    /// Further lines of `server.properties`.
+    pub(super) properties: String,
+}
+
+impl Competitor {
+    pub(super) fn is_kafka(&self) -> bool {
+        self.binary.is_none()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Setup {
+    /// One node on the disk of the target directory.
+    Unlimited,
+    /// One node on a limited volume.
+    Limited,
+    /// Three unpinned nodes, each on its own limited volume.
+    LimitedCluster,
+}
+
+pub(super) struct Deployment<'a> {
+    pub(super) launcher: &'a Launcher<'a>,
+    pub(super) competitor: &'a Competitor,
+    pub(super) setup: Setup,
+    /// The plaintext listener of the first node.
+    pub(super) address: String,
+    pub(super) tls_address: String,
+    /// Declared before `nodes`, so that the processes end before their volumes are removed.
+    servers: Vec<Server>,
+    nodes: Vec<Node>,
+}
+
+struct Node {
+    name: String,
+    command: Command,
+    volume: Option<Volume>,
+    directory: TemporaryDirectory,
+}
+
+struct Ports {
+    plaintext: u16,
+    tls: u16,
+    controller: u16,
+}
+
+impl<'a> Deployment<'a> {
+    /// Starts nodes with empty data directories. A TLS listener needs the certificates in the work directory.
+    pub(super) fn new(launcher: &'a Launcher<'a>, competitor: &'a Competitor, setup: Setup, tls: bool) -> Result<Self> {
+        let count = if setup == Setup::LimitedCluster { 3 } else { 1 };
+        let mut ports = Vec::new();
+        for free in free_ports::<9>()?.chunks(3).take(count) {
+            ports.push(Ports { plaintext: free[0], tls: free[1], controller: free[2] });
+        }
+
+        let mut nodes = Vec::new();
+        for index in 0..count {
+            let name = format!("{}-{}", competitor.name, index + 1);
+            let properties = properties(&ports, index, tls.then(|| launcher.work())) + &competitor.properties;
+            nodes.push(Node::new(launcher, competitor, setup, name, ports[index].plaintext, &properties)?);
+        }
+
+        let address = format!("127.0.0.1:{}", ports[0].plaintext);
+        let tls_address = format!("127.0.0.1:{}", ports[0].tls);
+        let mut deployment = Self { launcher, competitor, setup, address, tls_address, servers: Vec::new(), nodes };
+        deployment.start()?;
+        Ok(deployment)
+    }
+
+    /// Starts the stopped nodes, and waits until they are ready.
+    pub(super) fn start(&mut self) -> Result<()> {
+        assert!(self.servers.is_empty(), "the nodes are already running");
+        for node in &mut self.nodes {
+            self.servers.push(self.launcher.spawn(&node.name, &mut node.command)?);
+        }
+        for server in &self.servers {
+            server.wait_until_ready()?;
+        }
+        Ok(())
+    }
+
+    /// Completes all writes that the nodes have deferred, and returns [`Self::writes`] as of then.
+    pub(super) fn flush(&mut self) -> Result<Vec<Writes>> {
+        if self.competitor.is_kafka() {
+            self.sync()?;
+            return Ok(self.writes());
+        }
+
+        // Corelog keeps records in its own memory, and only a shutdown writes all of them to their segments.
+        for server in &self.servers {
+            server.signal(Signal::SIGTERM);
+        }
+        self.servers.drain(..).try_for_each(Server::wait_for_success)?;
+        self.sync()?;
+
+        let writes = self.writes();
+        self.start()?;
+        Ok(writes)
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.servers.clear();
+    }
+
+    /// The broker process of the first node.
+    pub(super) fn pid(&self) -> Result<Pid> {
+        if self.competitor.is_kafka() { self.servers[0].java_child() } else { Ok(self.servers[0].id()) }
+    }
+
+    pub(super) fn data_directory(&self) -> PathBuf {
+        self.nodes[0].directory.path().join("data")
+    }
+
+    pub(super) fn set_limited(&self, is_limited: bool) -> Result<()> {
+        self.nodes.iter().flat_map(|node| &node.volume).try_for_each(|volume| volume.set_limited(is_limited))
+    }
+
+    /// Writes the dirty pages of the nodes' file systems.
+    pub(super) fn sync(&self) -> Result<()> {
+        process::run(Command::new("sync").arg("-f").args(self.nodes.iter().map(|node| node.directory.path())))
+    }
+
+    /// Returns the statistics of each node's device, or nothing if the data is not on a block device.
+    pub(super) fn writes(&self) -> Vec<Writes> {
+        self.nodes.iter().filter_map(|node| Writes::of(node.directory.path())).collect()
+    }
+
+    /// Runs `corelog topic ARGUMENTS`.
+    pub(super) fn topic(&self, arguments: &str) -> Result<String> {
+        self.launcher.topic(arguments, &self.address)
+    }
+}
+
+impl Node {
+    fn new(
+        launcher: &Launcher<'_>,
+        competitor: &Competitor,
+        setup: Setup,
+        name: String,
+        port: u16,
+        properties: &str,
+    ) -> Result<Self> {
+        let directory = TemporaryDirectory::create(launcher.work().join(&name))?;
+        let volume = if setup == Setup::Unlimited { None } else { Some(Volume::mount(directory.path())?) };
+        let settings = directory.path().join("settings");
+        fs::write(&settings, properties)?;
+
+        let mut command = launcher.command("env", (setup != Setup::LimitedCluster).then_some("0"));
+        command.args(volume.iter().flat_map(Volume::command_prefix));
+        if let Some(binary) = &competitor.binary {
+            command.arg(binary).args(["start", "--metrics", "off", "--cores", "1", "--config"]).arg(settings);
+            command.arg("--data-dir").arg(directory.path().join("data"));
+            if volume.is_some() {
+                command.args(["--memory", "1G"]);
+            }
+        } else {
+            command.args(["tests/clients/kafka.sh", &port.to_string()]).arg(directory.path());
+            command.env("KAFKA_PROPERTIES", settings).env("KAFKA_SEGMENT_BYTES", KAFKA_SEGMENT_BYTES);
+            command.env("KAFKA_HEAP", if volume.is_some() { "1g" } else { "2g" });
+        }
+        Ok(Self { name, command, volume, directory })
+    }
+}
+
+/// Returns the configuration of node `index`, which is the same for Corelog and Kafka.
+fn properties(ports: &[Ports], index: usize, certificates: Option<&Path>) -> String {
+    let Ports { plaintext, tls, controller } = ports[index];
+    let mut properties = MAINTENANCE_PROPERTIES.to_owned();
+    let mut listeners = format!("PLAINTEXT://127.0.0.1:{plaintext}");
+
+    if let Some(certificates) = certificates.map(Path::display) {
+        listeners += &format!(",SSL://127.0.0.1:{tls}");
+        properties += &format!(
+            "ssl.keystore.type=PEM\n\
+             ssl.keystore.location={certificates}/server.pem\n\
+             ssl.truststore.type=PEM\n\
+             ssl.truststore.location={certificates}/ca.crt\n"
+        );
+    }
+
+    let voters: Vec<_> = (1..).zip(ports).map(|(id, ports)| format!("{id}@127.0.0.1:{}", ports.controller)).collect();
+    properties += &format!(
+        "node.id={}\n\
+         listeners={listeners},CONTROLLER://127.0.0.1:{controller}\n\
+         advertised.listeners={listeners}\n\
+         controller.listener.names=CONTROLLER\n\
+         controller.quorum.voters={}\n\
+         default.replication.factor={}\n\
+         listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT\n\
+         socket.listen.backlog.size=4096\n\
+         share.coordinator.state.topic.replication.factor=1\n\
+         share.coordinator.state.topic.min.isr=1\n",
+        index + 1,
+        voters.join(","),
+        ports.len(),
+    );
+    properties
+}
