@@ -537,6 +537,7 @@ impl<D: StateMachine> Reactor<D> {
             let Mode::MultiShard { mesh, .. } = &mut self.mode else { return };
             match mesh.next() {
                 Some((from, Envelope::Message(message))) => {
+                    self.counts.messages += 1;
                     self.batching.record_input();
                     self.deliver(Event::Message { from, message });
                 }

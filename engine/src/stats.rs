@@ -13,6 +13,8 @@ pub struct ReactorStats {
     pub sleeps: u64,
     /// I/O completions handled.
     pub completions: u64,
+    /// Messages received from other reactors.
+    pub messages: u64,
     /// Connection counters.
     pub connections: ConnectionStats,
 }
@@ -56,6 +58,7 @@ impl ReactorStats {
         self.slow_iterations += other.slow_iterations;
         self.sleeps += other.sleeps;
         self.completions += other.completions;
+        self.messages += other.messages;
         self.connections.accepted += other.connections.accepted;
         self.connections.rejected += other.connections.rejected;
         self.connections.faulty += other.connections.faulty;

@@ -18,6 +18,7 @@ const COUNTERS: &[ShardFamily] = &[
     }),
     ("corelog_shard_sleeps", "Times the reactor blocked while idle.", |reactor| reactor.counts.sleeps),
     ("corelog_shard_completions", "Completed I/O operations.", |reactor| reactor.counts.completions),
+    ("corelog_shard_messages", "Messages received from other shards.", |reactor| reactor.counts.messages),
     ("corelog_shard_ring_enters", "io_uring_enter or epoll_wait system calls.", |reactor| reactor.ring_enters),
     ("corelog_shard_connections_accepted", "Connections accepted.", |reactor| reactor.counts.connections.accepted),
     ("corelog_shard_connections_rejected", "Connections rejected by a quota.", |reactor| {
