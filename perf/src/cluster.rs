@@ -35,9 +35,6 @@ const LOAD_PARTITIONS: i32 = 6;
 /// Partitions of the small idle cluster.
 const FEW_PARTITIONS: i32 = 10;
 
-/// Partitions created at a time. Kafka's brokers fall minutes behind when they create many more at once.
-const PARTITIONS_PER_STEP: i32 = 1_000;
-
 /// Bytes per second of full load for which disk space must be free.
 const WRITE_RATE_ESTIMATE: u64 = 700_000_000;
 
@@ -56,7 +53,7 @@ enum Scenario {
     Failover,
     /// Throughput and CPU cost with replication factor 3 and acks=all
     Throughput,
-    /// Idle CPU with 10 and with many partitions, and fail-over with many
+    /// Idle CPU and memory with 10 and with many partitions, and fail-over and start-up with many
     Partitions,
     /// Leader changes during --load-minutes of full load
     Stability,
@@ -203,12 +200,12 @@ impl Trial<'_> {
     }
 
     fn create_topic(&mut self, name: &str, partitions: i32) -> Result<Topic> {
-        let first = Some(partitions.min(PARTITIONS_PER_STEP));
+        let first = Some(partitions.min(self.system.partitions_per_step()));
         let defaults = TopicOptions { topic: name.to_owned(), ..TopicOptions::default() };
         let options = TopicOptions { partitions: first, replication_factor: Some(3), ..defaults };
         let mut topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
         while topic.leaders.len() < partitions as usize {
-            let count = partitions.min(topic.leaders.len() as i32 + PARTITIONS_PER_STEP);
+            let count = partitions.min(topic.leaders.len() as i32 + self.system.partitions_per_step());
             let grow = admin::create_partitions(vec![(name.to_owned(), count)], false);
             let grown =
                 admin::decode_create_partitions(&call(&mut self.nodes.driver(), grow)?).map_err(Error::protocol)?;
@@ -337,25 +334,58 @@ impl Trial<'_> {
             &format!("idle CPU with {partitions} partitions, all nodes, % of a core"),
             &format!("{percent:.2}"),
         );
+
+        let megabytes = usage()?.resident / IDS.len() as u64 / 1_000_000;
+        self.record(&format!("resident memory with {partitions} partitions, per node, MB"), &megabytes.to_string());
         Ok(())
+    }
+
+    /// Records the duration of a step, and the CPU time of the running nodes since they had used `cpu_before` seconds.
+    fn record_step(&mut self, name: &str, time: Duration, cpu_before: f64) -> Result<()> {
+        let cpu = self.cpu_seconds()? - cpu_before;
+        self.record(&format!("{name}, s; CPU-s"), &format!("{:.2}; {cpu:.2}", time.as_secs_f64()));
+        Ok(())
+    }
+
+    fn cpu_seconds(&self) -> Result<f64> {
+        Ok(self.nodes.usage()()?.cpu)
     }
 
     fn partitions(&mut self) -> Result<()> {
         let count = self.options.partitions;
         self.create_topic("few", FEW_PARTITIONS)?;
         self.idle(FEW_PARTITIONS)?;
+
+        let cpu = self.cpu_seconds()?;
         let start_time = Instant::now();
         let topic = self.create_topic(TOPIC, count - FEW_PARTITIONS)?;
-        let seconds = |time: Duration| format!("{:.2}", time.as_secs_f64());
-        self.record(&format!("creating {count} partitions and writing to each, s"), &seconds(start_time.elapsed()));
+        self.record_step(&format!("creating {count} partitions and writing to each"), start_time.elapsed(), cpu)?;
         self.idle(count)?;
+
         let controller = self.wait_until_balanced(TOPIC)?;
+        let cpu = self.cpu_seconds()?;
         let healthy = write_to_all(&self.bench(&mut |_| {}), &topic, || {})?;
-        self.record(&format!("writing to each of {count} partitions, s"), &seconds(healthy));
-        let server = self.nodes.take(IDS.into_iter().find(|id| *id != controller).expect("there are three nodes"));
+        self.record_step(&format!("writing to each of {count} partitions"), healthy, cpu)?;
+
+        let victim = IDS.into_iter().find(|id| *id != controller).expect("there are three nodes");
+        let server = self.nodes.take(victim);
+        let cpu = self.cpu_seconds()?;
         let failing = write_to_all(&self.bench(&mut |_| {}), &topic, || server.signal(Signal::SIGKILL))?;
-        self.record("  the same, from SIGKILL of a leader, s", &seconds(failing));
-        Ok(())
+        self.record_step("  the same, from SIGKILL of a leader", failing, cpu)?;
+        server.wait_for_exit()?;
+
+        let cpu = self.cpu_seconds()?;
+        let start_time = Instant::now();
+        self.nodes.spawn(victim)?;
+        self.nodes.wait_until_complete()?;
+        self.record_step("restarting that node, until it is unfenced", start_time.elapsed(), cpu)?;
+
+        self.nodes.wait_for("in-sync replicas", |driver| {
+            let partitions = describe(driver, TOPIC)?.partitions;
+            let in_sync = partitions.iter().filter(|partition| partition.isr.len() == IDS.len()).count();
+            Ok((in_sync == topic.leaders.len()).then_some(()))
+        })?;
+        self.record_step("  until all its replicas are in sync", start_time.elapsed(), cpu)
     }
 
     fn stability(&mut self) -> Result<()> {

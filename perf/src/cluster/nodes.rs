@@ -39,6 +39,14 @@ pub(super) enum System {
 }
 
 impl System {
+    /// Partitions created at a time. Kafka's brokers fall minutes behind when they create many more at once.
+    pub(super) fn partitions_per_step(&self) -> i32 {
+        match self {
+            Self::Corelog { .. } => 5_000,
+            Self::Kafka { .. } => 1_000,
+        }
+    }
+
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Corelog { .. } => "Corelog",
@@ -54,6 +62,8 @@ pub(super) struct Usage {
     pub(super) cpu: f64,
     /// Bytes written to the disk or the page cache; 0 if the kernel does not account for them.
     pub(super) written: u64,
+    /// Current resident memory in bytes.
+    pub(super) resident: u64,
 }
 
 /// Running nodes. Dropping them kills the processes and deletes their data.
@@ -141,8 +151,11 @@ impl<'a> Nodes<'a> {
                 let seeds = self.ports.map(|[_, peer]| format!("127.0.0.1:{peer}")).join(",");
                 let mut start = command(binary, None);
                 start.args(["start", "--node-id", &id.to_string(), "--listen", &client, "--peer-listen", &peer]);
-                start.args(["--seeds", &seeds, "--memory", "1G", "--metrics", "off", "--data-dir"]);
+                start.args(["--seeds", &seeds, "--metrics", "off", "--data-dir"]);
                 start.arg(self.path(id, "")).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
+                if !arguments.iter().any(|argument| argument.starts_with("--memory")) {
+                    start.args(["--memory", "1G"]);
+                }
                 start.args(arguments);
                 start
             }
@@ -230,11 +243,13 @@ impl<'a> Nodes<'a> {
     pub(super) fn usage(&self) -> impl Fn() -> Result<Usage> + use<> {
         let pids: Vec<i32> = self.servers.iter().flatten().map(|server| server.pid().cast_signed()).collect();
         move || {
-            pids.iter().try_fold(Usage { cpu: 0.0, written: 0 }, |sum, pid| {
+            pids.iter().try_fold(Usage { cpu: 0.0, written: 0, resident: 0 }, |sum, pid| {
                 // The clock ticks in /proc are too coarse for an idle process.
                 let cpu = Duration::from(clock_getcpuclockid(Pid::from_raw(*pid))?.now()?).as_secs_f64();
-                let written = Process::new(*pid)?.io().map_or(0, |io| io.write_bytes);
-                Ok(Usage { cpu: sum.cpu + cpu, written: sum.written + written })
+                let process = Process::new(*pid)?;
+                let written = process.io().map_or(0, |io| io.write_bytes);
+                let resident = process.status()?.vmrss.unwrap_or(0) * 1024;
+                Ok(Usage { cpu: sum.cpu + cpu, written: sum.written + written, resident: sum.resident + resident })
             })
         }
     }
