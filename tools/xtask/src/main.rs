@@ -16,6 +16,7 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
 
   test       run a test tier; the same as tests/run
   versus     compare Corelog with Apache Kafka and an earlier build
+  scale      measure costs with many shards and many partitions
   curves     plot the CPU cost per record of Corelog and Kafka
   migration  compare `corelog migrate` with MirrorMaker 2
   tuned      build a profile-guided binary for this machine";
@@ -37,6 +38,7 @@ fn run(arguments: &[String]) -> Result<()> {
     let (task, usage): (Task, &str) = match name.as_str() {
         "test" => (test::run, test::USAGE),
         "versus" => (perf::versus::run, perf::versus::USAGE),
+        "scale" => (perf::scale::run, perf::scale::USAGE),
         "curves" => (perf::curves::run, perf::curves::USAGE),
         "migration" => (perf::migration::run, perf::migration::USAGE),
         "tuned" => (perf::tuned::run, perf::tuned::USAGE),

@@ -6,5 +6,6 @@ mod keyed;
 mod launcher;
 mod medians;
 pub(crate) mod migration;
+pub(crate) mod scale;
 pub(crate) mod tuned;
 pub(crate) mod versus;
