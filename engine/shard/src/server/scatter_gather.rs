@@ -21,15 +21,28 @@ impl ForwardedRequests {
     pub(super) fn forward(&mut self, env: &mut Env<'_>, owner: ShardId, request: &Request) {
         let is_exempt = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.awaits_rebalance);
         let bytes = if is_exempt { 0 } else { request.frame.len() };
+
+        // All owners share one frame.
+        if !self.is_forwarded(request.id) {
+            self.bytes += bytes;
+        }
         let previous = self.frames.insert((request.id, owner), bytes);
         assert!(previous.is_none(), "request forwarded to the same shard twice");
-        self.bytes += bytes;
         env.send_request(owner, ShardRequest::Handle(request.clone()));
     }
 
-    /// Stops counting a frame. A Produce request is released twice: when it is appended, and when it completes.
+    /// Stops counting a frame once all owners have released it. An owner releases a Produce request twice: when it is
+    /// appended, and when it completes.
     pub(super) fn release(&mut self, owner: ShardId, id: RequestId) {
-        self.bytes -= self.frames.remove(&(id, owner)).unwrap_or(0);
+        if let Some(bytes) = self.frames.remove(&(id, owner))
+            && !self.is_forwarded(id)
+        {
+            self.bytes -= bytes;
+        }
+    }
+
+    fn is_forwarded(&self, id: RequestId) -> bool {
+        self.frames.range((id, ShardId(0))..).next().is_some_and(|((next, _), _)| *next == id)
     }
 
     /// Whether another shard has yet to apply a request of the connection, which may have timed out here.

@@ -141,6 +141,23 @@ fn request_is_scattered_and_gathered() {
 }
 
 #[test]
+fn frame_is_counted_once_until_its_last_owner_responds() {
+    let (mut host, id, _) = setup(4);
+    host.stalled.insert(ShardId(3));
+    produce(&mut host, id, -1, &ALL, &"x".repeat(1_000));
+    let bytes = host.server_of(0).forwarded.bytes();
+    assert!((4_000..5_000).contains(&bytes), "{bytes}");
+
+    host.commit();
+    assert_eq!(host.server_of(0).forwarded.bytes(), bytes);
+
+    host.stalled.clear();
+    host.deliver();
+    host.commit();
+    assert_eq!(host.server_of(0).forwarded.bytes(), 0);
+}
+
+#[test]
 fn unknown_partitions_fail_individually() {
     let (mut host, id, _) = setup(2);
     produce(&mut host, id, -1, &[0, 9, 1], "x");
