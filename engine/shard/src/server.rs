@@ -482,7 +482,7 @@ impl KafkaServer {
         let frame = connection.take_frame().expect("an admitted connection has a frame");
         let number = connection.begin();
         let session = connection.session().clone();
-        let request = Request { id: RequestId { connection: id, number }, session, frame };
+        let request = Request { id: RequestId { connection: id, number }, session, frame, part: None };
         if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
             // Until the authentication succeeds, all further frames go to the authenticator too.
             connection.authenticated_until = Instant::ZERO;
@@ -642,10 +642,10 @@ impl KafkaServer {
             },
             HandlerResult::Forward(shard) => {
                 connection.expect("requests are forwarded only once").set_weight(id.number, original().frame.len());
-                self.forwarded.forward(env, shard, original());
+                self.forwarded.forward(env, shard, original().clone());
                 self.purgatory.insert(id, Forwarded::default().into(), None);
             }
-            HandlerResult::Delay(operation, registrations) => {
+            HandlerResult::Delay(mut operation, registrations) => {
                 if let Some(connection) = connection {
                     connection.set_weight(id.number, registrations.weight);
 
@@ -658,7 +658,12 @@ impl KafkaServer {
                     }
 
                     for shard in &registrations.shards {
-                        self.forwarded.forward(env, *shard, original());
+                        let part = if let Delayed::Produce(produce) = &mut operation {
+                            produce.take_part(*shard)
+                        } else {
+                            None
+                        };
+                        self.forwarded.forward(env, *shard, Request { part, ..original().clone() });
                     }
                 } else if matches!(operation, Delayed::Produce(_)) && !registrations.partitions.is_empty() {
                     // A slow follower must not use up the origin's forwarding budget.

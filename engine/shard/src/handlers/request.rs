@@ -1,5 +1,7 @@
 //! Requests as passed to handlers, and the errors that close a connection.
 
+use alloc::sync::Arc;
+
 use bytes::Bytes;
 use corelog_base::limits::{REPAIRED_REQUEST_BYTES_MAX, REQUEST_ENTRIES_MAX};
 use corelog_base::types::{Instant, RequestId, Session};
@@ -13,6 +15,7 @@ use corelog_wire::lossy::replace_invalid_utf8;
 use corelog_wire::message::Message;
 
 use super::ReplyTo;
+use super::records::produce::ProducePart;
 use super::write_permit::WritePermit;
 use crate::context::Context;
 use crate::quota::Client;
@@ -47,6 +50,8 @@ pub(crate) struct Request {
     pub(crate) session: Session,
     /// Header and body, without the length prefix.
     pub(crate) frame: Bytes,
+    /// In a Produce sub-request, replaces the body of the frame.
+    pub(crate) part: Option<Arc<ProducePart>>,
 }
 
 impl Request {

@@ -18,7 +18,7 @@ pub(super) struct ForwardedRequests {
 
 impl ForwardedRequests {
     /// Sends a request to `owner` and counts its frame until [`Self::release`].
-    pub(super) fn forward(&mut self, env: &mut Env<'_>, owner: ShardId, request: &Request) {
+    pub(super) fn forward(&mut self, env: &mut Env<'_>, owner: ShardId, request: Request) {
         let is_exempt = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.awaits_rebalance);
         let bytes = if is_exempt { 0 } else { request.frame.len() };
 
@@ -28,7 +28,7 @@ impl ForwardedRequests {
         }
         let previous = self.frames.insert((request.id, owner), bytes);
         assert!(previous.is_none(), "request forwarded to the same shard twice");
-        env.send_request(owner, ShardRequest::Handle(request.clone()));
+        env.send_request(owner, ShardRequest::Handle(request));
     }
 
     /// Stops counting a frame once all owners have released it. An owner releases a Produce request twice: when it is

@@ -15,6 +15,7 @@ mod import;
 mod partition_result;
 mod refusal;
 mod response;
+mod split;
 mod verification;
 
 use alloc::boxed::Box;
@@ -34,6 +35,8 @@ use smallvec::SmallVec;
 use self::append::Recompression;
 pub(crate) use self::partition_result::PartitionResult;
 use self::response::{TopicName, TopicResult};
+pub(crate) use self::split::ProducePart;
+use self::split::SplitRequest;
 use crate::context::Context;
 use crate::handlers::delayed::{
     Acknowledged, DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
@@ -58,6 +61,8 @@ pub(crate) struct DelayedProduce {
     partitions: SmallVec<[PartitionResult; 1]>,
     /// Shards with an outstanding sub-request.
     pending_shards: Vec<ShardId>,
+    /// Set if each sub-request has only the batches of its shard.
+    split: Option<Box<SplitRequest>>,
     /// Whether all local appends have reached their durability level.
     is_acknowledged: bool,
     /// The partitions before this index do not wait for replication.
@@ -103,23 +108,35 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ProduceRequest<'_> = request_cx.decode()?;
+    match &request_cx.request.part {
+        Some(part) => part.with_request(|request| begin(cx, request_cx, request)),
+        None => begin(cx, request_cx, &request_cx.decode()?),
+    }
+}
+
+#[inline]
+fn begin(
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &ProduceRequest<'_>,
+) -> Result<HandlerResult, RequestError> {
     let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>();
     request_cx.check_entries(request.topic_data.len() + count)?;
 
     let pending = DelayedProduce {
         to: request_cx.to,
         is_subrequest: request_cx.is_subrequest,
-        acks: if is_import(&request) { ACKS_ALL } else { request.acks },
+        acks: if is_import(request) { ACKS_ALL } else { request.acks },
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
         pending_shards: Vec::new(),
+        split: None,
         is_acknowledged: false,
         first_uncommitted: 0,
         verdicts: None,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
-    Ok(pending.append(cx, request_cx, &request, None))
+    Ok(pending.append(cx, request_cx, request, None))
 }
 
 #[inline]
@@ -140,7 +157,10 @@ impl SuspendedProduce {
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
     ) -> Result<HandlerResult, RequestError> {
-        Ok(self.pending.append(cx, request_cx, &request_cx.decode()?, self.work))
+        Ok(match &request_cx.request.part {
+            Some(part) => part.with_request(|request| self.pending.append(cx, request_cx, request, self.work)),
+            None => self.pending.append(cx, request_cx, &request_cx.decode()?, self.work),
+        })
     }
 }
 
@@ -258,6 +278,8 @@ impl DelayedProduce {
             }
             first = end;
         }
+
+        self.plan_subrequests(request_cx, request);
         self.after_append(cx, request)
     }
 
@@ -269,8 +291,6 @@ impl DelayedProduce {
 
     /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.
     fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
-        self.plan_subrequests();
-
         let is_replicated = cx.partitions.completion(self.acks == ACKS_ALL) == Completion::Committed;
         let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
         self.is_acknowledged = self.acks == 0 || is_replicated || cx.partitions.is_durable(ack);
@@ -302,12 +322,26 @@ impl DelayedProduce {
     }
 
     /// Collects the shards that own remote partitions. Sub-requests do not fan out further.
-    fn plan_subrequests(&mut self) {
+    fn plan_subrequests(&mut self, request_cx: &RequestContext<'_>, request: &ProduceRequest<'_>) {
         if !self.is_subrequest {
             self.pending_shards.extend(self.partitions.iter().filter_map(|partition| partition.remote_shard));
             self.pending_shards.sort_unstable();
             self.pending_shards.dedup();
         }
+
+        // After an error, the other shards need the whole request to record refusals for partitions that they may own soon.
+        if self.pending_shards.len() > 1
+            && request.transactional_id.is_none()
+            && self.partitions.iter().all(|partition| partition.error.is_none())
+        {
+            let split = SplitRequest::new(&request_cx.request.frame, request, &self.partitions, &self.pending_shards);
+            self.split = Some(Box::new(split));
+        }
+    }
+
+    /// Returns the batches for the sub-request to `owner`, or `None` if it needs the whole request.
+    pub(crate) fn take_part(&mut self, owner: ShardId) -> Option<Arc<ProducePart>> {
+        Some(Arc::new(self.split.as_mut()?.take_part(owner)))
     }
 
     /// Returns the shard that owns all partitions, unless it is this one.
@@ -390,6 +424,7 @@ impl TryComplete<Gathered<Self>> for DelayedProduce {
             partition.error = unknown_topic(self.to.version);
         }
         for (entry, result) in results {
+            let entry = self.split.as_ref().map_or(entry, |split| split.request_entry(from, entry));
             // The owning shard has already waited for durability.
             self.partitions[entry] =
                 PartitionResult { ack: AckPoint::NOW, commit: None, remote_shard: Some(from), ..result };

@@ -158,6 +158,37 @@ fn frame_is_counted_once_until_its_last_owner_responds() {
 }
 
 #[test]
+fn split_request_keeps_the_order_of_its_results() {
+    for version in [PRODUCE, 13] {
+        let (mut host, id, first) = setup(3);
+        let second = host.create_topic("u", 4, &[]);
+        let records = batch(&["x"]);
+        let valid = [3, 0, 2, 1].map(|index| PartitionProduceData { index, records: Some(&records) });
+        // Only the owner finds this error, so the request is still split.
+        let remote = owned(second, 3, 1)[0];
+        let invalid = [PartitionProduceData { index: remote, records: None }];
+        let topics = [
+            TopicProduceData { name: "t", topic_id: first, partition_data: (&valid).into() },
+            TopicProduceData { name: "u", topic_id: second, partition_data: (&invalid).into() },
+            TopicProduceData { name: "u", topic_id: second, partition_data: (&valid).into() },
+            TopicProduceData { name: "t", topic_id: first, partition_data: (&valid).into() },
+        ];
+        host.send(id, version, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
+        host.commit();
+
+        let reply = host.reply(id);
+        let response: ProduceResponse<'_> = decode(ApiKey::Produce, version, &reply);
+        let rows = response.responses.iter().flat_map(|topic| topic.partition_responses);
+        let results: Vec<_> = rows.map(|row| (row.index, row.error_code, row.base_offset)).collect();
+
+        let appended_at = |offset| valid.map(|partition| (partition.index, ErrorCode::NONE, offset)).to_vec();
+        let rejected = vec![(remote, ErrorCode::INVALID_RECORD, -1)];
+        assert_eq!(results, [appended_at(0), rejected, appended_at(0), appended_at(1)].concat());
+        assert_quiescent(&mut host, 3);
+    }
+}
+
+#[test]
 fn unknown_partitions_fail_individually() {
     let (mut host, id, _) = setup(2);
     produce(&mut host, id, -1, &[0, 9, 1], "x");
