@@ -35,6 +35,9 @@ pub(super) fn build(runner: &Runner<'_>) -> Result<Vec<TestBinary>> {
     cargo.args(["--tests", "--no-run", "--message-format=json-render-diagnostics"]);
 
     let root = &runner.workspace.root;
+    if variable("RUSTC_WRAPPER").is_none() {
+        cargo.env("RUSTC_WRAPPER", root.join("tools/xtask/rustc-wrapper"));
+    }
     let binaries = parse_build_messages(&process::output(&mut cargo)?, root)?;
 
     // This list lets a developer run one binary again without Cargo.
