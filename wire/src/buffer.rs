@@ -232,7 +232,7 @@ impl fmt::Debug for AlignedBuf {
 /// The minimum copy size for non-temporal stores.
 const NON_TEMPORAL_BYTES_MIN: usize = 16 << 10;
 
-/// Copies `len` bytes to memory that the CPU will not read soon. Large copies use non-temporal stores, which take half
+/// Copies `len` bytes to memory that the CPU will not read soon. It uses non-temporal stores, which take half
 /// the time because they skip loading the destination, and do not pollute the cache.
 ///
 /// # Safety
@@ -241,7 +241,7 @@ const NON_TEMPORAL_BYTES_MIN: usize = 16 << 10;
 unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     use core::arch::x86_64::{__m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128};
     const LINE: usize = 64;
-    let first = if len < NON_TEMPORAL_BYTES_MIN { len } else { to.align_offset(LINE) };
+    let first = to.align_offset(LINE).min(len);
     let lines = (len - first) / LINE;
     let rest = first + lines * LINE;
     // SAFETY: All offsets are below `len`, which the caller guarantees to be valid. Streaming stores are cache-line
@@ -351,12 +351,20 @@ impl AppendBuf {
     }
 
     /// Appends as much of `bytes` as fits and returns the number of bytes appended.
+    #[inline]
     pub fn append(&mut self, bytes: &[u8]) -> usize {
         let fits = bytes.len().min(self.remaining());
         // SAFETY: `len..len + fits` lies inside the region. Readers only ever see bytes below `len` (`slice` and `read`
         // check it), and `&mut self` is the only writer. The source may be a published part of this very region, which
         // lies below `len` and so does not overlap.
-        unsafe { copy_non_temporal(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), fits) };
+        unsafe {
+            let to = self.region.start.as_ptr().add(self.len);
+            if fits < NON_TEMPORAL_BYTES_MIN {
+                to.copy_from_nonoverlapping(bytes.as_ptr(), fits);
+            } else {
+                copy_non_temporal(bytes.as_ptr(), to, fits);
+            }
+        }
         self.len += fits;
         fits
     }

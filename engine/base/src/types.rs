@@ -98,6 +98,13 @@ impl Instant {
     /// A deadline that is never due.
     pub const MAX: Self = Self(u64::MAX);
 
+    /// Returns the earliest of the `deadlines` that can become due. The event loop calls this in every iteration.
+    #[inline(always)]
+    pub fn earliest<const N: usize>(deadlines: [Option<Self>; N]) -> Option<Self> {
+        let earliest = deadlines.iter().fold(u64::MAX, |earliest, at| earliest.min(at.map_or(u64::MAX, |at| at.0)));
+        (earliest < u64::MAX).then_some(Self(earliest))
+    }
+
     /// Adds a duration, saturating at [`Self::MAX`].
     #[inline]
     pub const fn saturating_add(self, duration: Micros) -> Self {

@@ -229,7 +229,7 @@ impl GroupCoordinator {
             self.share_tasks.next_deadline(),
             self.timers.next_deadline(),
         ];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     /// Returns the next completion of a delayed request.

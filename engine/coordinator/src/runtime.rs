@@ -86,7 +86,7 @@ impl<C> Runtime<C> {
 
     /// Returns the deadline for [`Self::load`] and [`Self::poll_overdue`].
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        [self.loader.next_deadline(), self.writes.next_deadline()].into_iter().flatten().min()
+        Instant::earliest([self.loader.next_deadline(), self.writes.next_deadline()])
     }
 
     /// Handles the gain or loss of leadership of a log of any topic. Returns whether it may concern this runtime.

@@ -446,7 +446,7 @@ impl KafkaServer {
             self.authenticator.next_deadline(),
             self.isolation.as_ref().map(|isolation| isolation.check_at),
         ];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     /// Whether no request is in flight.

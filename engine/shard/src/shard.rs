@@ -359,7 +359,7 @@ impl Shard {
             self.services.high_watermarks.next_deadline(),
             self.shutdown.next_deadline(),
         ];
-        parts.into_iter().flatten().min()
+        Instant::earliest(parts)
     }
 
     /// Borrows the server and the shutdown state together with the rest of the shard.

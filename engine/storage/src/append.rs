@@ -379,7 +379,7 @@ impl Appender {
             route = PayloadRoute::Staged(target);
         }
         let mut location = match route {
-            PayloadRoute::Copied => cx.journal.append(entry, &pieces),
+            PayloadRoute::Copied => cx.journal.append_inlined(entry, &pieces),
             PayloadRoute::ZeroCopy => cx.journal.reserve_zero_copy(size),
             PayloadRoute::Fragmented => cx.journal.reserve_fragment(),
             PayloadRoute::Staged(target) => cx.journal.reserve_staged(size, target),

@@ -194,7 +194,7 @@ impl Compactor {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let due = (self.pacer.config.is_enabled && self.job.is_none()).then_some(self.due_at);
-        [self.pacer.wake_at, due].into_iter().flatten().min()
+        Instant::earliest([self.pacer.wake_at, due])
     }
 
     /// Handles the completion of the job's one operation in flight.

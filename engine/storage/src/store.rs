@@ -1171,7 +1171,7 @@ impl LogStore {
             self.truncations.retry_at,
             self.scheduler.next_deadline(),
         ];
-        deadlines.into_iter().flatten().min()
+        Instant::earliest(deadlines)
     }
 
     /// Journals a log start offset that recovery advanced.

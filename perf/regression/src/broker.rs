@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, MemoryBudget};
-use corelog_base::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step};
+use corelog_base::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step, StorageTask};
 use corelog_base::types::{ConnectionId, Instant, ListenerId, Now, Principal};
 use corelog_metadata::MetadataRecord;
 use corelog_shard::recovery::{StartOptions, recover, start};
@@ -29,10 +29,13 @@ pub const START: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_0
 
 /// A single shard without real I/O.
 pub struct Broker {
-    shard: Shard,
+    /// Boxed, because a benchmark moves its broker within the counted region.
+    shard: Box<Shard>,
     now: Now,
     actions: Vec<Action>,
     completed: Vec<OpId>,
+    /// The preparation of a journal file, which the first commit starts. On a real disk, it outlasts that commit.
+    preparation: Option<OpId>,
     replies: Vec<(ConnectionId, Pieces)>,
     connections: u64,
 }
@@ -49,9 +52,16 @@ impl Broker {
             config.set(key, value).expect("valid config");
         }
         let (mut shards, _) = start(&mut NullDisk, config, &options()).expect("an empty directory can be started from");
-        let shard = shards.pop().expect("one shard was asked for");
-        let mut broker =
-            Self { shard, now: START, actions: Vec::new(), completed: Vec::new(), replies: Vec::new(), connections: 0 };
+        let shard = Box::new(shards.pop().expect("one shard was asked for"));
+        let mut broker = Self {
+            shard,
+            now: START,
+            actions: Vec::new(),
+            completed: Vec::new(),
+            preparation: None,
+            replies: Vec::new(),
+            connections: 0,
+        };
         broker.serve(vec![Event::FreeSpace { bytes: DISK_BYTES, total_bytes: DISK_BYTES }]);
         broker
     }
@@ -102,6 +112,7 @@ impl Broker {
             let responded = self.replies.len();
             for action in self.actions.drain(..) {
                 match action {
+                    Action::Io { op, .. } if op.task() == Some(StorageTask::Preparation) => self.preparation = Some(op),
                     Action::Io { op, steps } => {
                         assert!(
                             !steps.iter().any(|step| matches!(step, Step::Read { .. })),
@@ -127,8 +138,11 @@ impl Broker {
         }
     }
 
-    /// Takes the collected response frames, including their length prefixes.
+    /// Takes the collected response frames, including their length prefixes. Also completes the preparation of a journal file.
     pub fn take_replies(&mut self) -> Vec<(ConnectionId, Vec<u8>)> {
+        while let Some(op) = self.preparation.take() {
+            self.serve(vec![Event::Completed { op, result: Ok(Vec::new()) }]);
+        }
         self.replies.drain(..).map(|(connection, pieces)| (connection, concat(pieces))).collect()
     }
 }

@@ -42,6 +42,7 @@ pub fn patch_in_place(batch: &mut [u8], patch: &HeaderPatch) {
 }
 
 /// Returns a patched copy of the header.
+#[inline]
 pub fn patched_header(batch: &RecordBatch<'_>, patch: &HeaderPatch) -> [u8; HEADER_LEN] {
     let mut header = *batch.header();
     apply(&mut header, batch.payload().len(), patch);
@@ -56,6 +57,7 @@ pub fn patched_prefix(batch: &RecordBatch<'_>, base_offset: i64, leader_epoch: i
     prefix
 }
 
+#[inline]
 fn apply(header: &mut [u8; HEADER_LEN], payload_len: usize, patch: &HeaderPatch) {
     set_base_offset(header, patch.base_offset);
     set_leader_epoch(header, patch.leader_epoch);

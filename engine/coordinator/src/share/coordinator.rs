@@ -216,7 +216,7 @@ impl ShareCoordinator {
             return None;
         }
         let sweeping = self.is_sweeping.then_some(Instant::ZERO);
-        [sweeping, self.next_pruning, self.runtime.next_deadline()].into_iter().flatten().min()
+        Instant::earliest([sweeping, self.next_pruning, self.runtime.next_deadline()])
     }
 
     /// Starts, continues or ends the sweep of a partition.

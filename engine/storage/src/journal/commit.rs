@@ -177,6 +177,7 @@ impl PendingCommit {
     }
 
     /// Copies an entry in. It must fit.
+    #[inline(always)]
     pub(super) fn push(&mut self, header: &EntryHeader, payload: &[&[u8]]) {
         let start = self.push_header(header);
         for piece in payload {
@@ -210,6 +211,7 @@ impl PendingCommit {
     }
 
     /// Starts an entry and returns its offset.
+    #[inline(always)]
     fn push_header(&mut self, header: &EntryHeader) -> usize {
         let start = self.next();
         self.buffer.resize(start - self.borrowed_len, 0);
@@ -219,6 +221,7 @@ impl PendingCommit {
         start
     }
 
+    #[inline]
     fn end_entry(&mut self, start: usize, header: &EntryHeader) {
         let payload = start + ENTRY_HEADER_LEN + header.gap as usize;
         self.entries += 1;

@@ -430,6 +430,7 @@ pub struct EntryHeader {
 
 impl EntryHeader {
     /// Encodes the header.
+    #[inline(always)]
     pub fn encode(&self) -> [u8; ENTRY_HEADER_LEN] {
         let mut bytes = [0; ENTRY_HEADER_LEN];
         bytes[4] = self.kind.code();

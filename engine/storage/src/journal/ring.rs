@@ -321,11 +321,11 @@ impl Ring {
         }
 
         // Only the metadata journal grows while it still has spare files.
-        if self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard {
+        if self.geometry.kind == JournalKind::Shard && self.spare() > self.requested.max(1) {
             return false;
         }
 
-        let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
+        let is_requested = self.requested > 0 && self.ready() < self.requested + 2;
         is_requested || (self.ready() < self.geometry.files_max && self.may_prepare())
     }
 
@@ -341,8 +341,11 @@ impl Ring {
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
     fn may_prepare(&self) -> bool {
+        if self.may_grow {
+            return true;
+        }
         let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_) | Slot::Retired(_)));
-        self.may_grow || !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
+        !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
     }
 
     /// Whether there are enough files to free one while the next is filled.
@@ -361,7 +364,8 @@ impl Ring {
 
     /// Returns whether lack of disk space prevents preparing a needed file.
     pub(super) fn is_low_on_files(&self) -> bool {
-        self.spare() < 2 && (self.out_of_space || self.prepare_retry_at > Instant::ZERO || !self.may_prepare())
+        let has_failed = self.out_of_space || self.prepare_retry_at > Instant::ZERO;
+        (has_failed || !self.may_prepare()) && self.spare() < 2
     }
 
     /// Returns the time of the next preparation retry, if one is needed.

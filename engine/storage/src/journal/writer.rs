@@ -495,6 +495,12 @@ impl Journal {
     ///
     /// The caller must first check [`Self::has_capacity`] or [`Self::has_reserve`].
     pub fn append(&mut self, entry: NewEntry, payload: &[&[u8]]) -> EntryLocation {
+        self.append_inlined(entry, payload)
+    }
+
+    /// [`Self::append`] for the data path, where the number of pieces is a constant.
+    #[inline(always)]
+    pub(crate) fn append_inlined(&mut self, entry: NewEntry, payload: &[&[u8]]) -> EntryLocation {
         let len = payload.iter().map(|piece| piece.len()).sum::<usize>();
         assert!(len <= self.geometry.payload_max(), "an entry of {len} bytes does not fit into a journal file");
         let placed = self.reserve(ENTRY_HEADER_LEN + len, ENTRY_HEADER_LEN + len);
@@ -556,22 +562,25 @@ impl Journal {
     }
 
     /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
+    #[inline]
     fn reserve(&mut self, len: usize, copied: usize) -> EntryLocation {
-        if self.failed {
-            return EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal };
+        match &self.open {
+            _ if self.failed => EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal },
+            Some(open) if open.fits(len, copied) => EntryLocation { sequence: open.sequence, ordinal: open.ordinal },
+            _ => self.reserve_in_new_commit(len, copied),
         }
-
-        if !self.open.as_ref().is_some_and(|open| open.fits(len, copied)) {
-            self.seal_open_commit();
-            let block = self.geometry.block as u64;
-            let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
-            self.open_commit(place, len, copied);
-        }
-
-        let open = self.open.as_ref().expect("a commit was just opened");
-        EntryLocation { sequence: open.sequence, ordinal: open.ordinal }
     }
 
+    #[inline(never)]
+    fn reserve_in_new_commit(&mut self, len: usize, copied: usize) -> EntryLocation {
+        self.seal_open_commit();
+        let block = self.geometry.block as u64;
+        let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
+        self.open_commit(place, len, copied);
+        EntryLocation { sequence: self.open_sequence(), ordinal: place.ordinal }
+    }
+
+    #[inline(always)]
     fn push(&mut self, entry: &NewEntry, len: usize, push: impl FnOnce(&mut PendingCommit, EntryHeader)) {
         if self.failed {
             return;
@@ -953,7 +962,7 @@ impl Journal {
             Some(open) if self.commits_in_flight() == 0 => open.linger_deadline,
             _ => None,
         };
-        self.closing_due().into_iter().chain(prepare).chain(linger).min()
+        Instant::earliest([self.closing_due(), prepare, linger])
     }
 
     fn closing_due(&self) -> Option<Instant> {

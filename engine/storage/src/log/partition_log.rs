@@ -446,6 +446,7 @@ impl PartitionLog {
     }
 
     /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
+    #[inline(always)]
     pub(crate) fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
@@ -582,6 +583,7 @@ impl PartitionLog {
     }
 
     /// Appends a batch that was journaled at `placement`. Returns the number of tail chunks it filled.
+    #[inline(always)]
     pub fn append(
         &mut self,
         batch: &NewBatch,

@@ -89,6 +89,7 @@ impl Segment {
     }
 
     /// Updates the metadata and indexes for an appended batch.
+    #[inline(always)]
     pub fn append(&mut self, batch: AppendedToSegment, index_interval_bytes: u64) {
         assert!(batch.base_offset >= self.next_offset, "batch offsets must increase");
 

@@ -140,6 +140,7 @@ impl Tail {
     }
 
     /// Appends a batch, whose bytes come in pieces. Returns how many chunks became full.
+    #[inline(always)]
     pub fn append(&mut self, batch: Batch, pieces: &[&[u8]], pool: &mut ChunkPool) -> usize {
         debug_assert_eq!(pieces.iter().map(|p| p.len()).sum::<usize>(), batch.size as usize);
         if let Some(last) = self.batches.back() {
@@ -173,6 +174,7 @@ impl Tail {
     }
 
     /// Adds a chunk for the `wanted` bytes at `position` of a segment, or for as many as the largest chunk holds.
+    #[inline(never)]
     fn begin_chunk(&mut self, segment: Offset, position: u64, wanted: usize, pool: &mut ChunkPool) -> &mut Chunk {
         let block = self.block as usize;
         let skipped = (position % self.block) as usize;

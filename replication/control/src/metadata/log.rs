@@ -629,6 +629,6 @@ impl MetadataLog {
             SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
             SnapshotStage::Writing { .. } => None,
         });
-        [self.journal.next_deadline(), retry].into_iter().flatten().min()
+        Instant::earliest([self.journal.next_deadline(), retry])
     }
 }

@@ -104,7 +104,7 @@ fn count_instructions(launcher: &Launcher<'_>, shards: u64) -> Result<()> {
     let mut command = launcher.workspace.command("valgrind");
     command.args(["--tool=callgrind", "--instr-atstart=no", "--max-threads=2000", &vgdb_prefix(launcher)]);
     command.arg(format!("--callgrind-out-file={}", profile.display()));
-    // Valgrind's support for io_uring is incomplete. For the metrics, see findings/rustix-auxv-valgrind.sh.
+    // Valgrind's support for io_uring is incomplete.
     command.arg(&launcher.corelog).args(["start", "--io-backend", "epoll", "--metrics", "off"]);
 
     let broker = ShardedBroker::start(launcher, &mut command, shards)?;

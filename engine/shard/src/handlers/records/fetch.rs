@@ -212,7 +212,7 @@ pub(crate) fn handle(
         to,
         reader: Reader::new(cx, request_cx.session()),
         context,
-        state: SmallVec::with_capacity(partitions.len()),
+        state: SmallVec::new(),
         partitions,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(max_bytes as u64),
         max_bytes,
@@ -231,13 +231,21 @@ pub(crate) fn handle(
 /// Checks the number of entries and the length of the topic names. Returns the number of requested partitions.
 #[inline]
 fn check_limits(request_cx: &RequestContext<'_>, request: &FetchRequest<'_>) -> Result<usize, RequestError> {
-    let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
-    let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    request_cx.check_entries(request.topics.len() + requested + forgotten)?;
+    // Each pass over an array decodes it again.
+    let mut requested = 0;
+    let mut forgotten = 0;
+    let mut name_bytes_max = 0;
+    for topic in request.topics {
+        requested += topic.partitions.len();
+        name_bytes_max = name_bytes_max.max(topic.topic.len());
+    }
+    for topic in request.forgotten_topics_data {
+        forgotten += 1 + topic.partitions.len();
+        name_bytes_max = name_bytes_max.max(topic.topic.len());
+    }
 
-    let requested_names = request.topics.iter().map(|topic| topic.topic);
-    let forgotten_names = request.forgotten_topics_data.iter().map(|topic| topic.topic);
-    if requested_names.chain(forgotten_names).any(|name| name.len() > TOPIC_NAME_BYTES_MAX) {
+    request_cx.check_entries(request.topics.len() + requested + forgotten)?;
+    if name_bytes_max > TOPIC_NAME_BYTES_MAX {
         // No such topic can exist, and a fetch session would retain the name.
         return Err(RequestError::TopicNameTooLong);
     }
