@@ -253,7 +253,8 @@ impl Scheduler {
     }
 
     fn handle_piece(&mut self, class: Class, op: OpId, result: IoResult) -> Option<IoResult> {
-        let (mut chain, cost) = self.running.remove(&op).expect("the operation has a piece in flight");
+        // A preparation that starts with a closing commit is not queued.
+        let Some((mut chain, cost)) = self.running.remove(&op) else { return Some(result) };
         let queue = &mut self.queues[class as usize];
         queue.in_flight_cost -= cost;
 

@@ -88,6 +88,8 @@ pub(crate) struct CommitLatency {
     minimum: [RecentMinimum; 2],
     /// Earliest next update of [`Device::busy_until`]. One per commit would contend for its cache line.
     publish_at: Instant,
+    /// A commit took no time. Such a clock cannot pace I/O, and in a test it may never advance.
+    is_clock_coarse: bool,
     /// The total time for which a commit was stalled, counted up to `stalled_until`.
     stalled: Micros,
     stalled_until: Instant,
@@ -101,6 +103,7 @@ impl CommitLatency {
             submitted: sequence,
             minimum: [RecentMinimum::EMPTY; 2],
             publish_at: Instant::ZERO,
+            is_clock_coarse: false,
             stalled: Micros::ZERO,
             stalled_until: Instant::ZERO,
         }
@@ -120,9 +123,10 @@ impl CommitLatency {
     #[inline]
     pub(crate) fn handle_progress(&mut self, now: Instant, reached: JournalWatermarks) {
         while let Some(commit) = self.in_flight.pop_front_if(|commit| commit.last_sequence <= reached.written) {
-            // A commit that took no time needs no protection. So nothing waits for a clock that does not advance.
             if now > commit.at {
                 self.sample(now, commit, commit.last_sequence <= reached.durable);
+            } else {
+                self.is_clock_coarse = true;
             }
         }
     }
@@ -160,6 +164,9 @@ impl CommitLatency {
 
     /// Returns whether any shard has committed recently, or this one is waiting for a commit.
     pub(super) fn is_device_busy(&self, now: Instant) -> bool {
+        if self.is_clock_coarse {
+            return false;
+        }
         now.0 < self.device.busy_until.load(Relaxed) || self.in_flight.front().is_some_and(|commit| commit.at < now)
     }
 }

@@ -16,8 +16,10 @@ const DELAY_TOLERANCE: u64 = 10_000;
 /// The rate grows by `growth / GROWTH_DIVISOR` per period.
 const GROWTH_DIVISOR: u64 = 128;
 const GROWTH_MAX: u64 = 32;
-/// The baseline loses this fraction per period.
+/// The baseline approaches a lower delay by this fraction per period.
 const BASELINE_DECAY_DIVISOR: u64 = 32;
+/// It also loses this fraction, so that lasting delay is measured at the lowest rate again after about 20 seconds.
+const BASELINE_EXPIRY_DIVISOR: u64 = 512;
 
 /// An estimate of the rate that a shard's background work can use without delaying commits.
 #[derive(Debug)]
@@ -69,7 +71,8 @@ impl SpareRate {
         self.period_end = now + PERIOD;
         self.delay_before = total_delay;
 
-        self.baseline -= self.baseline / BASELINE_DECAY_DIVISOR;
+        self.baseline -= self.baseline.saturating_sub(delay) / BASELINE_DECAY_DIVISOR;
+        self.baseline -= self.baseline / BASELINE_EXPIRY_DIVISOR;
         if self.rate == self.rate_min {
             self.baseline = self.baseline.max(delay);
         }
