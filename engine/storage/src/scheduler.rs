@@ -300,9 +300,7 @@ impl Scheduler {
 
     /// Adds the tokens for the time and the input since the last call.
     pub(crate) fn refill(&mut self, now: Instant, total: Input, pressure: &Pressure) {
-        if self.spare.is_due(now) {
-            self.spare.end_period(now, self.commits.device_delay());
-        }
+        self.spare.update(now, self.commits.device_delay());
 
         let elapsed = now.saturating_duration_since(self.polled_at);
         let input =

@@ -16,9 +16,11 @@ const DELAY_TOLERANCE: u64 = 10_000;
 /// The rate grows by `growth / GROWTH_DIVISOR` per period.
 const GROWTH_DIVISOR: u64 = 128;
 const GROWTH_MAX: u64 = 32;
+/// At the lowest rate, the baseline approaches a higher delay by this fraction per period.
+const BASELINE_RISE_DIVISOR: u64 = 4;
 /// The baseline approaches a lower delay by this fraction per period.
 const BASELINE_DECAY_DIVISOR: u64 = 32;
-/// It also loses this fraction, so that lasting delay is measured at the lowest rate again after about 20 seconds.
+/// It also loses this fraction, so that lasting delay is measured at the lowest rate again from time to time.
 const BASELINE_EXPIRY_DIVISOR: u64 = 512;
 
 /// An estimate of the rate that a shard's background work can use without delaying commits.
@@ -27,7 +29,7 @@ pub(super) struct SpareRate {
     rate: u64,
     rate_min: u64,
     growth: u64,
-    /// The recent peak of the delay at the lowest rate, in millionths of the time. Pacing cannot remove it.
+    /// The usual delay at the lowest rate, in millionths of the time. Pacing cannot remove it.
     baseline: u64,
     /// Whether work has waited for tokens in this period.
     has_demand: bool,
@@ -65,19 +67,25 @@ impl SpareRate {
     }
 
     /// Adjusts the rate, given the device's total delay.
-    pub(super) fn end_period(&mut self, now: Instant, total_delay: Micros) {
+    pub(super) fn update(&mut self, now: Instant, total_delay: Micros) {
         let length = PERIOD.0 + now.saturating_duration_since(self.period_end).0;
         let delay = total_delay.saturating_sub(self.delay_before).0.min(length).saturating_mul(1_000_000) / length;
+
+        // Delay ends a period of growth at once. After a decrease, the device gets a whole period to recover.
+        let is_congested = delay > 2 * self.baseline + DELAY_TOLERANCE;
+        let ends_early = is_congested && self.growth > 0;
+        if !self.is_due(now) && !ends_early {
+            return;
+        }
         self.period_end = now + PERIOD;
         self.delay_before = total_delay;
 
         self.baseline -= self.baseline.saturating_sub(delay) / BASELINE_DECAY_DIVISOR;
         self.baseline -= self.baseline / BASELINE_EXPIRY_DIVISOR;
-        if self.rate == self.rate_min {
-            self.baseline = self.baseline.max(delay);
+        if self.rate <= self.rate_min + self.rate_min / 8 {
+            self.baseline += delay.saturating_sub(self.baseline) / BASELINE_RISE_DIVISOR;
         }
 
-        let is_congested = delay > self.baseline + self.baseline / 2 + DELAY_TOLERANCE;
         if is_congested {
             self.growth = 0;
             self.rate -= self.rate / 3;

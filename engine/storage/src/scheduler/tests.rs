@@ -111,7 +111,7 @@ fn spare_rates(delay_us: impl Fn(u64) -> u64) -> Vec<u64> {
     for period in 0..600 {
         total.0 += delay_us(spare.get());
         spare.record_demand();
-        spare.end_period(Instant(period * 100_000), total);
+        spare.update(Instant(period * 100_000), total);
         rates.push(spare.get());
     }
     rates
