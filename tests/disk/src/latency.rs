@@ -8,6 +8,7 @@ use corelog_base::io::Step;
 
 use super::FaultDisk;
 use crate::random::Random;
+use crate::rate_limit::{RateLimit, RateLimiter};
 
 /// Device throughput: 2 GB/s.
 const BYTES_PER_US: u64 = 2_000;
@@ -24,11 +25,12 @@ pub(super) struct LatencyModel {
     stalls: Vec<Stall>,
     /// Path fragment and latency multiplier.
     slowdown: (&'static str, u64),
+    limiter: Option<RateLimiter>,
 }
 
 impl LatencyModel {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1) }
+        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1), limiter: None }
     }
 
     fn duration_us(&mut self, step: &Step, slowdown: u64) -> u64 {
@@ -61,6 +63,11 @@ impl FaultDisk {
         self.latency.slowdown = (path, slowdown);
     }
 
+    /// Sets or removes the limits on the device's byte and operation rates.
+    pub fn set_rate_limit(&mut self, limit: Option<RateLimit>) {
+        self.latency.limiter = limit.map(RateLimiter::new);
+    }
+
     /// Stalls I/O on paths that contain `path`. An empty string matches all.
     pub fn stall(&mut self, path: &str, until_us: u64) {
         for chain in &mut self.chains {
@@ -80,7 +87,8 @@ impl FaultDisk {
         }
         let (slow_path, slowdown) = self.latency.slowdown;
         let is_slow = slow_path.is_empty() || super::path(step, &self.open).contains(slow_path);
-        let latency_us = self.latency.duration_us(step, if is_slow { slowdown } else { 1 });
+        let queued_us = self.latency.limiter.as_mut().map_or(0, |limiter| limiter.delay_us(self.now_us, step));
+        let latency_us = queued_us + self.latency.duration_us(step, if is_slow { slowdown } else { 1 });
         let stalls = &mut self.latency.stalls;
         if stalls.is_empty() {
             return self.now_us + latency_us;

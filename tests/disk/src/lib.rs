@@ -34,6 +34,7 @@ mod limits;
 mod namespace;
 mod page_cache;
 pub mod random;
+mod rate_limit;
 mod space;
 mod steps;
 #[cfg(test)]
@@ -54,6 +55,7 @@ use self::namespace::{Names, Namespace, Node, parent};
 use self::page_cache::PageCache;
 pub use self::page_cache::SEND_OVERWRITTEN;
 use self::random::Random;
+pub use self::rate_limit::RateLimit;
 use self::space::Space;
 
 /// `ESHUTDOWN`, returned by every step after a power cut.

@@ -7,6 +7,7 @@ mod cluster;
 mod compaction;
 mod consumer_groups;
 mod fault_free;
+mod limited_disk;
 mod minority;
 mod producers;
 mod queues;
@@ -30,7 +31,7 @@ pub use scenarios::Scenario;
 pub use transactions::TARGET_TRANSACTIONAL_ID;
 
 use super::clock::Clock;
-use super::disk::{FaultKind, FaultRate, StepKind};
+use super::disk::{FaultKind, FaultRate, RateLimit, StepKind};
 use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
 use super::workload::{EpochProducerPlan, Operation, ProducerPlan, TopicSpec, TransactionPlan};
@@ -286,13 +287,15 @@ pub struct NodePlan {
     /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
     /// journal fill up, and slow segments make I/O race with topic deletion.
     pub disk_slowdown: (&'static str, u64),
+    /// The disk's byte and operation rates, if they are limited.
+    pub disk_rate: Option<RateLimit>,
     /// False if the node starts only with a [`Fault::Join`].
     pub is_initial: bool,
 }
 
 impl NodePlan {
     fn standalone(config: BrokerConfig, shards: u32, disk_slowdown: (&'static str, u64)) -> Self {
-        Self { config, shards, clock: Clock::default(), disk_slowdown, is_initial: true }
+        Self { config, shards, clock: Clock::default(), disk_slowdown, disk_rate: None, is_initial: true }
     }
 }
 

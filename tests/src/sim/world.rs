@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod faults;
 mod latency;
+mod limited_disk;
 mod minority;
 mod peers;
 mod probe;
@@ -31,7 +32,7 @@ use super::clock::Clock;
 use super::disk::FaultDisk;
 use super::history::{History, ShutdownKind};
 use super::network::Link;
-use super::plan::{DiskPlan, NodePlan, Plan};
+use super::plan::{DiskPlan, NodePlan, Plan, Scenario};
 use super::process::Process;
 use super::random::Random;
 use super::replicas::ReplicaChecker;
@@ -281,6 +282,9 @@ impl World {
         }
         self.enable_disk_faults();
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
+        if self.plan.scenario == Some(Scenario::LimitedDisk) {
+            self.check_io_scheduling();
+        }
         self.heal();
     }
 
@@ -444,6 +448,7 @@ impl World {
 fn new_disk(node: &NodePlan, seed: u64) -> FaultDisk {
     let mut disk = FaultDisk::new(BLOCK, seed);
     disk.set_slowdown(node.disk_slowdown.0, node.disk_slowdown.1);
+    disk.set_rate_limit(node.disk_rate);
     disk
 }
 

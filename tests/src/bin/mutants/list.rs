@@ -13,6 +13,7 @@ mod reads;
 mod recovery;
 mod replication;
 mod requests;
+mod scheduler;
 mod transactions;
 
 /// A deliberate bug.
@@ -30,11 +31,12 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 14] = [
+const LISTS: [(&[Mutant], &[&str]); 15] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
+    (scheduler::MUTANTS, &["--scenario", "limited-disk"]),
     (requests::MUTANTS, &[]),
     (producers::MUTANTS, &[]),
     (groups::MUTANTS, &[]),

@@ -55,6 +55,8 @@ pub enum Scenario {
     Import,
     /// The imports of a migration into one node with random faults
     StandaloneImport,
+    /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
+    LimitedDisk,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -87,7 +89,8 @@ impl Scenario {
             | Self::Queues
             | Self::StandaloneQueues
             | Self::Import
-            | Self::StandaloneImport => return None,
+            | Self::StandaloneImport
+            | Self::LimitedDisk => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -150,6 +153,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 Scenario::Import | Scenario::StandaloneImport => {

@@ -55,7 +55,7 @@ impl Plan {
     }
 }
 
-fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
+pub(super) fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
     let is_compacted = name == "keyed";
     let has_retention = name == "short";
     let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, has_retention };

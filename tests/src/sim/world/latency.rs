@@ -28,11 +28,18 @@ struct Requests {
 pub(super) struct LatencyChecker {
     latency_max: Duration,
     links: BTreeMap<u64, Requests>,
+    produce_latencies: Vec<Duration>,
 }
 
 impl LatencyChecker {
     pub(super) fn new(latency_max: Duration) -> Self {
-        Self { latency_max, links: BTreeMap::new() }
+        Self { latency_max, links: BTreeMap::new(), produce_latencies: Vec::new() }
+    }
+
+    /// Returns the 99th percentile of the Produce latencies so far.
+    pub(super) fn produce_p99(&mut self) -> Duration {
+        self.produce_latencies.sort_unstable();
+        self.produce_latencies.get(self.produce_latencies.len() * 99 / 100).copied().unwrap_or_default()
     }
 
     /// Records a request frame without its length prefix.
@@ -55,6 +62,9 @@ impl LatencyChecker {
         }
 
         let latency = Duration::from_micros(now_us - request.arrived_us.max(requests.long_poll_ended_us));
+        if request.api == ApiKey::Produce {
+            self.produce_latencies.push(latency);
+        }
         if latency <= self.latency_max {
             return None;
         }

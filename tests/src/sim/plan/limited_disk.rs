@@ -1,0 +1,57 @@
+//! A node whose disk has enough throughput for its producers, but not for background work at full speed.
+
+use std::time::Duration;
+
+use corelog_base::config::MemoryBudget;
+use corelog_client::producer::ProducerConfig;
+
+use super::super::disk::RateLimit;
+use super::super::workload::ProducerPlan;
+use super::steady::topic;
+use super::{ClientPlan, Fault, NodePlan, Plan, Target, small_config};
+
+const JOURNAL_FILE_BYTES: u64 = 8 << 20;
+/// Less than the log, so that a reader from the beginning needs the disk.
+const MEMORY_BYTES: u64 = 32 << 20;
+const RATE_LIMIT: RateLimit =
+    RateLimit { bytes_per_second: 40_000_000, operations_per_second: 1_000, burst_us: 40_000 };
+
+/// The scrubber takes all the throughput that it can get.
+const SETTINGS: [(&str, &str); 3] = [
+    ("corelog.scrub.bytes.per.second", "1000000000"),
+    ("corelog.scrub.interval.ms", "1"),
+    ("corelog.segment.reads", "direct"),
+];
+
+impl Plan {
+    /// Returns the plan of [`super::Scenario::LimitedDisk`].
+    pub(super) fn limited_disk(seed: u64) -> Self {
+        let mut config = small_config(JOURNAL_FILE_BYTES, &SETTINGS);
+        config.memory = MemoryBudget::from_total(MEMORY_BYTES);
+        let shards = 1 + (seed % 2) as u32;
+        let node = NodePlan { disk_rate: Some(RATE_LIMIT), ..NodePlan::standalone(config, shards, ("", 1)) };
+
+        let mut plan = Self::steady(seed).fault_free();
+        plan.nodes = vec![node];
+        plan.topics = vec![topic("plain", ("cleanup.policy", "delete")), topic("keyed", ("cleanup.policy", "compact"))];
+        plan.length = Duration::from_secs(20);
+
+        // The reader starts again from the beginning after its crash.
+        let reader = ClientPlan::SequentialReader("plain".to_owned());
+        plan.clients = vec![(0, reader), (1, producer("plain", 10, 0)), (2, producer("keyed", 50, 1_000))];
+        plan.faults = vec![(3, Duration::from_secs(15), Target::Node(0), Fault::ClientCrash(0))];
+        plan
+    }
+}
+
+fn producer(topic: &str, interval_ms: u64, keys: u32) -> ClientPlan {
+    let plan = ProducerPlan {
+        topic: topic.to_owned(),
+        interval: Duration::from_millis(interval_ms),
+        burst: 50..150,
+        keys,
+        is_idempotent: true,
+        is_committed_on_ack: true,
+    };
+    ClientPlan::Producer(plan, ProducerConfig { idempotent: true, linger: Duration::ZERO, ..ProducerConfig::default() })
+}
