@@ -16,10 +16,8 @@ const DELAY_TOLERANCE: u64 = 10_000;
 /// The rate grows by `growth / GROWTH_DIVISOR` per period.
 const GROWTH_DIVISOR: u64 = 128;
 const GROWTH_MAX: u64 = 32;
-/// At the lowest rate, the baseline approaches a higher delay by this fraction per period.
-const BASELINE_RISE_DIVISOR: u64 = 4;
-/// The baseline approaches a lower delay by this fraction per period.
-const BASELINE_DECAY_DIVISOR: u64 = 32;
+/// The baseline approaches the delay by this fraction per period, but rises only near the lowest rate.
+const BASELINE_DIVISOR: u64 = 4;
 /// It also loses this fraction, so that lasting delay is measured at the lowest rate again from time to time.
 const BASELINE_EXPIRY_DIVISOR: u64 = 512;
 
@@ -80,10 +78,10 @@ impl SpareRate {
         self.period_end = now + PERIOD;
         self.delay_before = total_delay;
 
-        self.baseline -= self.baseline.saturating_sub(delay) / BASELINE_DECAY_DIVISOR;
+        self.baseline -= self.baseline.saturating_sub(delay) / BASELINE_DIVISOR;
         self.baseline -= self.baseline / BASELINE_EXPIRY_DIVISOR;
         if self.rate <= self.rate_min + self.rate_min / 8 {
-            self.baseline += delay.saturating_sub(self.baseline) / BASELINE_RISE_DIVISOR;
+            self.baseline += delay.saturating_sub(self.baseline) / BASELINE_DIVISOR;
         }
 
         if is_congested {
