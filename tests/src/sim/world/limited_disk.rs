@@ -6,8 +6,8 @@ use super::super::process::Process;
 use super::super::trace;
 use super::World;
 
-/// Less than the disk takes for one large write once its burst allowance is used up.
-const PRODUCE_P99_MAX: Duration = Duration::from_millis(10);
+/// The scheduler finds the limit by exceeding it, so some commits wait for a few pieces of 7 ms each.
+const PRODUCE_P99_MAX: Duration = Duration::from_millis(30);
 /// More than the scrubber can read at the scheduler's lowest rate.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
 
