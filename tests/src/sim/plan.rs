@@ -9,6 +9,7 @@ mod consumer_groups;
 mod fault_free;
 mod limited_disk;
 mod minority;
+mod placement;
 mod producers;
 mod queues;
 mod scenarios;
@@ -340,6 +341,7 @@ impl Plan {
             .with_some_consumer_protocol()
             .with_optional_acls()
             .with_some_epoch_producers()
+            .with_some_placement()
     }
 
     fn without_transactions(seed: u64) -> Self {

@@ -1,8 +1,11 @@
 //! Benchmarks that need several brokers or builds. `corelog bench` does the measuring; see `perf/README.md`.
 
 pub(crate) mod curves;
+mod device;
+mod keyed;
 mod launcher;
 mod medians;
 pub(crate) mod migration;
+pub(crate) mod scale;
 pub(crate) mod tuned;
 pub(crate) mod versus;

@@ -446,6 +446,7 @@ impl PartitionLog {
     }
 
     /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
+    #[inline(always)]
     pub(crate) fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
@@ -582,6 +583,7 @@ impl PartitionLog {
     }
 
     /// Appends a batch that was journaled at `placement`. Returns the number of tail chunks it filled.
+    #[inline(always)]
     pub fn append(
         &mut self,
         batch: &NewBatch,
@@ -809,6 +811,12 @@ impl PartitionLog {
         self.has_buffered_writes = true;
     }
 
+    /// Returns whether the page cache may have the only written copy of some batches.
+    pub(crate) fn has_unflushed_buffered_runs(&self) -> bool {
+        let mut unsealed = self.segments.range(self.segment_of(self.flushed.segment)..);
+        !self.placed.is_empty() && unsealed.any(|segment| segment.is_buffered)
+    }
+
     /// Advances the flush point, and the producer state kept for it.
     pub fn written_back(&mut self, after: FlushPoint) {
         assert!(
@@ -940,6 +948,7 @@ impl PartitionLog {
     pub fn mark_dir_lost(&mut self, has_remains: bool) {
         self.has_dir = false;
         self.has_partial_dir = has_remains;
+        self.placed = PlacedRanges::default();
     }
 
     /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.

@@ -57,6 +57,10 @@ pub enum Scenario {
     StandaloneImport,
     /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
     LimitedDisk,
+    /// Direct placement of large bursts, on a cluster with random faults
+    Placement,
+    /// Direct placement of large bursts, on one node with random faults
+    StandalonePlacement,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -90,7 +94,9 @@ impl Scenario {
             | Self::StandaloneQueues
             | Self::Import
             | Self::StandaloneImport
-            | Self::LimitedDisk => return None,
+            | Self::LimitedDisk
+            | Self::Placement
+            | Self::StandalonePlacement => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -158,6 +164,9 @@ impl Plan {
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 Scenario::Import | Scenario::StandaloneImport => {
                     Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
+                }
+                Scenario::Placement | Scenario::StandalonePlacement => {
+                    Self::dense(seed, scenario == Scenario::Placement, Target::Leader, Self::configure_placement)
                 }
                 _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
             };
