@@ -14,6 +14,7 @@ mod reads;
 mod recovery;
 mod replication;
 mod requests;
+mod scheduler;
 mod transactions;
 
 /// A deliberate bug.
@@ -31,13 +32,14 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 16] = [
+const LISTS: [(&[Mutant], &[&str]); 17] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (placement::MUTANTS, &["--scenario", "standalone-placement"]),
     (placement::CLUSTER_MUTANTS, &["--cluster", "--scenario", "placement"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
+    (scheduler::MUTANTS, &["--scenario", "limited-disk"]),
     (requests::MUTANTS, &[]),
     (producers::MUTANTS, &[]),
     (groups::MUTANTS, &[]),

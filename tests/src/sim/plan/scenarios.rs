@@ -55,6 +55,8 @@ pub enum Scenario {
     Import,
     /// The imports of a migration into one node with random faults
     StandaloneImport,
+    /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
+    LimitedDisk,
     /// Direct placement of large bursts, on a cluster with random faults
     Placement,
     /// Direct placement of large bursts, on one node with random faults
@@ -92,6 +94,7 @@ impl Scenario {
             | Self::StandaloneQueues
             | Self::Import
             | Self::StandaloneImport
+            | Self::LimitedDisk
             | Self::Placement
             | Self::StandalonePlacement => return None,
             Self::IsolatedLeader => {
@@ -156,6 +159,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 Scenario::Import | Scenario::StandaloneImport => {
