@@ -257,6 +257,11 @@ fn write_fixture() -> Store {
     }
     // With the bit flipped back, only the entry ends the log.
     corrupt(&mut store.disk, 3);
+
+    // The rest of these files is preallocated space.
+    for path in ["metadata/snapshot-a", "metadata/snapshot-b"] {
+        store.disk.corrupt(path, |bytes| bytes.truncate(BLOCK));
+    }
     store
 }
 
