@@ -1,6 +1,7 @@
 //! A journal entry that awaits replay.
 
 use bytes::Bytes;
+use corelog_base::types::Durability;
 use corelog_storage::journal::EntryHeader;
 use corelog_storage::log::placed::PlacementMode;
 
@@ -9,6 +10,8 @@ pub(super) struct ReplayEntry {
     pub(super) payload: Bytes,
     /// The ordinal of its journal file.
     pub(super) ordinal: u64,
+    /// The first commit that was to sync the batch. For a carried batch, that may be an earlier one than its own.
+    pub(super) sync_sequence: Option<u64>,
     /// Set if the payload is a batch that was verified in its segment.
     pub(super) placed: Option<PlacedBatch>,
 }
@@ -22,6 +25,7 @@ pub(super) struct PlacedBatch {
 
 impl ReplayEntry {
     pub(super) fn new(header: &EntryHeader, payload: Bytes, ordinal: u64) -> Self {
-        Self { header: *header, payload, ordinal, placed: None }
+        let sync_sequence = (header.level == Durability::Fsync).then_some(header.sequence);
+        Self { header: *header, payload, ordinal, sync_sequence, placed: None }
     }
 }

@@ -10,7 +10,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::io::{ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
-use corelog_base::types::{Durability, Offset};
+use corelog_base::types::Offset;
 use corelog_storage::journal::reference::{Reference, ReferencedBatch, SegmentReader, VerifiedRun};
 use corelog_storage::journal::{EntryHeader, OpenError};
 use corelog_storage::log::partition_log::PartitionLog;
@@ -96,7 +96,7 @@ impl Resolver<'_> {
                     continue;
                 }
 
-                // Write-back may have synced only the first batches of a buffered run.
+                // An invalid batch is not lost if it was carried.
                 let first_unsynced = self.first_missing(run, synced_end);
                 self.add(run, verified);
                 if self.first_missing(run, Offset(0)).is_some_and(|offset| offset < synced_end) {
@@ -145,8 +145,8 @@ impl Resolver<'_> {
         let mut end = Offset(0);
 
         // A commit that syncs a batch also syncs the buffered batches before it.
-        for ReplayEntry { header, .. } in self.records.values() {
-            if header.level == Durability::Fsync && header.sequence <= self.marks.sequence {
+        for ReplayEntry { header, sync_sequence, .. } in self.records.values() {
+            if sync_sequence.is_some_and(|sequence| sequence <= self.marks.sequence) {
                 end = end.max(Offset(header.last_offset.0.saturating_add(1)));
             }
         }

@@ -91,8 +91,12 @@ impl Replay {
                 if checkpointed.is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
                     return;
                 }
-                let entry = ReplayEntry::new(header, payload, ordinal);
-                self.records.entry(key).or_default().insert(header.base_offset, entry);
+                let records = self.records.entry(key).or_default();
+                let mut entry = ReplayEntry::new(header, payload, ordinal);
+                if let Some(earlier) = records.get(&header.base_offset) {
+                    entry.sync_sequence = earlier.sync_sequence.or(entry.sync_sequence);
+                }
+                records.insert(header.base_offset, entry);
             }
             EntryKind::FirstFragment | EntryKind::FirstSparseFragment | EntryKind::NextFragment => {
                 if let Some((header, batch, ordinal)) = self.fragments.add(header, payload, ordinal) {
