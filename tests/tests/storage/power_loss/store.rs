@@ -10,8 +10,8 @@ use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, Prev
 use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartError;
 use corelog_storage::{
-    AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner, ReadRequest,
-    StorageError, TimestampTarget, TruncateError,
+    AbortedTransaction, AckPoint, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner,
+    ReadRequest, StorageError, TimestampTarget, TruncateError,
 };
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
@@ -207,6 +207,26 @@ impl Store {
             disk = disk.restart(seed);
         }
         self.reopen(disk).unwrap()
+    }
+
+    /// Returns the models that recovery may find, given the last acknowledged state and the later ones.
+    ///
+    /// A log start entry survives an unacknowledged run before it that is torn. So with placement, a model may be combined
+    /// `with_start_of` a later one.
+    pub(super) fn recoverable<M: Clone>(
+        &self,
+        states: &[(Option<AckPoint>, M)],
+        with_start_of: fn(&M, &M) -> M,
+    ) -> Vec<M> {
+        let mut models = Vec::new();
+        for (at, (_, model)) in states.iter().enumerate() {
+            models.push(model.clone());
+            if self.config.placement == PlacementPolicy::Always {
+                let later = states[at + 1..].iter().filter(|(ack, _)| ack.is_some());
+                models.extend(later.map(|(_, later)| with_start_of(model, later)));
+            }
+        }
+        models
     }
 
     pub(super) fn id(&self, index: usize) -> PartitionId {

@@ -122,7 +122,11 @@ impl Script {
                 && (model.start == model.end()
                     || model.leader_epochs.last().copied() == log.epochs().latest().map(|it| it.0))
         };
-        let model = self.states.iter().map(|(_, model)| model).rfind(is_current).expect("the offsets match a state");
+        let models = store.recoverable(&self.states, |model, later| Model { start: later.start, ..model.clone() });
+        let Some(model) = models.iter().rfind(is_current) else {
+            let ranges: Vec<_> = self.states.iter().map(|(_, model)| model.start..model.end()).collect();
+            panic!("{}..{} is none of {ranges:?}: {:?}", log.log_start(), log.log_end(), store.recovery_events);
+        };
         let (transactions, records) = model.evaluate();
         let stable_end = |end: i64| {
             let unstable = transactions.iter().filter(|it| it.end.is_none_or(|(marker, _)| marker >= end));

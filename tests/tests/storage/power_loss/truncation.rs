@@ -58,7 +58,8 @@ impl Store {
         };
         let ranges: Vec<_> =
             states.iter().map(|(_, m)| (m.start..m.end, m.assigned_at, matches(&m), has_producers(&m))).collect();
-        let model = states.iter().map(|(_, model)| model).filter(matches).find(has_producers);
+        let models = self.recoverable(states, |model, later| Model { start: later.start, ..model.clone() });
+        let model = models.iter().filter(matches).find(has_producers);
         let model = model.unwrap_or_else(|| {
             panic!(
                 "partition {index}, {}..{}, is none of {ranges:?}: {:?}",
