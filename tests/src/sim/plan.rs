@@ -620,7 +620,7 @@ fn fault_rates(random: &mut Random, disk: DiskPlan) -> Vec<FaultRate> {
         ],
         DiskPlan::SilentCorruption => {
             // The superblock is written and read rarely.
-            let file_classes = [("topics/", 300), ("shard-", 300), ("metadata/", 300), ("superblock", 100_000)];
+            let file_classes = [("topics/", 300), ("shard-", 300), ("metadata/", 300), ("superblock", 300_000)];
             let (path, per_million) = *random.one_of(&file_classes);
             let on = *random.one_of(&[StepKind::Read, StepKind::Write]);
             vec![

@@ -47,6 +47,7 @@ const LISTS: [(&[Mutant], &[&str]); 17] = [
     (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),
     (replication::MUTANTS, &["--cluster"]),
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
+    (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),

@@ -1,4 +1,4 @@
-//! Compaction during reassignment: an addition to random cluster plans.
+//! Compaction during reassignment: an addition to random cluster plans, and a scenario.
 //!
 //! Tombstones and markers expire within a fraction of the time that a throttled copy takes. Leaders fail with records that
 //! no other replica has, and stay away for long enough that the partition is compacted and copied meanwhile.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::super::history::ShutdownKind;
 use super::super::random::Random;
 use super::super::workload::Operation;
-use super::cluster::ALL;
+use super::cluster::{ALL, Roles, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 
 /// The percentage of random cluster plans that move compacted partitions.
@@ -22,12 +22,27 @@ const ISOLATION: Duration = Duration::from_millis(300);
 
 impl Plan {
     /// Adds the moves to some plans. They have a random stream of their own, so the rest of the plan is unaffected.
-    pub(super) fn with_some_compacted_moves(mut self) -> Self {
+    pub(super) fn with_some_compacted_moves(self) -> Self {
         let mut random = Random::for_stream(self.seed, 0xc0c);
-        if !random.chance(PLANS_PERCENT) {
-            return self;
-        }
+        if random.chance(PLANS_PERCENT) { self.with_compacted_moves(&mut random) } else { self }
+    }
 
+    /// Returns a plan that has only the moves, and in which one node never compacts.
+    pub(super) fn compacted_moves(seed: u64) -> Self {
+        let mut random = Random::for_stream(seed, 0xc0c);
+        let mut plan = Self::with_nodes(seed, &mut random, &[Roles::Both; 3]).with_compacted_moves(&mut random);
+        plan.topics.push(topic("plain", 1, &[]));
+
+        let uncompacted = random.below(plan.nodes.len());
+        for (index, node) in plan.nodes.iter_mut().enumerate() {
+            node.disk_slowdown = ("", 1);
+            node.config.replication.session_timeout_ms = 1_000;
+            node.config.cleaner.backoff_ms = if index == uncompacted { 3_600_000 } else { 200 };
+        }
+        plan
+    }
+
+    fn with_compacted_moves(mut self, random: &mut Random) -> Self {
         self.length = self.length.max(LENGTH_MIN);
         for node in &mut self.nodes {
             // A node that compacts rarely still has the log as it was copied when it starts to lead.

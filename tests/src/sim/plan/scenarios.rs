@@ -39,6 +39,8 @@ pub enum Scenario {
     AllReplicasCorrupt,
     /// The nodes are restarted one after another
     RollingRestart,
+    /// A compacted partition is copied to a new leader while its old leader is away
+    CompactedMoves,
     /// Transactions on a cluster with random faults
     Transactions,
     /// Transactions on one node with random faults
@@ -86,7 +88,8 @@ impl Scenario {
         };
         let broker = |index: u64| Target::Node(3 + index as usize);
         Some(match self {
-            Self::Transactions
+            Self::CompactedMoves
+            | Self::Transactions
             | Self::StandaloneTransactions
             | Self::ConsumerGroups
             | Self::StreamsGroups
@@ -158,6 +161,7 @@ impl Plan {
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
+                Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),

@@ -181,6 +181,12 @@ impl Admin {
         self.send(Operation::DeleteRecords(partition, offset), call, cx);
     }
 
+    /// Returns whether the DeleteRecords target is below the `fsync` durability level.
+    fn may_lose_trimmed_records(&self, cx: &WorkloadContext<'_>) -> bool {
+        let Some((name, _)) = &self.trimmed else { return false };
+        cx.history.topics().any(|(rules, _)| rules.name == *name && rules.level != Durability::Fsync)
+    }
+
     fn write(&self, topic: &str, cx: &mut WorkloadContext<'_>) {
         let mut value = Vec::new();
         for _ in 0..1 + cx.random.below(4) {
@@ -283,6 +289,9 @@ impl Admin {
             }
             // The disk is slow. The history allows either outcome.
             (Ok(Some(rejection)), Operation::DeleteRecords(..)) if rejection.error == ErrorCode::REQUEST_TIMED_OUT => {}
+            // A crash has taken the log end below the offset since the request was built.
+            (Ok(Some(rejection)), Operation::DeleteRecords(..))
+                if rejection.error == ErrorCode::OFFSET_OUT_OF_RANGE && self.may_lose_trimmed_records(cx) => {}
             // The value conflicts with other settings.
             (Ok(Some(rejection)), Operation::ConfigureBroker)
                 if [ErrorCode::INVALID_CONFIG, ErrorCode::INVALID_REQUEST].contains(&rejection.error) => {}

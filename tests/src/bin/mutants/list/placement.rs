@@ -111,7 +111,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "recovery needs the runs of a deleted segment",
         file: RESOLVER,
         original: "if self.is_deleted(runs) {",
-        mutated: "if self.is_deleted(runs) && !MUTANT {",
+        mutated: "if MUTANT { self.log_start = Offset(0); } if self.is_deleted(runs) {",
     },
 ];
 

@@ -99,13 +99,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "match if MUTANT && offset <= log.log_end() { None } else { find_divergence(log, last_epoch, offset) } {",
     },
     Mutant {
-        name: "copied-gaps-ignored",
-        breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
-        file: LEADER,
-        original: "offset >= log.compaction().compacted_end",
-        mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
-    },
-    Mutant {
         name: "compaction-overtakes-follower",
         breaks: "compaction removes the tombstones and markers that a follower has yet to copy",
         file: "engine/storage/src/log/compaction_state.rs",
@@ -240,4 +233,13 @@ pub(super) const DEAF_LEADER_MUTANTS: &[Mutant] = &[Mutant {
     file: "replication/control/src/plane.rs",
     original: "ControlMessage::Submit(records) if !shrinks_isr(&records) =>",
     mutated: "ControlMessage::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
+}];
+
+/// Bugs that show only if a leader has copied a compacted log, and has not compacted it since.
+pub(super) const COMPACTED_MOVE_MUTANTS: &[Mutant] = &[Mutant {
+    name: "copied-gaps-ignored",
+    breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
+    file: LEADER,
+    original: "offset >= log.compaction().compacted_end",
+    mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
 }];
