@@ -180,7 +180,7 @@ impl ReadJob {
     }
 
     /// Whether the job is a consumer's fetch. Commits may wait for followers, and requests for loading coordinators.
-    fn is_paced(&self) -> bool {
+    fn is_consumer_fetch(&self) -> bool {
         matches!(self.purpose, Purpose::Fetch { .. })
             && matches!(self.id.owner(), ReadOwner::Request | ReadOwner::SharePartition)
     }
@@ -291,7 +291,7 @@ impl Reads {
         job.is_follower = owner == ReadOwner::Follower;
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
-        if job.is_paced() && !(self.paced.is_empty() && cx.io.scheduler.admits_fetch()) {
+        if self.is_paced(&job) && !(self.paced.is_empty() && cx.io.scheduler.admits_fetch()) {
             self.paced.push_back(job);
         } else {
             self.read_segment(partition, job, cx);
@@ -316,9 +316,14 @@ impl Reads {
         }
     }
 
+    /// Whether `job` waits for the I/O scheduler. A read through the page cache may not need the device at all.
+    fn is_paced(&self, job: &ReadJob) -> bool {
+        job.is_consumer_fetch() && !self.uses_page_cache
+    }
+
     /// Reports to the I/O scheduler that `job` reads or sends `bytes`.
     fn charge(&self, job: &ReadJob, bytes: usize, cx: &mut ReadContext<'_>) {
-        if job.is_paced() {
+        if self.is_paced(job) {
             cx.io.scheduler.charge_read(self.now, bytes);
         }
     }

@@ -43,7 +43,7 @@ const PREPARATION_PER_BYTE: u64 = 2;
 /// A kind of paced work, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
-    /// Fetches from segments. They wait before they start, because a zero-copy fetch may need no operation.
+    /// Fetches that bypass the page cache. They wait before they start.
     Read,
     /// Write-back and checkpoints.
     WriteBack,

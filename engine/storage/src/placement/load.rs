@@ -140,7 +140,7 @@ mod tests {
         for _ in 0..windows {
             let period = load.commit_interval().0.max(500);
             let mut totals = load.window_start;
-            totals.at = totals.at + WINDOW;
+            totals.at += WINDOW;
             totals.bytes += rate * WINDOW.0 / 1_000_000;
             totals.commits += commits_max.min(WINDOW.0 / period);
             totals.stalled.0 += WINDOW.0.saturating_sub(commits_max * period);
