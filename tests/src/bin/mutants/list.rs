@@ -32,7 +32,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 17] = [
+const LISTS: [(&[Mutant], &[&str]); 18] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (placement::MUTANTS, &["--scenario", "standalone-placement"]),
