@@ -48,11 +48,12 @@ const OPERATIONS: &[&str] = &[
     "allocate metadata snapshot",
     "write metadata snapshot",
     "sync metadata snapshot",
-    // Segments are written back, sealed, and removed.
+    // Segments are preallocated, written, sealed, and removed.
     "create partition directory",
     "sync partition directory",
     "sync topics directory",
     "open segment",
+    "allocate segment",
     "write segment",
     "dsync-write segment",
     "sync file system",
