@@ -36,7 +36,7 @@ pub(super) fn build(runner: &Runner<'_>) -> Result<Vec<TestBinary>> {
 
     let root = &runner.workspace.root;
     if variable("RUSTC_WRAPPER").is_none() {
-        cargo.env("RUSTC_WRAPPER", root.join("tools/xtask/rustc-wrapper"));
+        cargo.env("RUSTC_WRAPPER", concat!(env!("CARGO_MANIFEST_DIR"), "/rustc-wrapper"));
     }
     let binaries = parse_build_messages(&process::output(&mut cargo)?, root)?;
 
