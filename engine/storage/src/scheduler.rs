@@ -27,7 +27,6 @@ use spare_rate::SpareRate;
 
 use crate::journal::Journal;
 use crate::tail_cache::TailCache;
-use crate::writeback::WriteBack;
 
 /// The cost of a device operation. Network volumes allow about one operation per this many bytes.
 const OPERATION_COST: u64 = 32 << 10;
@@ -103,7 +102,8 @@ pub(crate) struct Pressure {
 }
 
 impl Pressure {
-    pub(crate) fn new(journal: &Journal, tails: &TailCache, write_back: &WriteBack, is_awaited: bool) -> Self {
+    /// `placed_headroom` is the number of bytes that may still be placed before a checkpoint.
+    pub(crate) fn new(journal: &Journal, tails: &TailCache, placed_headroom: u64, is_awaited: bool) -> Self {
         // The margins admit a large batch, and leave time for the checkpoint.
         let journal_margin = journal.geometry().file_len / 4;
         let dirty_max = tails.dirty_bytes_max() as u64 / 8 * 7;
@@ -111,10 +111,10 @@ impl Pressure {
 
         Self {
             write_back_cost: tails.dirty_bytes + tails.dirty_partitions as u64 * 2 * OPERATION_COST,
-            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes).min(write_back.placed.headroom(journal)),
+            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes).min(placed_headroom),
             journal_headroom: (prepared + journal.growth_bytes()).saturating_sub(journal_margin),
             prepared_headroom: prepared.saturating_sub(journal_margin),
-            is_awaited: is_awaited || write_back.is_awaited() || journal.awaits_files() || journal.is_low_on_files(),
+            is_awaited: is_awaited || journal.awaits_files() || journal.is_low_on_files(),
         }
     }
 

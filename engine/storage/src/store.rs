@@ -1003,8 +1003,9 @@ impl LogStore {
     #[inline(never)]
     fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let input = Input { appended: self.tails.appended_bytes, journaled: self.journal.submitted_bytes() };
-        let is_awaited = self.slots.is_stopping || !self.truncations.is_idle();
-        let pressure = Pressure::new(&self.journal, &self.tails, &self.write_back, is_awaited);
+        let is_awaited = self.write_back.is_awaited() || self.slots.is_stopping || !self.truncations.is_idle();
+        let placed_headroom = self.write_back.placed.headroom(&self.journal);
+        let pressure = Pressure::new(&self.journal, &self.tails, placed_headroom, is_awaited);
         self.scheduler.refill(now, input, &pressure);
 
         while self.scheduler.admits_fetch()
