@@ -35,7 +35,7 @@ use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, ShardSpec};
-use crate::peer::DiscoveryError;
+use crate::peer::{DiscoveryError, PeerSecurity, PeerSecurityError};
 use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
@@ -78,7 +78,7 @@ pub struct BrokerOptions {
 pub struct Ready {
     /// The bound address of the first listener, or of the peer listener on a dedicated controller.
     pub address: SocketAddr,
-    /// The bound address of the peer listener, in a cluster.
+    /// The bound address of the peer listener or the controller listener, if the node has one.
     pub peer_address: Option<SocketAddr>,
     /// The name and bound address of every listener.
     pub listeners: Vec<(String, SocketAddr)>,
@@ -132,6 +132,9 @@ pub enum BrokerError {
     /// Two log directories claim the same number.
     #[error("log directories {0} and {1} belong to different brokers, or one is a copy of the other")]
     ConflictingLogDirs(String, String),
+    /// The settings between nodes are unusable.
+    #[error(transparent)]
+    PeerSecurity(#[from] PeerSecurityError),
     /// The seeds contradict the configuration or the data directory.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
@@ -163,7 +166,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let features = select_features(options.io_backend, reactors)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
 
-    let tls = TlsService::start(options.config.tls_listeners())?;
+    let tls = membership::start_tls(&mut options.config)?;
     let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
     let mut sockets = Vec::new();
     // A dedicated controller serves no clients.
@@ -172,10 +175,13 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
             sockets.push(bind(&listener.endpoint)?);
         }
     }
-    let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
+    let own_port = options.config.cluster.as_ref().filter(|cluster| !cluster.is_reached_as_broker());
+    let peer_socket = own_port.map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
+    membership::complete_address(&mut options.config, peer_socket.as_ref(), &advertised);
 
-    let sasl = if is_broker { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
+    let has_clients = is_broker || options.config.controller_listener().is_some();
+    let sasl = if has_clients { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
     let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
     let console = options.console.then(|| console::configure(&options.config, &bound, &advertised, &tls));
     let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls, console)?;
@@ -199,15 +205,17 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
 
     let mut peers = None;
     let mut known_cluster = None;
-    if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
+    if let Some(cluster) = &options.config.cluster {
+        let security = PeerSecurity::new(&options.config, &tls, &sasl)?;
         if let Some(collector) = &collector {
             collector.begin_discovery();
         }
         systemd::report(Phase::Discovering);
         let node = BrokerId(options.config.node_id);
         let timeout = Duration::from_micros(options.config.replication.connection_setup_timeout().0);
-        let (transport, cluster_id) =
-            stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls, timeout))?;
+        let (transport, cluster_id) = stop.run_interruptible(|| {
+            membership::find_cluster(peer_socket, node, cluster, &directory, security, timeout)
+        })?;
         peers = Some(transport);
         known_cluster = cluster_id;
         enter(Phase::Recovering);
@@ -218,6 +226,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
     let recovery = started.elapsed();
     log_recovery(&report, recovery, &files, &directory);
+    if report.is_new && peers.is_none() {
+        membership::found_standalone(&directory)?;
+    }
     // Dynamic settings apply from the first client on.
     machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
     let specs =
@@ -231,7 +242,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         ..reactor_config(&options.config, cores)
     };
     let listeners = config.listener_names.iter().cloned().zip(bound).collect();
-    let peer_address = peers.as_ref().map(|peers| peers.address());
+    let peer_address = peers.as_ref().and_then(|peers| peers.address());
     let on_ready = |address| {
         enter(Phase::Serving);
         systemd::report(Phase::Serving);
@@ -248,7 +259,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     peers.set_identity(cluster_id, directory_id);
     enter(Phase::Joining);
     systemd::report(Phase::Joining);
-    let address = sockets.first().map_or(peers.address(), Listener::address);
+    let address = sockets.first().map(Listener::address).or(peers.address()).expect("a node has a listener");
     node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)).map_err(BrokerError::Reactor)
 }
 
@@ -489,6 +500,7 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
     let per_shard = config.clone().for_shard(cores).memory;
     let quota = ConnectionQuota::default();
     quota.set(&config.connections);
+    let controller = config.controller_listener().map(|id| config.listeners.get(id));
     ReactorConfig {
         request_bytes_max: config.request_bytes_max,
         frame_memory_bytes: config.memory.frames as usize,
@@ -504,7 +516,8 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
         // Bounded by the quota and the open file limit instead.
         connections_max: usize::MAX,
         quota,
-        listener_names: config.listeners.iter().map(|listener| listener.name.clone()).collect(),
+        listener_names: config.listeners.iter().chain(controller).map(|listener| listener.name.clone()).collect(),
+        inter_broker_listener: config.inter_broker_listener(),
         ..ReactorConfig::default()
     }
 }

@@ -186,9 +186,7 @@ fn load_jaas_file(config: &mut BrokerConfig, environment: &Environment) -> Resul
     let options = environment.get("KAFKA_OPTS").into_iter().flat_map(|options| options.split_whitespace());
     let option = options.filter_map(|option| option.strip_prefix("-Djava.security.auth.login.config=")).next_back();
     let option = option.map(|path| path.trim_matches(['=', '"', '\'']).trim_start_matches("file:").to_owned());
-    let uses_sasl =
-        config.listeners.iter().any(|it| config.listeners.protocol_of(&it.name).is_some_and(|it| it.is_sasl()));
-    if !uses_sasl {
+    if !config.listeners.has_sasl() {
         return Ok(());
     }
 

@@ -3,10 +3,16 @@
 //! It resolves names, connects and runs the handshake on a single-threaded Tokio runtime, then hands the
 //! socket to a reactor. No replication or control traffic passes through it. Before recovery it probes the seeds and
 //! responds to their probes.
+//!
+//! It owns the peer listener or the controller listener, and passes Kafka clients of the latter to the metadata shard. The
+//! inter-broker listener belongs to the reactors, which pass it the connections that begin a peer handshake.
 
 mod discovery;
 mod handshake;
+mod link;
+mod login;
 mod probing;
+mod security;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,25 +22,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_base::config::{ClusterConfig, Endpoint, Secret, TlsRole};
+use corelog_base::config::{ClusterConfig, Endpoint};
 use corelog_base::io::{
-    ConnectError, ConnectId, PEER_VERSION_MAX, PEER_VERSION_MIN, PeerAddress, PeerIdentity, PeerTarget,
+    ConnectError, ConnectId, PEER_VERSION_MAX, PEER_VERSION_MIN, PeerAccess, PeerAddress, PeerIdentity, PeerTarget,
 };
-use corelog_base::types::ShardId;
+use corelog_base::types::{self, ListenerId, METADATA_SHARD, Principal, ShardId};
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_tls::{Session, SessionError};
 pub use discovery::DiscoveryError;
+pub use handshake::FoundingId;
 use handshake::{HandshakeError, Hello, Role};
+use link::Link;
+use login::{Accepted, LOGIN_VERSION, Responder};
 use nix::sys::socket::{setsockopt, sockopt};
+pub use security::{PeerSecurity, PeerSecurityError};
+use security::{Port, Protection, Tls};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::net::distributor::ReactorInbox;
-use crate::net::handoff::{PeerConnection, PeerEvent};
+use crate::net::frame_decoder::TLS_HANDSHAKE;
+use crate::net::handoff::{OpenedSocket, PEER_MAGIC, PeerConnection, PeerEvent};
 use crate::net::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::random;
-use crate::tls::TlsListener;
 use crate::tls::channel::{TlsChannel, linger};
 
 /// Time limit of a name lookup. A resolver tries each of up to three servers twice, for 5 s each.
@@ -55,7 +66,7 @@ const REMEMBERED_MAX: usize = 64;
 
 /// Handle to the peer thread. Dropping it closes the peer listener.
 pub struct PeerTransport {
-    address: SocketAddr,
+    address: Option<SocketAddr>,
     connector: Connector,
     accept_task: AbortHandle,
     thread: Option<JoinHandle<()>>,
@@ -69,8 +80,7 @@ pub(crate) struct Connector {
 }
 
 struct Shared {
-    secret: Option<Secret>,
-    tls: Option<TlsListener>,
+    security: PeerSecurity,
     /// Time limit of a TCP connection to one address.
     connect_timeout: Duration,
     state: Mutex<State>,
@@ -80,7 +90,8 @@ struct State {
     /// The template of this node's hellos.
     hello: Hello,
     /// The cluster of a node that has connected to this one by its node id.
-    member_of: Option<ClusterId>,
+    member_of: Option<(ClusterId, FoundingId)>,
+    handshakes: InboundHandshakes,
     /// The shards' inboxes, then the control plane's. Empty until the reactors exist.
     inboxes: Vec<Arc<ReactorInbox>>,
     /// Recent warnings and when they were logged.
@@ -89,25 +100,57 @@ struct State {
     unreachable: BTreeMap<String, String>,
 }
 
+/// An outbound socket after its authentication.
+struct Initiated {
+    stream: TcpStream,
+    session: Option<Box<Session>>,
+    remote: Hello,
+    is_inter_broker: bool,
+}
+
+/// An inbound socket before its handshake.
+struct Inbound {
+    port: Port,
+    stream: TcpStream,
+    address: SocketAddr,
+    /// The TLS session, if a reactor has established one.
+    session: Option<Box<Session>>,
+    /// The bytes that a reactor has read, after decryption if there is a session.
+    unread: Vec<u8>,
+}
+
+/// The other side of an inbound socket after its handshake.
+enum Arrival {
+    Probe,
+    Peer(ShardId, PeerIdentity, Option<Box<Session>>),
+    /// A Kafka client, with the TLS session and its unread plaintext.
+    Client(ListenerId, Principal, Option<Box<Session>>, Vec<u8>),
+}
+
 impl PeerTransport {
-    /// Starts responding to probes on `listener`. `cluster_id` is that of the data directory, unless it is new.
+    /// Starts responding to probes on `listener`, which a node lacks if it is [reached as a
+    /// broker](ClusterConfig::is_reached_as_broker). `cluster` is that of the data directory, unless it is new.
     /// `connect_timeout` limits a TCP connection attempt to one address.
     ///
     /// # Errors
     /// Fails if the process is out of threads or file descriptors.
     pub fn start(
-        listener: Listener,
+        listener: Option<Listener>,
         node: BrokerId,
         config: &ClusterConfig,
-        cluster_id: Option<ClusterId>,
-        tls: Option<TlsListener>,
+        cluster: Option<(ClusterId, FoundingId)>,
+        security: PeerSecurity,
         connect_timeout: Duration,
     ) -> io::Result<Self> {
         let hello = Hello {
             versions: (PEER_VERSION_MIN, PEER_VERSION_MAX),
             node,
             instance: u64::from_ne_bytes(random()?),
-            cluster_id,
+            cluster_id: cluster.map(|(id, _)| id),
+            founding: match cluster {
+                Some((_, founding)) => founding,
+                None => FoundingId(u128::from_ne_bytes(random()?)),
+            },
             directory_id: DirectoryId::ZERO,
             is_controller: config.is_controller,
             founder: None,
@@ -119,17 +162,23 @@ impl PeerTransport {
         let state = State {
             hello,
             member_of: None,
+            handshakes: InboundHandshakes::default(),
             inboxes: Vec::new(),
             warnings: BTreeMap::new(),
             unreachable: BTreeMap::new(),
         };
-        let shared = Arc::new(Shared { secret: config.secret.clone(), tls, connect_timeout, state: Mutex::new(state) });
-        let address = listener.address();
+        let shared = Arc::new(Shared { security, connect_timeout, state: Mutex::new(state) });
+        let address = listener.as_ref().map(Listener::address);
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let task = {
             let _context = runtime.enter();
-            runtime.spawn(Arc::clone(&shared).accept_loop(TcpListener::from_std(listener.into_nonblocking()?)?))
+            match listener {
+                Some(listener) => {
+                    runtime.spawn(Arc::clone(&shared).accept_loop(TcpListener::from_std(listener.into_nonblocking()?)?))
+                }
+                None => runtime.spawn(std::future::pending()),
+            }
         };
         let accept_task = task.abort_handle();
         let connector = Connector { runtime: runtime.handle().clone(), shared };
@@ -142,9 +191,14 @@ impl PeerTransport {
         Ok(Self { address, connector, accept_task, thread: Some(thread) })
     }
 
-    /// Returns the bound address.
-    pub fn address(&self) -> SocketAddr {
+    /// Returns the bound address of the listener.
+    pub fn address(&self) -> Option<SocketAddr> {
         self.address
+    }
+
+    /// Returns the founding id of the cluster that [`Self::discover`] has found, or else of the one that this node founds.
+    pub fn founding(&self) -> FoundingId {
+        self.connector.shared.state().hello.founding
     }
 
     /// Probes the seeds until the node's cluster is known, and returns it, or `None` if the node must found it. A node that
@@ -186,6 +240,24 @@ impl Connector {
         self.runtime.spawn(Arc::clone(&self.shared).connect(from, attempt, address));
     }
 
+    /// Continues a peer handshake that has begun on the inter-broker listener.
+    pub(crate) fn accept(&self, OpenedSocket { stream, address, session, unread }: OpenedSocket) {
+        let shared = Arc::clone(&self.shared);
+        self.runtime.spawn(async move {
+            match stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
+                Ok(stream) => {
+                    shared.spawn_responder(Inbound { port: Port::InterBroker, stream, address, session, unread })
+                }
+                Err(error) => shared.warn(format!("cannot accept a peer connection: {error}")),
+            }
+        });
+    }
+
+    /// Executes [`Action::AdmitPeers`](corelog_base::io::Action::AdmitPeers). Established connections are unaffected.
+    pub(crate) fn admit(&self, access: PeerAccess) {
+        self.shared.security.authenticator().handle_access(access);
+    }
+
     /// Lists the addresses whose last connection attempt failed, with the reasons.
     pub(crate) fn unreachable(&self) -> Vec<String> {
         self.shared.state().unreachable.iter().map(|(address, error)| format!("{address} ({error})")).collect()
@@ -198,19 +270,18 @@ impl Shared {
     }
 
     async fn accept_loop(self: Arc<Self>, listener: TcpListener) {
-        let mut handshakes = InboundHandshakes::default();
         loop {
             // Let accepted connections proceed before a burst can evict them.
             tokio::task::yield_now().await;
             match listener.accept().await {
                 Ok((stream, address)) => {
-                    let shared = Arc::clone(&self);
-                    let task = tokio::spawn(async move {
-                        if let Err(error) = with_timeout(shared.handshake_timeout(), shared.respond(stream)).await {
-                            shared.report(&format!("from {}", address.ip().to_canonical()), &error);
-                        }
+                    self.spawn_responder(Inbound {
+                        port: Port::Main,
+                        stream,
+                        address,
+                        session: None,
+                        unread: Vec::new(),
                     });
-                    handshakes.push(address.ip(), task.abort_handle());
                 }
                 Err(error) => {
                     self.warn(format!("cannot accept peer connections, retrying shortly: {error}"));
@@ -220,24 +291,113 @@ impl Shared {
         }
     }
 
-    async fn respond(&self, mut stream: TcpStream) -> Result<(), HandshakeError> {
-        let local = self.hello()?;
-        let authenticated = self.authenticate(&mut stream, None, &local).await;
-        if matches!(authenticated, Err(HandshakeError::Tls(SessionError::Protocol(_)))) {
+    fn spawn_responder(self: &Arc<Self>, mut inbound: Inbound) {
+        // A dual-stack socket reports IPv4 addresses as mapped ones.
+        inbound.address.set_ip(inbound.address.ip().to_canonical());
+        let ip = inbound.address.ip();
+        let shared = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            if let Err(error) = with_timeout(shared.handshake_timeout(), shared.respond(inbound)).await {
+                shared.report(&format!("from {ip}"), &error);
+            }
+        });
+        self.state().handshakes.push(ip, task.abort_handle());
+    }
+
+    /// Runs the responder's handshake, and passes the socket to a reactor.
+    async fn respond(&self, mut inbound: Inbound) -> Result<(), HandshakeError> {
+        let arrival = self.identify(&mut inbound).await;
+        let Inbound { mut stream, address, .. } = inbound;
+        if matches!(arrival, Err(HandshakeError::Tls(SessionError::Protocol(_)))) {
             linger(&mut stream).await;
         }
-        let (remote, session) = authenticated?;
-        if remote.expected == Some(local.node) && remote.cluster_id.is_some() {
-            self.state().member_of = remote.cluster_id;
+
+        match arrival? {
+            Arrival::Probe => {}
+            Arrival::Peer(reactor, peer, session) => {
+                self.deliver(reactor, PeerEvent::Connected(detach(stream, session, None, peer)?));
+            }
+            Arrival::Client(listener, principal, session, unread) => {
+                let stream = stream.into_std()?;
+                stream.set_nonblocking(false)?;
+                let socket = OpenedSocket { stream, address, session, unread };
+                self.deliver(METADATA_SHARD, PeerEvent::Client(socket, listener, principal));
+            }
         }
-        let peer = handshake::admit(Role::Responder, &local, &remote)?;
-        let reactor = match remote.target {
-            None => return Ok(()),
-            Some(PeerTarget::Control) => ShardId(local.shard_count),
-            Some(PeerTarget::Shard(shard)) => shard,
-        };
-        self.deliver(reactor, PeerEvent::Connected(detach(stream, session, None, peer)?));
         Ok(())
+    }
+
+    /// Runs the TLS handshake if one is due, and tells nodes from Kafka clients.
+    async fn identify(&self, inbound: &mut Inbound) -> Result<Arrival, HandshakeError> {
+        let Inbound { port, address, .. } = *inbound;
+        let socket = &mut inbound.stream;
+        let unread = std::mem::take(&mut inbound.unread);
+        let session = inbound.session.take();
+        let is_tls = session.is_some() || link::first_byte(socket, &unread).await? == TLS_HANDSHAKE[0];
+        let (protection, may_replicate) = self.security.for_inbound(port, is_tls);
+
+        let loaded = match &protection.tls {
+            Some(Tls::Listener(listener)) => Some(listener.current()),
+            Some(Tls::TrustOnly(_)) => panic!("a node has a key for each TLS listener that it binds"),
+            None => None,
+        };
+        let mut link = match (&loaded, session) {
+            (_, Some(session)) => Link::Tls(TlsChannel::resume(socket, session, unread)),
+            (Some(loaded), None) => {
+                let session = loaded.server.accept().map_err(HandshakeError::Tls)?;
+                Link::Tls(TlsChannel::establish_after(socket, session, unread).await?)
+            }
+            (None, None) if is_tls => return Err(HandshakeError::UnexpectedTls),
+            (None, None) => Link::Plain(socket, unread),
+        };
+
+        let mut client = types::Session::anonymous(address, protection.listener.unwrap_or(ListenerId(0)));
+        let is_node = link.peek().await? == PEER_MAGIC[0];
+        // With a secret, a node's certificate need not map to a principal.
+        if let Some((loaded, session)) = loaded.as_ref().zip(link.session())
+            && (!is_node || protection.is_authorized)
+            && let Some(name) = loaded.server.principal(session).map_err(HandshakeError::Tls)?
+        {
+            client.principal = Principal::User(name.into());
+        }
+
+        if !is_node {
+            let listener = protection.listener.filter(|_| port == Port::Main).ok_or(HandshakeError::NotAPeer)?;
+            if !self.security.authenticator().is_ready() {
+                return Err(HandshakeError::Starting(self.state().hello.node));
+            }
+            let (session, unread) = link.into_parts();
+            return Ok(Arrival::Client(listener, client.principal, session, unread));
+        }
+
+        let local = self.hello()?;
+        let key = self.proof_key(loaded.as_ref().map(|loaded| &loaded.server.certificate().der()[..]));
+        let mut remote = handshake::authenticate(&mut link, Role::Responder, &local, &key).await?;
+        let has_login = handshake::negotiate(Role::Responder, &local, &remote)? >= LOGIN_VERSION;
+
+        let is_inter_broker = port == Port::InterBroker;
+        let obstacle = match remote.target {
+            Some(PeerTarget::Shard(_)) if !may_replicate => Some(HandshakeError::NotForReplication),
+            Some(PeerTarget::Control) if is_inter_broker && !has_login => Some(HandshakeError::NotForQuorum),
+            _ => None,
+        };
+        let responder = Responder { security: &self.security, protection, session: client, obstacle };
+        if has_login {
+            remote.founding =
+                responder.respond(&mut link, Accepted { founding: local.founding, is_inter_broker }).await?;
+        } else {
+            responder.admit_without_login()?;
+        }
+
+        if remote.expected == Some(local.node) && remote.cluster_id.is_some() {
+            self.state().member_of = remote.cluster();
+        }
+        let peer = PeerIdentity { is_inter_broker, ..handshake::admit(Role::Responder, &local, &remote)? };
+        Ok(match remote.target {
+            None => Arrival::Probe,
+            Some(PeerTarget::Control) => Arrival::Peer(ShardId(local.shard_count), peer, link.finish()?),
+            Some(PeerTarget::Shard(shard)) => Arrival::Peer(shard, peer, link.finish()?),
+        })
     }
 
     async fn connect(self: Arc<Self>, from: ShardId, attempt: ConnectId, address: PeerAddress) {
@@ -250,16 +410,19 @@ impl Shared {
             Err(error) => error,
         };
         self.report(&format!("to {endpoint}"), &error);
-        if !matches!(error, HandshakeError::SameProcess) && self.state().unreachable.len() < REMEMBERED_MAX {
+        if !matches!(error, HandshakeError::SameProcess | HandshakeError::NotForQuorum)
+            && self.state().unreachable.len() < REMEMBERED_MAX
+        {
             self.state().unreachable.insert(endpoint, error.to_string());
         }
         let error = match error {
             HandshakeError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => ConnectError::Refused,
             // The name of a seed may lead to other nodes later.
             HandshakeError::SameProcess if address.node.is_none() => ConnectError::Unreachable,
-            HandshakeError::Io(_) | HandshakeError::Starting(_) | HandshakeError::Tls(SessionError::Closed) => {
-                ConnectError::Unreachable
-            }
+            HandshakeError::Io(_)
+            | HandshakeError::Starting(_)
+            | HandshakeError::NotForQuorum
+            | HandshakeError::Tls(SessionError::Closed) => ConnectError::Unreachable,
             error => ConnectError::Rejected(error.to_string()),
         };
         self.deliver(from, PeerEvent::Failed(attempt, error));
@@ -293,12 +456,44 @@ impl Shared {
         attempt: ConnectId,
         target: &PeerAddress,
     ) -> Result<PeerConnection, HandshakeError> {
-        let mut stream = self.dial(address).await?;
+        let protections = self.security.for_outbound(target);
+        if protections.is_empty() {
+            // A refused connection still shows that the process is gone.
+            self.dial(address).await?;
+            return Err(match target.target {
+                PeerTarget::Control => HandshakeError::NotForQuorum,
+                PeerTarget::Shard(_) => HandshakeError::NotForReplication,
+            });
+        }
+
         let local = Hello { target: Some(target.target), expected: target.node, ..self.hello()? };
-        let handshake = self.authenticate(&mut stream, Some(&target.endpoint.host), &local);
-        let (remote, session) = with_timeout(self.handshake_timeout(), handshake).await?;
-        let peer = handshake::admit(Role::Initiator, &local, &remote)?;
+        let Initiated { stream, session, remote, is_inter_broker } =
+            self.initiate(address, &target.endpoint.host, &local, &protections).await?;
+        let peer = PeerIdentity { is_inter_broker, ..handshake::admit(Role::Initiator, &local, &remote)? };
         Ok(detach(stream, session, Some(attempt), peer)?)
+    }
+
+    /// Connects and authenticates. The next of the `protections` is tried if the other node does not accept one. If all fail,
+    /// returns the first error.
+    async fn initiate(
+        &self,
+        address: SocketAddr,
+        host: &str,
+        local: &Hello,
+        protections: &[&Protection],
+    ) -> Result<Initiated, HandshakeError> {
+        let mut first_error = None;
+        for protection in protections {
+            let stream = self.dial(address).await?;
+            match with_timeout(self.handshake_timeout(), self.authenticate(stream, host, local, protection)).await {
+                Ok(initiated) => return Ok(initiated),
+                Err(error @ (HandshakeError::NotAPeer | HandshakeError::Refused(_))) => {
+                    first_error = first_error.or(Some(error));
+                }
+                Err(error) => return Err(first_error.unwrap_or(error)),
+            }
+        }
+        Err(first_error.expect("there is a protection"))
     }
 
     async fn dial(&self, address: SocketAddr) -> io::Result<TcpStream> {
@@ -316,41 +511,35 @@ impl Shared {
         Ok(Hello { nonce: random()?, ..self.state().hello })
     }
 
-    /// Runs the TLS handshake, if there is one, and the peer handshake. The initiator gives the `host` that it dialled.
+    /// Runs the initiator's side of TLS, the peer handshake and the login. `host` is the name that was dialled.
     async fn authenticate(
         &self,
-        stream: &mut TcpStream,
-        host: Option<&str>,
+        mut stream: TcpStream,
+        host: &str,
         local: &Hello,
-    ) -> Result<(Hello, Option<Box<Session>>), HandshakeError> {
-        let role = if host.is_some() { Role::Initiator } else { Role::Responder };
-        let secret = self.secret.as_ref().map_or(&[][..], Secret::expose);
-        let Some(tls) = &self.tls else {
-            return Ok((handshake::authenticate(stream, role, local, secret).await?, None));
-        };
-        let loaded = tls.current();
-        let session = match host {
-            Some(host) => loaded.client.as_ref().expect("the peer listener has a client side").connect(host),
-            None => loaded.server.accept(),
-        };
-        let mut channel = TlsChannel::establish(stream, session.map_err(HandshakeError::Tls)?).await?;
+        protection: &Protection,
+    ) -> Result<Initiated, HandshakeError> {
+        let mut link = Link::connect(&mut stream, protection.tls.as_ref(), host).await?;
+        let key = self.proof_key(link.session().and_then(Session::peer_certificate));
+        let mut remote = handshake::authenticate(&mut link, Role::Initiator, local, &key).await?;
 
-        if role == Role::Responder
-            && let TlsRole::Peer { principals: Some(allowed) } = &tls.role
-        {
-            let name = loaded.server.principal(channel.session()).map_err(HandshakeError::Tls)?;
-            if let Some(principal) = name.map(|name| format!("User:{name}")).filter(|it| !allowed.contains(it)) {
-                return Err(HandshakeError::NotSuperUser(principal));
-            }
+        let mut is_inter_broker = false;
+        if handshake::negotiate(Role::Initiator, local, &remote)? >= LOGIN_VERSION {
+            let accepted = login::initiate(&mut link, local.founding, protection.login.as_ref()).await?;
+            remote.founding = accepted.founding;
+            is_inter_broker = accepted.is_inter_broker;
+        } else if let Some(login) = &protection.login {
+            return Err(HandshakeError::Mechanism(login.mechanism().to_string()));
         }
 
-        let certificate = match role {
-            Role::Initiator => channel.session().peer_certificate().unwrap_or_default(),
-            Role::Responder => loaded.server.certificate().der(),
-        };
-        let key = [secret, certificate].concat();
-        let remote = handshake::authenticate(&mut channel, role, local, &key).await?;
-        Ok((remote, Some(channel.into_session()?)))
+        let session = link.finish()?;
+        Ok(Initiated { stream, session, remote, is_inter_broker })
+    }
+
+    /// Returns the key of the handshake's proofs, given the responder's certificate if there is one.
+    fn proof_key(&self, certificate: Option<&[u8]>) -> Vec<u8> {
+        let secret = self.security.secret.as_ref().map(|secret| secret.expose());
+        [secret.unwrap_or_default(), certificate.unwrap_or_default()].concat()
     }
 
     fn deliver(&self, reactor: ShardId, event: PeerEvent) {
@@ -361,6 +550,7 @@ impl Shared {
     fn report(&self, direction: &str, error: &HandshakeError) {
         match error {
             HandshakeError::Io(_)
+            | HandshakeError::NotForQuorum
             | HandshakeError::Starting(_)
             | HandshakeError::SameProcess
             | HandshakeError::Tls(SessionError::Closed) => {

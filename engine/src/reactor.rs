@@ -130,6 +130,7 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     let task = |ring| {
         let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
         reactor.connections.handshakes = handshakes;
+        reactor.connections.inter_broker = config.inter_broker_listener;
         reactor.verifier = verifier;
         if is_control_plane {
             // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
@@ -457,7 +458,10 @@ impl<D: StateMachine> Reactor<D> {
                 PeerEvent::Connected(connection) if self.is_active() => {
                     self.connections.open_peer(&mut self.ring, connection, now_us);
                 }
-                PeerEvent::Connected(_) => {}
+                PeerEvent::Client(socket, listener, principal) if is_running => {
+                    self.connections.open_controller_client(&mut self.ring, socket, listener, principal, now_us);
+                }
+                PeerEvent::Connected(_) | PeerEvent::Client(..) => {}
                 PeerEvent::Failed(attempt, error) => self.deliver(Event::ConnectFailed { attempt, error }),
             }
         }
@@ -590,6 +594,7 @@ impl<D: StateMachine> Reactor<D> {
                     }
                     self.connections.receive(&mut self.ring, connection, now_us);
                 }
+                ConnectionEvent::PeerHandshake(socket) => self.cluster().connector.accept(*socket),
                 ConnectionEvent::PeerOpened(connection, attempt, peer) => {
                     self.deliver(Event::PeerConnected { connection, attempt, peer });
                 }
@@ -673,6 +678,7 @@ impl<D: StateMachine> Reactor<D> {
                     self.cluster().connector.connect(ShardId(self.index as u16), attempt, *address);
                 }
                 Action::Ready => (self.cluster().on_ready)(),
+                Action::AdmitPeers(access) => self.cluster().connector.admit(*access),
                 Action::LimitConnections(bounds) => self.quota.set(&bounds),
                 Action::LoadTls(update) => {
                     self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);

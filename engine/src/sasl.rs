@@ -93,6 +93,14 @@ impl Sasl {
         Ok(Self { frame_bytes_max, jobs: Some(jobs), queued_bytes: Arc::default() })
     }
 
+    /// Runs a verification on the thread, and blocks until it is done.
+    pub(crate) fn verify_and_wait(&self, verification: Verification) -> Result<Verified, String> {
+        let verifier = self.verifier().map_err(|error| error.to_string())?.expect("a listener uses SASL");
+        verifier.submit(ConnectionId(0), Box::new(verification));
+        drop(verifier.sender);
+        verifier.results.recv().map_err(|error| error.to_string())?.1
+    }
+
     /// Connects a reactor to the thread, if there is one.
     pub(crate) fn verifier(&self) -> io::Result<Option<Verifier>> {
         let Some(jobs) = self.jobs.clone() else { return Ok(None) };

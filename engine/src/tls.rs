@@ -29,7 +29,7 @@ pub enum TlsError {
     #[error("cannot use TLS on listener {0}: {1}")]
     Listener(String, SettingsError),
     /// The settings of peer connections are unusable.
-    #[error("cannot use TLS between nodes with the settings of listener {0}: {1} (see corelog.peer.security.protocol)")]
+    #[error("cannot use TLS between nodes with the settings of listener {0}: {1}")]
     Peer(String, SettingsError),
     /// A thread cannot be created.
     #[error("cannot start a thread for TLS: {0}")]

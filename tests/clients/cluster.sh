@@ -117,6 +117,16 @@ eventually "metadata-quorum describe --status" "Voters 1,2,3 Observers" members
 quorum describe --replication
 assert_equal "metadata-quorum describe --replication" "0 Follower Follower Leader" \
     "$status $(plain | awk '$1 ~ /^[123]$/ { print $NF }' | sort | paste -sd' ')"
+on_controller() { tool "$@" --bootstrap-controller "$(peer 2)"; }
+tool $tools.MetadataQuorumCommand --bootstrap-controller "$(peer 2)" describe --status
+assert_matches "metadata-quorum --bootstrap-controller" "^LeaderId: *[123]$"
+on_controller $tools.ClusterTool list-endpoints
+assert_equal "cluster list-endpoints --bootstrap-controller" "$(peer 1),$(peer 2),$(peer 3)" \
+    "$(plain | awk '$1 ~ /^[0-9]+$/ { print $1, $2 ":" $3 }' | sort | cut -d' ' -f2 | paste -sd,)"
+on_controller $tools.ConfigCommand --describe --all --entity-type brokers --entity-name 3
+assert_matches "configs --bootstrap-controller" "broker.rack=c "
+tool $tools.FeatureCommand --bootstrap-controller "$(peer 2)" describe
+assert_matches "features --bootstrap-controller" "^Feature: metadata.version"
 cluster cluster-id
 assert_matches "cluster cluster-id" "^Cluster ID: [A-Za-z0-9_-]{22}$"
 

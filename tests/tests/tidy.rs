@@ -60,6 +60,7 @@ const CRATES: &[(&str, &[&str])] = &[
         &[
             "wire",
             "wire/tls",
+            "wire/client",
             "replication/metadata",
             "engine/base",
             "engine/storage",

@@ -13,6 +13,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{Acls, Credentials};
 use corelog_wire::encoder::Segments;
 use corelog_wire::sasl::SecretBytes;
 use corelog_wire::sasl::scram::ScramHash;
@@ -26,8 +27,9 @@ use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 pub const PEER_VERSION_MIN: u16 = 1;
 /// The newest version of the inter-node protocol that this build supports.
 ///
-/// Version 2 adds the metadata record that transfers leaderships.
-pub const PEER_VERSION_MAX: u16 = 2;
+/// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
+/// that nodes publish in the metadata.
+pub const PEER_VERSION_MAX: u16 = 3;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;
@@ -152,8 +154,10 @@ impl FileId {
 pub struct PeerAddress {
     /// The expected node; `None` for a seed. The attempt is rejected if another node responds.
     pub node: Option<BrokerId>,
-    /// The node's peer listener.
+    /// One of the node's listeners.
     pub endpoint: Endpoint,
+    /// Whether that is its inter-broker listener, and not its peer or controller listener.
+    pub is_inter_broker: bool,
     /// The state machine to connect to.
     pub target: PeerTarget,
 }
@@ -170,6 +174,15 @@ pub enum ConnectError {
     /// The handshake failed for the given reason. A connection from a node to itself is also rejected.
     #[error("{0}")]
     Rejected(String),
+}
+
+/// The metadata with which other nodes are authenticated and authorized.
+#[derive(Debug)]
+pub struct PeerAccess {
+    /// The SCRAM users.
+    pub credentials: Credentials,
+    /// `None` until the node is ready, because it may lack a denial before that.
+    pub acls: Option<Acls>,
 }
 
 /// New settings for the TLS listeners.
@@ -424,6 +437,8 @@ pub enum Action {
     },
     /// Starts accepting clients. Emitted once by the control plane; a standalone node accepts them from the start.
     Ready,
+    /// Replaces the metadata against which connections from other nodes are checked. Emitted by the control plane.
+    AdmitPeers(Box<PeerAccess>),
     /// Runs a verification on another thread, then reports [`Event::Verified`].
     Verify {
         /// The connection that is authenticating. It has one verification at a time.

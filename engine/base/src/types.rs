@@ -218,9 +218,12 @@ pub struct PeerIdentity {
     pub directory_id: DirectoryId,
     /// The highest peer protocol version that both nodes support.
     pub version: u16,
+    /// Whether the connection runs through an inter-broker listener. That may be less protected than the controller
+    /// listener, so it carries no quorum traffic.
+    pub is_inter_broker: bool,
 }
 
-/// Index of a listener in `listeners`, not counting controller listeners.
+/// Index of a listener in `listeners`, not counting controller listeners. The id after the last is the controller listener's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerId(pub u8);
 

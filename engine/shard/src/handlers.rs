@@ -28,6 +28,7 @@ pub(crate) mod write_permit;
 pub(crate) mod cluster {
     pub(crate) mod alter_replica_log_dirs;
     pub(crate) mod api_versions;
+    pub(crate) mod controller_listener;
     pub(crate) mod describe_cluster;
     pub(crate) mod describe_log_dirs;
     pub(crate) mod describe_quorum;
@@ -247,7 +248,7 @@ handlers! {
     AddRaftVoter => cluster::quorum_changes::add_raft_voter [cluster Alter], routing: Routing::MetadataShard;
     AlterReplicaLogDirs => cluster::alter_replica_log_dirs [cluster Alter];
     ApiVersions => cluster::api_versions [public];
-    DescribeCluster => cluster::describe_cluster [public];
+    DescribeCluster => cluster::describe_cluster [Alter Cluster];
     DescribeLogDirs => cluster::describe_log_dirs [cluster Describe];
     DescribeQuorum => cluster::describe_quorum [cluster Describe], routing: Routing::MetadataShard;
     RemoveRaftVoter => cluster::quorum_changes::remove_raft_voter [cluster Alter], routing: Routing::MetadataShard;

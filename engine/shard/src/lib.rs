@@ -15,7 +15,7 @@ pub mod node;
 mod purgatory;
 mod quota;
 pub mod recovery;
-mod security;
+pub mod security;
 mod server;
 pub mod shard;
 mod telemetry;

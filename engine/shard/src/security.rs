@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod authorizer;
+pub mod peers;
 pub(crate) mod sasl;
 
 pub(crate) use audit::{AuditEvent, AuditLog};

@@ -52,6 +52,7 @@ use scatter_gather::ForwardedRequests;
 use scheduler::{Scheduler, Source, Task};
 
 use crate::context::Context;
+use crate::handlers::cluster::controller_listener;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
     ProposalResult, ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status,
@@ -483,11 +484,18 @@ impl KafkaServer {
         let number = connection.begin();
         let session = connection.session().clone();
         let request = Request { id: RequestId { connection: id, number }, session, frame, part: None };
-        if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
-            // Until the authentication succeeds, all further frames go to the authenticator too.
-            connection.authenticated_until = Instant::ZERO;
-            let progress = self.authenticator.handle_request(env, &request);
-            return self.apply_authentication(env, id, progress);
+        if connection.is_restricted() {
+            if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
+                // Until the authentication succeeds, all further frames go to the authenticator too.
+                connection.authenticated_until = Instant::ZERO;
+                let progress = self.authenticator.handle_request(env, &request);
+                return self.apply_authentication(env, id, progress);
+            }
+            if connection.is_on_controller_listener()
+                && let Err(reason) = controller_listener::check(env.cx.config, &request.session, &request.frame)
+            {
+                return self.reject(env, id, reason);
+            }
         }
 
         self.dispatch(env, &request);

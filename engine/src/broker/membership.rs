@@ -1,9 +1,11 @@
-//! The steps of a cluster node's startup that precede recovery: binding the peer listener and finding the cluster.
+//! The steps of a cluster node's startup that precede recovery: preparing its listeners and finding the cluster.
 
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_base::config::{ClusterConfig, TlsRole};
+use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::shard::{StartError, StartErrorKind};
@@ -11,30 +13,94 @@ use corelog_storage::superblock::Superblock;
 
 use super::BrokerError;
 use crate::net::listener::Listener;
-use crate::peer::PeerTransport;
+use crate::peer::{FoundingId, PeerSecurity, PeerTransport};
 use crate::runtime::disk::DirectDisk;
-use crate::tls::TlsService;
+use crate::runtime::random;
+use crate::tls::{TlsError, TlsService};
 
-/// Starts the peer thread and probes the seeds. Completes `config`, and returns the id of the cluster to join, unless the
-/// node founds one.
+/// The file with the [`FoundingId`] of a data directory, as 32 hexadecimal digits. The directories of 0.2.0 have none.
+const FOUNDING_FILE: &str = "founding.id";
+
+/// Loads the certificates of all listeners.
+///
+/// A dedicated controller reads the inter-broker listener's stores only for the sake of nodes with a peer listener. Kafka's does
+/// not read them, so they may be missing.
+pub(super) fn start_tls(config: &mut BrokerConfig) -> Result<TlsService, TlsError> {
+    let started = TlsService::start(config.tls_listeners());
+    if let Err(TlsError::Peer(name, _)) = &started
+        && let Some(internal) = config.cluster.as_mut().and_then(|cluster| cluster.listeners.as_mut())
+        && internal.inter_broker.is_none()
+        && internal.controller != *name
+    {
+        internal.admits_peer_listeners = false;
+        return TlsService::start(config.tls_listeners());
+    }
+    started
+}
+
+/// Completes the address that other nodes connect to. `advertised` has those of the client listeners.
+pub(super) fn complete_address(config: &mut BrokerConfig, listener: Option<&Listener>, advertised: &[(String, u16)]) {
+    let inter_broker = config.inter_broker_listener();
+    let Some(cluster) = &mut config.cluster else { return };
+    match listener {
+        Some(listener) if cluster.peer_advertised.port == 0 => cluster.peer_advertised.port = listener.address().port(),
+        Some(_) => {}
+        None => {
+            let id = inter_broker.expect("a node without a port of its own is a broker");
+            let (host, port) = advertised[usize::from(id.0)].clone();
+            cluster.peer_advertised = Endpoint { host, port };
+        }
+    }
+}
+
+/// Starts the peer thread and probes the seeds. Returns the id of the cluster to join, unless the node founds one.
 pub(super) fn find_cluster(
-    listener: Listener,
+    listener: Option<Listener>,
     node: BrokerId,
-    config: &mut ClusterConfig,
+    config: &ClusterConfig,
     directory: &Path,
-    tls: &TlsService,
+    security: PeerSecurity,
     connect_timeout: Duration,
 ) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
-    if config.peer_advertised.port == 0 {
-        config.peer_advertised.port = listener.address().port();
-    }
-
-    let own_cluster = directory_ids(directory)?.map(|(cluster_id, _)| cluster_id);
-    let tls = tls.find(|role| matches!(role, TlsRole::Peer { .. })).cloned();
-    let peers = PeerTransport::start(listener, node, config, own_cluster, tls, connect_timeout)
+    let failed = |error| BrokerError::Directory(directory.to_owned(), error);
+    let own_cluster = match directory_ids(directory)? {
+        Some((cluster_id, _)) => Some((cluster_id, read_founding(directory).map_err(failed)?)),
+        None => None,
+    };
+    let peers = PeerTransport::start(listener, node, config, own_cluster, security, connect_timeout)
         .map_err(|error| BrokerError::System("cannot start the peer thread", error))?;
     let cluster_id = peers.discover(config)?;
+
+    // This precedes the superblock, so that no directory has a cluster without the founding id.
+    if own_cluster.is_none() {
+        write_founding(directory, peers.founding()).map_err(failed)?;
+    }
     Ok((peers, cluster_id))
+}
+
+/// Gives a new standalone directory its founding id, because it may grow into a cluster.
+pub(super) fn found_standalone(directory: &Path) -> Result<(), BrokerError> {
+    let write = || write_founding(directory, FoundingId(u128::from_ne_bytes(random()?)));
+    write().map_err(|error| BrokerError::Directory(directory.to_owned(), error))
+}
+
+fn read_founding(directory: &Path) -> io::Result<FoundingId> {
+    match fs::read_to_string(directory.join(FOUNDING_FILE)) {
+        Ok(text) => u128::from_str_radix(text.trim(), 16).map(FoundingId).map_err(|_| {
+            io::Error::other(format!("{FOUNDING_FILE} is corrupt; copy it from another node of the cluster"))
+        }),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(FoundingId::default()),
+        Err(error) => Err(error),
+    }
+}
+
+fn write_founding(directory: &Path, founding: FoundingId) -> io::Result<()> {
+    let temporary = directory.join(format!("{FOUNDING_FILE}.tmp"));
+    let mut file = File::create(&temporary)?;
+    writeln!(file, "{:032x}", founding.0)?;
+    file.sync_all()?;
+    fs::rename(temporary, directory.join(FOUNDING_FILE))?;
+    File::open(directory)?.sync_all()
 }
 
 /// Reads the ids in the superblock. Returns `None` for a new data directory.

@@ -22,7 +22,8 @@ use nix::errno::Errno;
 use tls::{Tls, TlsBuffers};
 
 use super::admission::{Admission, BufferRequest};
-use super::frame_decoder::{FrameDecoder, FrameLimit, SMALL_BYTES};
+use super::frame_decoder::{FrameDecoder, FrameLimit, SMALL_BYTES, TLS_HANDSHAKE};
+use super::handoff::{OpenedSocket, PEER_MAGIC};
 use super::limiter::ConnectionPermit;
 use crate::runtime::frame_memory::{FrameBuffer, ORDINARY_BYTES};
 use crate::runtime::ring::{Completion, Quiesced, Ring};
@@ -57,6 +58,9 @@ pub(crate) enum CloseReason {
     ByShard,
     #[error("{0}")]
     BadLength(FrameError),
+    /// The connection has ended here without a shutdown, and continues on the peer thread.
+    #[error("passed to the peer thread")]
+    PeerHandshake(Box<OpenedSocket>),
     #[error("TLS error: {0}")]
     Tls(corelog_tls::SessionError),
     #[error("timed out in the middle of a request")]
@@ -88,7 +92,10 @@ impl From<SendError> for CloseReason {
 impl CloseReason {
     /// Whether the close is abnormal and should be logged.
     pub(crate) fn is_fault(&self) -> bool {
-        !matches!(self, Self::ByClient | Self::ByShard | Self::Failed(Errno::ECONNRESET | Errno::EPIPE))
+        !matches!(
+            self,
+            Self::ByClient | Self::ByShard | Self::PeerHandshake(_) | Self::Failed(Errno::ECONNRESET | Errno::EPIPE)
+        )
     }
 }
 
@@ -134,6 +141,8 @@ pub(crate) struct Connection {
     pub(crate) listener: Option<ListenerId>,
     /// The frame limit until SASL authentication has succeeded.
     pub(crate) unauthenticated_bytes_max: Option<usize>,
+    /// Whether the listener is also the one through which other brokers connect.
+    pub(crate) accepts_peers: bool,
     /// The result of the last [`Connection::select_pool`].
     pool: Pool,
     socket: Socket,
@@ -186,6 +195,7 @@ impl Connection {
             client_addr,
             listener,
             unauthenticated_bytes_max: None,
+            accepts_peers: false,
             pool: Pool::Clients,
             socket: Socket::new(stream, key),
             tls: None,
@@ -404,10 +414,11 @@ impl Connection {
                 io.ring.provided().take(buffer);
                 let limit = self.frame_limit(io);
                 let large_length = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
+                let large_length = large_length.map_err(|error| (error, io.ring.provided().read(buffer, len).to_vec()));
                 io.ring.provided().give_back(buffer);
                 self.input_us = io.now_us;
                 self.last_frame_was_large = false;
-                if let Some(length) = large_length.map_err(CloseReason::BadLength)? {
+                if let Some(length) = large_length.map_err(|(error, input)| self.handle_bad_length(error, input, io))? {
                     let head = self.decoder.take_large();
                     self.begin_large(length, head, io);
                 }
@@ -452,6 +463,27 @@ impl Connection {
             Received::End => return Err(CloseReason::ByClient),
         }
         Ok(())
+    }
+
+    /// Returns the reason to end a connection whose `input` has an invalid length prefix. On the inter-broker listener, that
+    /// may be the start of a peer handshake. Recognizing it here costs the clients nothing.
+    #[cold]
+    fn handle_bad_length(&mut self, error: FrameError, input: Vec<u8>, io: &mut Io<'_>) -> CloseReason {
+        // A node with a peer listener may use TLS although this listener does not.
+        let is_handshake = input.starts_with(&PEER_MAGIC) || (self.tls.is_none() && input.starts_with(&TLS_HANDSHAKE));
+        if !self.accepts_peers || !is_handshake || self.socket.is_busy() || self.unsent() > 0 {
+            return CloseReason::BadLength(error);
+        }
+        let stream = match self.socket.duplicate() {
+            Ok(stream) => stream,
+            Err(error) => return CloseReason::Failed(Errno::from_raw(error.raw_os_error().unwrap_or_default())),
+        };
+
+        self.socket.detach(io.ring);
+        self.stop_input(io);
+        self.phase = Phase::Ended;
+        let session = self.tls.take().map(|tls| tls.into_session());
+        CloseReason::PeerHandshake(Box::new(OpenedSocket { stream, address: self.client_addr, session, unread: input }))
     }
 
     /// Discards input on a closing connection.

@@ -21,7 +21,7 @@ use slab::Slab;
 use super::admission::Admission;
 use super::connection::tls::{Tls, TlsBuffers};
 use super::connection::{CloseReason, Connection, Io, Pool};
-use super::handoff::{Client, PeerConnection};
+use super::handoff::{Client, OpenedSocket, PeerConnection};
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiesced, Ring};
@@ -49,6 +49,8 @@ const PEER_MEMORY_BYTES: usize = 256 << 20;
 const LOGIN_MEMORY_BYTES: usize = 4 << 20;
 /// Connections that may wait for that memory. Each further one evicts the slowest.
 const LOGINS_WAITING_MAX: usize = 128;
+/// Kafka clients of the controller listener, to which the node's connection limits do not apply.
+const CONTROLLER_CLIENTS_MAX: u64 = 256;
 /// Limit on connection warnings. The excess is only counted.
 const LOGGED_PER_SECOND: u32 = 20;
 
@@ -126,6 +128,8 @@ pub(crate) enum ConnectionEvent {
     Closed(ConnectionId),
     /// The connection has left the table after [`Connections::begin_move`].
     Detached(Box<Connection>),
+    /// A connection to the inter-broker listener has begun a peer handshake.
+    PeerHandshake(Box<OpenedSocket>),
     PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
     PeerFrames(ConnectionId),
     PeerClosed(ConnectionId),
@@ -185,6 +189,8 @@ pub(crate) struct Connections {
     pub(crate) per_listener: Vec<ListenerStats>,
     /// By listener: the largest frame before SASL authentication.
     unauthenticated_bytes_max: Vec<Option<usize>>,
+    /// The listener on which a connection may be from another broker.
+    pub(crate) inter_broker: Option<ListenerId>,
     shard: ShardId,
     serial: u64,
     check_at_us: Option<u64>,
@@ -225,6 +231,7 @@ impl Connections {
                 .map(|name| ListenerStats { name: name.clone(), ..Default::default() })
                 .collect(),
             unauthenticated_bytes_max: sasl.frame_bytes_max.clone(),
+            inter_broker: None,
             shard,
             serial: 0,
             check_at_us: None,
@@ -331,6 +338,36 @@ impl Connections {
         self.receive(ring, id, now_us);
     }
 
+    /// Registers a Kafka client that the peer thread has accepted on the controller listener.
+    pub(crate) fn open_controller_client(
+        &mut self,
+        ring: &mut Ring,
+        OpenedSocket { stream, address, session, unread }: OpenedSocket,
+        listener: ListenerId,
+        principal: Principal,
+        now_us: u64,
+    ) {
+        let stats = &mut self.per_listener[usize::from(listener.0)];
+        if stats.open >= CONTROLLER_CLIENTS_MAX {
+            self.counts.rejected += 1;
+            self.log.warn(now_us, || format!("connection from {address} rejected: the controller listener is full"));
+            return;
+        }
+        stats.open += 1;
+        stats.created.record(Instant(now_us), 1);
+        self.counts.accepted += 1;
+
+        let connection = self.insert(ring, stream, address, Some(listener));
+        connection.tls = session.map(Tls::new);
+        let id = connection.id;
+        self.events.push_back(ConnectionEvent::Opened(id, address, listener, principal));
+
+        self.with_id(ring, id, now_us, |connection, io| connection.handle_decrypted(unread, io));
+        // Receiving starts once these frames, if any, are delivered.
+        self.events.push_back(ConnectionEvent::Frames(id));
+        self.schedule_check(now_us);
+    }
+
     /// Registers an admitted client and starts receiving.
     fn register(
         &mut self,
@@ -366,6 +403,7 @@ impl Connections {
         ring.attach(stream.as_raw_fd());
         let connection =
             self.slab.vacant_entry().insert(Box::new(Connection::new(id, address, listener, stream, key_of(id))));
+        connection.accepts_peers = listener.is_some() && listener == self.inter_broker;
         connection.unauthenticated_bytes_max =
             listener.and_then(|id| *self.unauthenticated_bytes_max.get(usize::from(id.0))?);
         connection
@@ -703,7 +741,7 @@ impl Connections {
         let mut io = Io { ring, admission, batches, pipes, tls_buffers: &mut self.tls_buffers, now_us };
         let partial_bytes = connection.partial_bytes();
         if let Err(end) = act(connection, &mut io)
-            && !connection.is_ended()
+            && (!connection.is_ended() || matches!(end, CloseReason::PeerHandshake(_)))
         {
             if end.is_fault() {
                 self.counts.faulty += 1;
@@ -721,6 +759,9 @@ impl Connections {
                     let closed = if is_peer { ConnectionEvent::PeerClosed } else { ConnectionEvent::Closed };
                     self.events.push_back(closed(connection.id));
                 }
+            }
+            if let CloseReason::PeerHandshake(socket) = end {
+                self.events.push_back(ConnectionEvent::PeerHandshake(socket));
             }
         }
         self.partial_bytes = self.partial_bytes - partial_bytes + connection.partial_bytes();

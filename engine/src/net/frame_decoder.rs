@@ -18,7 +18,7 @@ pub(crate) const SMALL_BYTES: usize = CHUNK_BYTES;
 const PREALLOCATE_DIVISOR: usize = 8;
 
 /// The content type and major version of a TLS client's first record.
-const TLS_HANDSHAKE: [u8; 2] = [22, 3];
+pub(crate) const TLS_HANDSHAKE: [u8; 2] = [22, 3];
 
 /// The valid lengths of a connection's frames.
 #[derive(Clone, Copy, Debug)]

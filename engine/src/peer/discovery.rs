@@ -8,7 +8,9 @@
 //! - A node nominates the lowest controller id that it has seen, so its nomination only decreases.
 //! - It withdraws a nomination only after the nominee has nominated another node, and so can no longer found a cluster.
 //!
-//! Two founders therefore have no supporter in common, however the seeds differ between nodes and over time.
+//! Two founders therefore have no supporter in common, however the seeds differ between nodes and over time. A supporter
+//! that restarts or loses its disk can still be part of a second majority of static voters. The two clusters then have
+//! different [`FoundingId`]s, and refuse each other.
 
 #[cfg(test)]
 mod tests;
@@ -20,13 +22,15 @@ use std::time::Duration;
 use corelog_base::config::{ClusterConfig, Endpoint};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 
-use super::handshake::Hello;
+use super::handshake::{FoundingId, Hello};
 
 /// Nodes that found a cluster if the configuration does not give their number: a majority of up to five.
 const UNCOUNTED_NODES_MIN: usize = 3;
 /// Time for which a node that would found a cluster alone waits for the members of an existing one to connect. It covers
 /// their longest back-off, and one retransmission of a connection request.
 const SOLE_FOUNDER_WAIT: Duration = Duration::from_millis(1_500);
+/// Time for which a majority of the static voters waits for the others. One of those may be the only one with a cluster.
+const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 
 /// The result of probing one address.
 #[derive(Clone, Debug)]
@@ -48,9 +52,23 @@ pub(super) struct Round<'a> {
     /// One entry for each of [`Discovery::seeds`].
     pub(super) probes: &'a [SeedProbes],
     /// The cluster of a node that has connected to this one by its node id, and so has it as a member.
-    pub(super) member_of: Option<ClusterId>,
+    pub(super) member_of: Option<(ClusterId, FoundingId)>,
+    /// Whether every lookup and probe has ended.
+    pub(super) is_complete: bool,
     /// Time since the node began to accept connections.
     pub(super) elapsed: Duration,
+}
+
+impl Round<'_> {
+    /// Iterates over the hellos of this node and of those that have responded.
+    fn hellos(&self) -> impl Iterator<Item = &Hello> {
+        let responses = self.probes.iter().flatten().flat_map(BTreeMap::values);
+        let others = responses.filter_map(|response| match response {
+            Response::Node(hello) => Some(hello),
+            Response::Local | Response::Failed(_) => None,
+        });
+        others.chain([&self.local])
+    }
 }
 
 /// The result of one round of probes.
@@ -59,7 +77,7 @@ pub(super) enum Decision {
     /// Found a new cluster.
     Found,
     /// Join, or return to, this cluster.
-    Join(ClusterId),
+    Join(ClusterId, FoundingId),
     /// Probe again, for this reason.
     Wait(String),
 }
@@ -80,6 +98,13 @@ pub enum DiscoveryError {
         /// Its cluster id.
         other: ClusterId,
     },
+    /// The data directory belongs to another founding of the cluster than all reachable seeds.
+    #[error(
+        "the data directory and seed {0} have the same cluster id, but belong to clusters that were founded separately; \
+         nothing was deleted. To keep this node's data, stop the other cluster's nodes and empty their data directories. \
+         To join that cluster, use an empty --data-dir"
+    )]
+    ForeignFounding(String),
     /// The seeds of a new node do not agree on the cluster id.
     #[error("seeds {0} and {1} belong to different clusters; correct --seeds")]
     SeveralClusters(String, String),
@@ -90,7 +115,7 @@ pub enum DiscoveryError {
 
 /// The nodes whose nominations show that no cluster exists yet.
 enum Evidence {
-    /// These controllers, from `controller.quorum.voters`.
+    /// These controllers, from `controller.quorum.voters`. After [`MAJORITY_WAIT`], a majority of them.
     Voters(Vec<BrokerId>),
     /// This many controllers, from `corelog.peer.initial.voters`.
     VoterCount(usize),
@@ -150,15 +175,26 @@ impl Discovery {
     /// Evaluates one round of probes, which may be incomplete.
     pub(super) fn handle_round(&mut self, round: &Round<'_>) -> Result<Decision, DiscoveryError> {
         assert_eq!(round.probes.len(), self.seeds.len(), "one entry for each seed");
-        if let Some(cluster) = self.find_cluster(round)?.or(round.member_of) {
-            return Ok(Decision::Join(cluster));
+        if let Some((cluster, founding)) = self.find_cluster(round)?.or(round.member_of) {
+            return Ok(Decision::Join(cluster, founding));
         }
 
         self.record(round);
+        if let Some(voters) = self.majority(round) {
+            // A voter that has fallen silent must not become the nominee.
+            self.nodes.retain(|id, _| voters.contains(id) || Some(*id) == self.nominee);
+            self.nominate(&round.local);
+            return Ok(self.missing_support(round, voters).map_or(Decision::Found, Decision::Wait));
+        }
+
         let failures = self.failures(round);
         if !failures.is_empty() {
             let failures = failures.join(", ");
-            return Ok(Decision::Wait(format!("a new cluster forms once all seeds respond; waiting for {failures}")));
+            let required = match self.evidence {
+                Evidence::Voters(_) => "a majority of the voters responds",
+                Evidence::VoterCount(_) | Evidence::Seeds => "all seeds respond",
+            };
+            return Ok(Decision::Wait(format!("a new cluster forms once {required}; waiting for {failures}")));
         }
 
         self.nominate(&round.local);
@@ -166,25 +202,26 @@ impl Discovery {
     }
 
     /// Returns the cluster of the data directory or of the seeds.
-    fn find_cluster(&self, round: &Round<'_>) -> Result<Option<ClusterId>, DiscoveryError> {
+    fn find_cluster(&self, round: &Round<'_>) -> Result<Option<(ClusterId, FoundingId)>, DiscoveryError> {
         let local = &round.local;
         let mut clusters = Vec::new();
         for (seed, probes) in self.seeds.iter().zip(round.probes) {
             for (address, response) in probes.iter().flatten() {
                 let Response::Node(hello) = response else { continue };
                 let endpoint = describe(seed, probes, address);
-                let is_foreign = local.cluster_id.is_some() && hello.cluster_id != local.cluster_id;
+                let is_foreign = local.cluster_id.is_some() && hello.cluster() != local.cluster();
                 if hello.node == local.node && !is_foreign {
                     return Err(DiscoveryError::DuplicateNode(local.node, endpoint));
                 }
-                clusters.extend(hello.cluster_id.map(|id| (endpoint, id)));
+                clusters.extend(hello.cluster().map(|id| (endpoint, id)));
             }
         }
 
-        let Some((seed, first)) = clusters.first().cloned() else { return Ok(local.cluster_id) };
-        match local.cluster_id {
+        let Some((seed, first)) = clusters.first().cloned() else { return Ok(local.cluster()) };
+        match local.cluster() {
             Some(own) if clusters.iter().any(|(_, id)| *id == own) => Ok(Some(own)),
-            Some(own) => Err(DiscoveryError::ForeignCluster { own, seed, other: first }),
+            Some((own, _)) if own == first.0 => Err(DiscoveryError::ForeignFounding(seed)),
+            Some((own, _)) => Err(DiscoveryError::ForeignCluster { own, seed, other: first.0 }),
             None => match clusters.into_iter().find(|(_, id)| *id != first) {
                 Some((other, _)) => Err(DiscoveryError::SeveralClusters(seed, other)),
                 None => Ok(Some(first)),
@@ -206,6 +243,18 @@ impl Discovery {
                 self.has_shared_seed |= *self.first_nodes.entry(index).or_insert(node) != node;
             }
         }
+    }
+
+    /// Returns the static voters that have responded in this round, if they are a majority that need wait no longer.
+    fn majority(&self, round: &Round<'_>) -> Option<BTreeSet<BrokerId>> {
+        let Evidence::Voters(voters) = &self.evidence else { return None };
+        if !round.is_complete || round.elapsed < MAJORITY_WAIT {
+            return None;
+        }
+
+        let controllers = round.hellos().filter(|hello| hello.is_controller).map(|hello| hello.node);
+        let present: BTreeSet<_> = controllers.filter(|node| voters.contains(node)).collect();
+        if 2 * present.len() > voters.len() { Some(present) } else { None }
     }
 
     /// Lists the addresses that may hide a member of an existing cluster.
@@ -261,12 +310,7 @@ impl Discovery {
     /// Returns the reason why this node cannot found the cluster now, although all seeds have responded.
     fn obstacle(&self, round: &Round<'_>) -> Option<String> {
         let local = &round.local;
-        let mut supporters = BTreeSet::from([local.node]);
-        for (_, response) in round.probes.iter().flatten().flatten() {
-            if let Response::Node(hello) = response {
-                supporters.insert(hello.node);
-            }
-        }
+        let mut supporters: BTreeSet<_> = round.hellos().map(|hello| hello.node).collect();
 
         let known = self.nodes.values().chain([local]);
         let controllers: BTreeSet<_> = known.filter(|hello| hello.is_controller).map(|hello| hello.node).collect();
@@ -297,7 +341,12 @@ impl Discovery {
             }
             Evidence::Seeds => {}
         }
+        self.missing_support(round, supporters)
+    }
 
+    /// Returns the reason why this node cannot found the cluster, unless all `supporters` nominate it.
+    fn missing_support(&self, round: &Round<'_>, mut supporters: BTreeSet<BrokerId>) -> Option<String> {
+        let local = &round.local;
         match self.nominee {
             None => return Some("no seed has the controller role".to_owned()),
             Some(nominee) if nominee != local.node => {

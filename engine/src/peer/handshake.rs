@@ -8,7 +8,8 @@
 //! | responder | the same for its role, or zeros if the initiator's was wrong |
 //!
 //! Each hello has a random nonce, so a proof cannot be replayed. Both sides then run the same checks on the two hellos,
-//! so both can report why a connection was rejected. The layout is the same in all protocol versions.
+//! so both can report why a connection was rejected. The layout is the same in all protocol versions. From version 3 on, the
+//! [login](super::login) comes before these checks.
 //!
 //! With TLS, this exchange follows the TLS handshake, and the key includes the responder's certificate. The holder of
 //! another trusted certificate therefore cannot relay the proofs.
@@ -19,17 +20,22 @@ use bytes::{Buf, BufMut};
 use corelog_base::io::{PeerIdentity, PeerTarget};
 use corelog_base::types::ShardId;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_tls::SessionError;
+use corelog_tls::{SessionError, SettingsError};
 use ring::hmac;
 
+use crate::net::frame_decoder::TLS_HANDSHAKE;
+use crate::net::handoff::PEER_MAGIC as MAGIC;
 use crate::tls::channel::Channel;
 
-/// A negative length prefix in Kafka's protocol, so that a client listener closes the connection at once.
-const MAGIC: [u8; 4] = *b"\xc0LOG";
 const HELLO_BYTES: usize = 81;
 const PROOF_BYTES: usize = 32;
 const TARGET_CONTROL: u16 = u16::MAX;
 const TARGET_NONE: u16 = u16::MAX - 1;
+
+/// Distinguishes clusters that were founded separately, even with the same cluster id. Their metadata logs have nothing in
+/// common. The founder draws it at random; it is 0 in the clusters that 0.2.0 founded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FoundingId(pub u128);
 
 /// A node's description of itself and, from the initiator, of the connection it requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,8 @@ pub(super) struct Hello {
     pub(super) instance: u64,
     /// `None` until the node has founded or found its cluster.
     pub(super) cluster_id: Option<ClusterId>,
+    /// Valid together with `cluster_id`. It is sent in the login.
+    pub(super) founding: FoundingId,
     pub(super) directory_id: DirectoryId,
     pub(super) is_controller: bool,
     /// The node that the sender expects to found the cluster.
@@ -68,11 +76,25 @@ pub(super) enum HandshakeError {
     Io(io::Error),
     #[error("TLS failed: {0}")]
     Tls(SessionError),
-    #[error("the other side uses TLS, but this node does not; see corelog.peer.security.protocol")]
+    #[error("cannot read the trust store: {0}")]
+    TrustStore(SettingsError),
+    #[error("the other side uses TLS, but this listener does not; check its security.protocol")]
     UnexpectedTls,
-    #[error("{0} is not in super.users, which a node without corelog.peer.secret must be")]
-    NotSuperUser(String),
-    #[error("the other side does not use Corelog's peer protocol; clients and nodes need separate ports")]
+    #[error("the listener does not accept the SASL mechanism '{0}'; check the protocol and mechanisms on both nodes")]
+    Mechanism(String),
+    #[error("SASL authentication failed: {0}")]
+    Login(String),
+    #[error("{0} lacks ClusterAction on the cluster; until a node is ready, it admits only super.users")]
+    NotAuthorized(String),
+    #[error("replication needs the inter-broker listener, or the same corelog.peer.secret on all nodes")]
+    NotForReplication,
+    /// An older node would send Raft messages over the connection. The other node opens one in the opposite direction.
+    #[error("an inter-broker listener does not carry the quorum")]
+    NotForQuorum,
+    /// The responder's reason.
+    #[error("{0}")]
+    Refused(String),
+    #[error("the other side does not use Corelog's peer protocol, or uses another security protocol")]
     NotAPeer,
     #[error("authentication failed: the nodes do not have the same peer secret")]
     WrongSecret,
@@ -84,6 +106,8 @@ pub(super) enum HandshakeError {
     DuplicateNode(BrokerId),
     #[error("node {} belongs to cluster {}, but node {} to cluster {}", .0.0, .0.1, .1.0, .1.1)]
     ForeignCluster((BrokerId, ClusterId), (BrokerId, ClusterId)),
+    #[error("nodes {0} and {1} have the same cluster id, but belong to clusters that were founded separately")]
+    ForeignFounding(BrokerId, BrokerId),
     #[error("expected node {expected} at this address, but found node {found}")]
     WrongNode { expected: BrokerId, found: BrokerId },
     #[error("node {0} is still starting")]
@@ -99,6 +123,11 @@ impl From<io::Error> for HandshakeError {
 }
 
 impl Hello {
+    /// Returns the identity of the node's cluster, if it has one.
+    pub(super) fn cluster(&self) -> Option<(ClusterId, FoundingId)> {
+        Some((self.cluster_id?, self.founding))
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u16(self.versions.0);
@@ -129,6 +158,7 @@ impl Hello {
             node: node(bytes.get_i32())?,
             instance: bytes.get_u64(),
             cluster_id: Some(ClusterId(bytes.get_u128().to_be_bytes())).filter(|id| !id.is_zero()),
+            founding: FoundingId::default(),
             directory_id: DirectoryId(bytes.get_u128().to_be_bytes()),
             is_controller: bytes.get_u8() != 0,
             founder: node(bytes.get_i32()),
@@ -161,7 +191,11 @@ pub(super) async fn authenticate(
     let (magic, rest) = received.split_at_mut(MAGIC.len());
     stream.receive(magic).await?;
     if magic != MAGIC {
-        return Err(if magic.starts_with(&[22, 3]) { HandshakeError::UnexpectedTls } else { HandshakeError::NotAPeer });
+        return Err(if magic.starts_with(&TLS_HANDSHAKE) {
+            HandshakeError::UnexpectedTls
+        } else {
+            HandshakeError::NotAPeer
+        });
     }
     stream.receive(rest).await?;
     let remote = Hello::decode(&received).ok_or(HandshakeError::NotAPeer)?;
@@ -194,12 +228,17 @@ fn transcript(sender: Role, initiator_hello: &[u8], responder_hello: &[u8]) -> V
     [&[sender as u8], initiator_hello, responder_hello].concat()
 }
 
-/// Decides whether two authenticated nodes may communicate, and returns the other node's identity.
-pub(super) fn admit(role: Role, local: &Hello, remote: &Hello) -> Result<PeerIdentity, HandshakeError> {
-    let (initiator, responder) = match role {
+/// Returns the initiator's and the responder's hello.
+fn by_role<'a>(role: Role, local: &'a Hello, remote: &'a Hello) -> (&'a Hello, &'a Hello) {
+    match role {
         Role::Initiator => (local, remote),
         Role::Responder => (remote, local),
-    };
+    }
+}
+
+/// Returns the protocol version of a connection between two different processes.
+pub(super) fn negotiate(role: Role, local: &Hello, remote: &Hello) -> Result<u16, HandshakeError> {
+    let (initiator, responder) = by_role(role, local, remote);
     let version = local.versions.1.min(remote.versions.1);
     if version < local.versions.0.max(remote.versions.0) {
         return Err(HandshakeError::Version(initiator.versions, responder.versions));
@@ -207,8 +246,18 @@ pub(super) fn admit(role: Role, local: &Hello, remote: &Hello) -> Result<PeerIde
     if local.instance == remote.instance {
         return Err(HandshakeError::SameProcess);
     }
+    Ok(version)
+}
+
+/// Decides whether two authenticated nodes may communicate, and returns the other node's identity.
+pub(super) fn admit(role: Role, local: &Hello, remote: &Hello) -> Result<PeerIdentity, HandshakeError> {
+    let version = negotiate(role, local, remote)?;
+    let (initiator, responder) = by_role(role, local, remote);
     if let Some((first, second)) = initiator.cluster_id.zip(responder.cluster_id).filter(|(a, b)| a != b) {
         return Err(HandshakeError::ForeignCluster((initiator.node, first), (responder.node, second)));
+    }
+    if local.cluster().zip(remote.cluster()).is_some_and(|(own, other)| own != other) {
+        return Err(HandshakeError::ForeignFounding(initiator.node, responder.node));
     }
     if local.node == remote.node {
         return Err(HandshakeError::DuplicateNode(local.node));
@@ -226,7 +275,7 @@ pub(super) fn admit(role: Role, local: &Hello, remote: &Hello) -> Result<PeerIde
             return Err(HandshakeError::NoSuchShard(responder.node, shard.0));
         }
     }
-    Ok(PeerIdentity { node: remote.node, directory_id: remote.directory_id, version })
+    Ok(PeerIdentity { node: remote.node, directory_id: remote.directory_id, version, is_inter_broker: false })
 }
 
 #[cfg(test)]
@@ -240,6 +289,7 @@ pub(super) mod tests {
             node: BrokerId(node),
             instance: node as u64,
             cluster_id: Some(ClusterId([7; 16])),
+            founding: FoundingId::default(),
             directory_id: DirectoryId([node as u8; 16]),
             is_controller: true,
             founder: None,
@@ -278,8 +328,14 @@ pub(super) mod tests {
         let target = Some(PeerTarget::Shard(ShardId(1)));
         let initiator = Hello { versions: (1, 5), target, expected: Some(BrokerId(2)), ..hello(1) };
         let results = run([initiator, Hello { versions: (2, 3), founder: Some(BrokerId(0)), ..hello(2) }], ["s"; 2]);
-        let identity =
-            |node| Ok(PeerIdentity { node: BrokerId(node), directory_id: hello(node).directory_id, version: 3 });
+        let identity = |node| {
+            Ok(PeerIdentity {
+                node: BrokerId(node),
+                directory_id: hello(node).directory_id,
+                version: 3,
+                is_inter_broker: false,
+            })
+        };
         assert_eq!(results, [identity(2), identity(1)]);
     }
 

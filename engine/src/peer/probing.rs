@@ -11,7 +11,7 @@ use corelog_metadata::ids::ClusterId;
 
 use super::discovery::{Decision, Discovery, DiscoveryError, Response, Round, SeedProbes};
 use super::handshake::{self, HandshakeError, Hello, Role};
-use super::{Connector, Shared, WAITING_LOG_INTERVAL, resolve, with_timeout};
+use super::{Connector, Shared, WAITING_LOG_INTERVAL, resolve};
 
 /// Pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,14 +45,20 @@ pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<
         while !is_complete {
             is_complete = collect(&receiver, &mut probes);
             let mut state = shared.state();
-            let round =
-                Round { local: state.hello, probes: &probes, member_of: state.member_of, elapsed: started.elapsed() };
+            let round = Round {
+                local: state.hello,
+                probes: &probes,
+                member_of: state.member_of,
+                is_complete,
+                elapsed: started.elapsed(),
+            };
             let decision = discovery.handle_round(&round)?;
             state.hello.founder = discovery.nominee();
             match decision {
                 // The new cluster id is published after recovery, when it is durable.
                 Decision::Found => return Ok(None),
-                Decision::Join(id) => {
+                Decision::Join(id, founding) => {
+                    state.hello.founding = founding;
                     state.hello.cluster_id = Some(id);
                     return Ok(Some(id));
                 }
@@ -113,13 +119,14 @@ async fn probe_seed(shared: Arc<Shared>, index: usize, seed: Endpoint, progress:
 }
 
 async fn probe(shared: &Shared, host: &str, address: SocketAddr) -> Result<Hello, HandshakeError> {
-    let mut stream = shared.dial(address).await?;
     let local = shared.hello()?;
-    let handshake = shared.authenticate(&mut stream, Some(host), &local);
-    let (remote, _) = with_timeout(shared.handshake_timeout(), handshake).await?;
-    match handshake::admit(Role::Initiator, &local, &remote) {
-        // These two are evaluated together with the other responses.
-        Ok(_) | Err(HandshakeError::ForeignCluster(..) | HandshakeError::DuplicateNode(_)) => Ok(remote),
+    let initiated = shared.initiate(address, host, &local, &shared.security.for_main_port()).await?;
+    match handshake::admit(Role::Initiator, &local, &initiated.remote) {
+        // These are evaluated together with the other responses.
+        Ok(_)
+        | Err(
+            HandshakeError::ForeignCluster(..) | HandshakeError::ForeignFounding(..) | HandshakeError::DuplicateNode(_),
+        ) => Ok(initiated.remote),
         Err(error) => Err(error),
     }
 }

@@ -1,5 +1,7 @@
 //! Reactor settings.
 
+use corelog_base::types::ListenerId;
+
 use super::{ConnectionLimits, ConnectionQuota};
 use crate::metrics::MetricsCollector;
 use crate::runtime::backend::BackendChoice;
@@ -31,6 +33,8 @@ pub struct ReactorConfig {
     pub backend_choice: BackendChoice,
     /// The name of each listener, in order, for metrics.
     pub listener_names: Vec<String>,
+    /// The listener through which other brokers connect too.
+    pub inter_broker_listener: Option<ListenerId>,
     /// The listeners that use TLS.
     pub tls: TlsService,
     /// The SASL limits and thread.
@@ -52,6 +56,7 @@ impl Default for ReactorConfig {
             features: Features::NEWEST,
             backend_choice: BackendChoice::Auto,
             listener_names: vec!["PLAINTEXT".to_owned()],
+            inter_broker_listener: None,
             tls: TlsService::default(),
             sasl: Sasl::default(),
             metrics: None,

@@ -168,6 +168,11 @@ impl Socket {
         ring.detach(self.descriptor());
     }
 
+    /// Returns a second descriptor of the socket.
+    pub(crate) fn duplicate(&self) -> std::io::Result<TcpStream> {
+        self.stream.try_clone()
+    }
+
     /// Continues on `ring` with a new slab key, after [`Socket::detach`].
     pub(crate) fn attach(&mut self, ring: &mut Ring, key: u32) {
         ring.attach(self.descriptor());

@@ -33,13 +33,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel for S {
 pub(crate) struct TlsChannel<'a> {
     socket: &'a mut TcpStream,
     session: Box<Session>,
+    /// Bytes that were read from the socket before the channel existed.
+    received: Vec<u8>,
+    /// Decrypted input.
     unread: Vec<u8>,
 }
 
 impl<'a> TlsChannel<'a> {
     /// Runs the handshake.
     pub(crate) async fn establish(socket: &'a mut TcpStream, session: Session) -> io::Result<Self> {
-        let mut channel = Self { socket, session: Box::new(session), unread: Vec::new() };
+        Self::establish_after(socket, session, Vec::new()).await
+    }
+
+    /// Continues an established session, whose input starts with the decrypted bytes `unread`.
+    pub(crate) fn resume(socket: &'a mut TcpStream, session: Box<Session>, unread: Vec<u8>) -> Self {
+        Self { socket, session, received: Vec::new(), unread }
+    }
+
+    /// Runs a handshake whose first bytes have been `received` already.
+    pub(crate) async fn establish_after(
+        socket: &'a mut TcpStream,
+        session: Session,
+        received: Vec<u8>,
+    ) -> io::Result<Self> {
+        let mut channel = Self { socket, session: Box::new(session), received, unread: Vec::new() };
         channel.flush().await?;
         while channel.session.is_handshaking() {
             channel.read_record().await.map_err(|error| match error.kind() {
@@ -59,13 +76,26 @@ impl<'a> TlsChannel<'a> {
         if self.unread.is_empty() { Ok(self.session) } else { Err(io::Error::other("data within the handshake")) }
     }
 
+    /// Returns the session and its unread data.
+    pub(crate) fn into_parts(self) -> (Box<Session>, Vec<u8>) {
+        (self.session, self.unread)
+    }
+
+    /// Waits for data, and returns its first byte without consuming it.
+    pub(crate) async fn peek(&mut self) -> io::Result<u8> {
+        while self.unread.is_empty() {
+            self.read_record().await?;
+        }
+        Ok(self.unread[0])
+    }
+
     async fn read_record(&mut self) -> io::Result<()> {
         let mut header = [0; RECORD_HEADER_BYTES];
-        self.socket.read_exact(&mut header).await?;
+        read_after(self.socket, &mut self.received, &mut header).await?;
         // The session validates the header before its length is used.
         self.process(&header).await?;
         let mut body = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];
-        self.socket.read_exact(&mut body).await?;
+        read_after(self.socket, &mut self.received, &mut body).await?;
         self.process(&body).await
     }
 
@@ -94,6 +124,13 @@ impl Channel for TlsChannel<'_> {
         let length = self.session.encrypt(bytes, &mut out).map_err(io::Error::other)?;
         self.socket.write_all(&out[..length]).await
     }
+}
+
+/// Fills `buffer`, first with the bytes that were `received` from the socket earlier.
+pub(crate) async fn read_after(socket: &mut TcpStream, received: &mut Vec<u8>, buffer: &mut [u8]) -> io::Result<()> {
+    let (head, rest) = buffer.split_at_mut(received.len().min(buffer.len()));
+    head.copy_from_slice(received.drain(..head.len()).as_slice());
+    socket.read_exact(rest).await.map(drop)
 }
 
 /// Waits briefly for the other side to close. Closing with unread input resets the connection, which can discard the alert.

@@ -5,12 +5,12 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
-use corelog_base::config::{ClusterConfig, Endpoint};
+use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::io::{Action, ConnectError, ConnectId, Event, PeerAddress, PeerTarget, Piece};
 use corelog_base::types::{ConnectionId, Now, ShardId};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, ShardSpec};
-use corelog_engine::peer::PeerTransport;
+use corelog_engine::peer::{FoundingId, PeerSecurity, PeerTransport};
 use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::clock;
 use corelog_engine::runtime::disk::DirectDisk;
@@ -59,7 +59,12 @@ impl Machine {
     }
 
     fn connect(&self, endpoint: &Endpoint, node: i32, target: PeerTarget) -> Result<ConnectionId, ConnectError> {
-        let address = Box::new(PeerAddress { node: Some(BrokerId(node)), endpoint: endpoint.clone(), target });
+        let address = Box::new(PeerAddress {
+            node: Some(BrokerId(node)),
+            endpoint: endpoint.clone(),
+            is_inter_broker: false,
+            target,
+        });
         self.actions.send(Action::Connect { attempt: ConnectId(7), address }).unwrap();
         match self.next() {
             Event::PeerConnected { connection, attempt: Some(ConnectId(7)), peer } => {
@@ -118,13 +123,14 @@ impl Node {
             is_broker: true,
             is_controller: true,
             secret: None,
+            listeners: None,
         };
         let peers = PeerTransport::start(
-            listener,
+            Some(listener),
             BrokerId(id),
             &cluster_config,
-            None,
-            None,
+            Some((ClusterId([cluster; 16]), FoundingId(1))),
+            PeerSecurity::new(&BrokerConfig::default(), &Default::default(), &Default::default()).unwrap(),
             std::time::Duration::from_secs(2),
         )
         .unwrap();

@@ -156,6 +156,7 @@ impl Cluster {
                         node: BrokerId(node.into()),
                         directory_id: DirectoryId([node; 16]),
                         version: PEER_VERSION_MAX,
+                        is_inter_broker: false,
                     }
                 };
                 if to / 2 == index / 2 {

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Raft requests are sent only to, and responses accepted only from, the data directory that the local image lists
 //!   for a node id. A node that lost its disk thus neither votes nor acknowledges in place of its former self.
+//! - A connection through an inter-broker listener shows only whether the other broker runs and has a controller.
 //! - A node that is refused stops without deleting anything.
 //! - Without changes, the work per tick does not depend on the number of partitions.
 
@@ -25,6 +26,7 @@ mod requests;
 mod sessions;
 mod shards;
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -37,12 +39,12 @@ use connectivity::{Connectivity, Staleness};
 use controller::Controller;
 use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
+use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerAccess, PeerIdentity, Step};
 use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
-use corelog_metadata::{MetadataChange, MetadataImage, MetadataRecord, encoding};
+use corelog_metadata::{MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding};
 use corelog_storage::repair_marker;
 use links::{Links, Route, Target};
 use member::{Member, Report};
@@ -165,6 +167,8 @@ struct Node {
     announced: Option<(BrokerId, u64)>,
     /// Whether a tick or an event may have given the controller or the connections new work.
     has_changed: bool,
+    /// Whether ACLs or credentials have changed since the last [`Action::AdmitPeers`].
+    has_access_changed: bool,
     change_log: ChangeLog,
     /// Elections that were applied while this node was the active controller.
     elections: ElectionCounts,
@@ -207,6 +211,7 @@ impl ControlPlane {
             leader_hint: None,
             announced: None,
             has_changed: true,
+            has_access_changed: true,
             change_log: ChangeLog::default(),
             elections: ElectionCounts::default(),
             quorum_metrics: QuorumMetrics::default(),
@@ -311,11 +316,25 @@ impl ControlPlane {
     }
 }
 
+/// Returns the address of a node's control plane, and whether that is an inter-broker listener.
+fn control_address(cluster: &ClusterConfig, image: &MetadataImage, node: &NodeImage) -> (Endpoint, bool) {
+    if let Some(endpoint) = cluster.static_address(node.id) {
+        return (endpoint.clone(), false);
+    }
+    let inter_broker = image.inter_broker_endpoint(node.id);
+    let is_inter_broker = inter_broker.is_some_and(|it| it.host == node.peer_host && it.port == node.peer_port);
+    (Endpoint { host: node.peer_host.clone(), port: node.peer_port }, is_inter_broker)
+}
+
 fn shrinks_isr(records: &[MetadataRecord]) -> bool {
     records.iter().any(|record| match record {
         MetadataRecord::AlterIsr { changes, .. } => changes.iter().any(|change| !change.remove.is_empty()),
         _ => false,
     })
+}
+
+fn affects_access(record: &MetadataRecord) -> bool {
+    matches!(record, MetadataRecord::Acl(_) | MetadataRecord::RemoveAcl(_) | MetadataRecord::Credential(_))
 }
 
 /// Returns the time of Raft's next tick, on the control plane's [`Clock`].
@@ -433,11 +452,22 @@ impl Node {
     fn handle_frame(&mut self, cx: &mut Context<'_>, connection: ConnectionId, frame: &[u8]) {
         let Some(peer) = cx.links.handle_input(cx.now, connection) else { return };
         match PeerMessage::decode(frame) {
+            Ok(message) if peer.is_inter_broker => self.handle_broker_message(cx, Route::Peer(connection), &message),
             Ok(message) => self.handle_peer_message(cx, Route::Peer(connection), peer, message),
             Err(error) => {
                 cx.log(LogLevel::Warn, format!("closing the control connection to node {}: {error}", peer.node));
                 cx.links.close(connection, cx.actions);
             }
+        }
+    }
+
+    /// Handles a message that has arrived through an inter-broker listener.
+    fn handle_broker_message(&mut self, cx: &mut Context<'_>, from: Route, message: &PeerMessage) {
+        if let PeerMessage::Heartbeat(_) = message {
+            self.redirect(cx, from);
+        } else if let PeerMessage::Redirect { .. } = message {
+            // The address is not followed, because this node would present its controller credentials there.
+            self.connectivity.handle_redirect(cx.now);
         }
     }
 
@@ -621,6 +651,9 @@ impl Node {
             self.shards.probe(cx.now, cx.actions);
         }
         self.update_connectivity(cx);
+        if self.has_access_changed {
+            self.publish_access(cx);
+        }
 
         cx.log.provide_snapshot();
         self.change_log.poll(cx.now, cx.actions);
@@ -632,6 +665,14 @@ impl Node {
             let _ = cx.log.quorum.transfer_leadership(successor);
         }
         self.has_changed = true;
+    }
+
+    /// Gives the runtime the users and ACLs with which it checks other nodes.
+    fn publish_access(&mut self, cx: &mut Context<'_>) {
+        self.has_access_changed = false;
+        let image = cx.log.image();
+        let acls = if self.member.is_ready() { Some(image.acls().clone()) } else { None };
+        cx.actions.push(Action::AdmitPeers(Box::new(PeerAccess { credentials: image.credentials().clone(), acls })));
     }
 
     /// Returns whether a controller has been heard from within the session timeout.
@@ -698,6 +739,7 @@ impl Node {
             match update {
                 Update::Entry(applied) => self.publish_entry(cx, applied),
                 Update::Image(image) if self.phase.is_serving() => {
+                    self.has_access_changed = true;
                     cx.actions.push(Action::Mark(Mark::MetadataSnapshotLoaded));
                     cx.log(LogLevel::Info, format!("loaded a metadata snapshot at offset {}", image.offset()));
                     self.shards.broadcast(|| ControlMessage::MetadataImage(Arc::clone(&image)), cx.actions);
@@ -710,6 +752,7 @@ impl Node {
     fn publish_entry(&mut self, cx: &mut Context<'_>, applied: Applied) {
         self.quorum_metrics.record_entry(cx.now, &cx.log.quorum, applied.entry.records.len());
         self.operations.handle_applied(cx.now, &applied);
+        self.has_access_changed |= applied.entry.records.iter().any(affects_access);
         if let Some(controller) = &mut self.controller {
             controller.handle_applied(cx, &applied);
         }
@@ -773,6 +816,7 @@ impl Node {
         self.member.poll_heartbeat(cx, report);
 
         if !is_stopping && self.member.poll_ready(cx, applied) {
+            self.publish_access(cx);
             cx.actions.push(Action::Ready);
         }
 
@@ -798,7 +842,12 @@ impl Node {
     /// Handles the messages that this node sent to itself. Returns whether there were any.
     fn poll_loopback(&mut self, cx: &mut Context<'_>) -> bool {
         let local = cx.log.local();
-        let peer = PeerIdentity { node: local.id, directory_id: local.directory_id, version: PEER_VERSION_MAX };
+        let peer = PeerIdentity {
+            node: local.id,
+            directory_id: local.directory_id,
+            version: PEER_VERSION_MAX,
+            is_inter_broker: false,
+        };
 
         let mut has_handled = false;
         while let Some(message) = cx.links.poll_loopback() {
@@ -821,7 +870,8 @@ impl Node {
             && *id != local
             && id.0 >= 0
         {
-            cx.links.connect(cx.now, Target::Node(*id), &endpoint.host, endpoint.port, cx.actions);
+            let endpoint = cx.cluster.static_address(*id).unwrap_or(endpoint);
+            cx.links.connect(cx.now, Target::Node(*id), || (endpoint.clone(), false), cx.actions);
         }
 
         let is_needed = |id: BrokerId| {
@@ -831,15 +881,16 @@ impl Node {
                 || quorum.membership().role(id) == Some(Role::Voter)
         };
 
-        for node in cx.log.image().nodes().values().filter(|node| node.id != local && is_needed(node.id)) {
-            cx.links.connect(cx.now, Target::Node(node.id), &node.peer_host, node.peer_port, cx.actions);
+        let image = cx.log.image();
+        for node in image.nodes().values().filter(|node| node.id != local && is_needed(node.id)) {
+            cx.links.connect(cx.now, Target::Node(node.id), || control_address(cx.cluster, image, node), cx.actions);
         }
 
         let is_member = quorum.membership().members().any(|id| id == local);
         if is_lost || (is_searching && !is_member) {
             for (index, seed) in cx.cluster.seeds.iter().enumerate() {
                 if *seed != cx.cluster.peer_advertised {
-                    cx.links.connect(cx.now, Target::Seed(index), &seed.host, seed.port, cx.actions);
+                    cx.links.connect(cx.now, Target::Seed(index), || (seed.clone(), false), cx.actions);
                 }
             }
         }

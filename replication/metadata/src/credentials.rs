@@ -89,6 +89,11 @@ impl Credentials {
         self.decoy_key.as_ref()
     }
 
+    /// Adds a credential to this copy, unless the user has one for the mechanism.
+    pub fn add_scram_if_absent(&mut self, user: &str, credential: &ScramCredential) {
+        self.scram.entry((user.into(), credential.hash)).or_insert_with(|| credential.clone());
+    }
+
     /// Returns records that rebuild this state.
     pub(crate) fn records(&self) -> impl Iterator<Item = CredentialRecord> {
         let scram = self.scram_users().map(|(user, it)| CredentialRecord::SetScram(user.into(), it.clone()));

@@ -32,6 +32,10 @@ pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 /// Per-broker entries that a broker writes when it registers, and that are not configs: its static [`CORDONED_LOG_DIRS`],
 /// and its number of log directories unless that is 1.
 pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
+/// The [fact](MetadataImage::fact) that names the listener on which a broker accepts replicas, unless that is a peer listener.
+pub const INTER_BROKER_LISTENER_FACT: &str = "#inter.broker.listener.name";
+/// The id under which the [facts](MetadataImage::fact) of the active controller are stored, whichever node that is.
+pub const ACTIVE_CONTROLLER: BrokerId = BrokerId(-1);
 
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,11 +158,24 @@ impl MetadataImage {
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
         let mut configs = BTreeMap::new();
         for ((broker, key), value) in &self.per_broker_configs {
-            if *broker == id && !LOG_DIR_FACTS.contains(&key.as_str()) {
+            if *broker == id && !key.starts_with('#') {
                 configs.insert(key.clone(), value.clone());
             }
         }
         configs
+    }
+
+    /// Returns a fact: a static setting that a node has published for the others. Facts are stored among the per-broker
+    /// configs, under keys that start with `#`.
+    #[must_use]
+    pub fn fact(&self, node: BrokerId, key: &str) -> Option<&str> {
+        self.per_broker_configs.get(&(node, key.to_string())).map(String::as_str)
+    }
+
+    /// Returns the endpoint at which a broker accepts replicas, unless it does so on a peer listener.
+    #[must_use]
+    pub fn inter_broker_endpoint(&self, id: BrokerId) -> Option<&BrokerEndpoint> {
+        self.brokers.get(&id)?.endpoint(self.fact(id, INTER_BROKER_LISTENER_FACT)?)
     }
 
     /// The brokers that have registered.

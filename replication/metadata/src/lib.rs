@@ -36,7 +36,9 @@ pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
-pub use image::{CORDONED_LOG_DIRS, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage};
+pub use image::{
+    ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage,
+};
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment};
 pub use record::MetadataRecord;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};

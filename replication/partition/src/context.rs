@@ -76,9 +76,15 @@ impl LeaderShard {
         Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
     }
 
-    pub(crate) fn address(self, image: &MetadataImage) -> Option<PeerAddress> {
+    /// Returns the broker's inter-broker listener if both nodes replicate through one, and otherwise its peer address.
+    pub(crate) fn address(self, image: &MetadataImage, config: &BrokerConfig) -> Option<PeerAddress> {
         let node = image.nodes().get(&self.broker)?;
-        let endpoint = Endpoint { host: node.peer_host.clone(), port: node.peer_port };
-        Some(PeerAddress { node: Some(node.id), endpoint, target: PeerTarget::Shard(self.shard) })
+        let inter_broker = config.internal_listeners().and_then(|_| image.inter_broker_endpoint(node.id));
+        let endpoint = match inter_broker {
+            Some(listener) => Endpoint { host: listener.host.clone(), port: listener.port },
+            None => Endpoint { host: node.peer_host.clone(), port: node.peer_port },
+        };
+        let is_inter_broker = inter_broker.is_some();
+        Some(PeerAddress { node: Some(node.id), endpoint, is_inter_broker, target: PeerTarget::Shard(self.shard) })
     }
 }

@@ -338,7 +338,7 @@ impl Fetcher {
     }
 
     fn connect(&mut self, cx: &mut ReplicaContext<'_>, shared: &mut Shared) {
-        let Some(address) = self.leader.address(cx.image) else {
+        let Some(address) = self.leader.address(cx.image, cx.config) else {
             return self.disconnect(cx, LogLevel::Debug, "its address is unknown");
         };
         shared.last_number += 1;

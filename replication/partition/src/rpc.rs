@@ -488,7 +488,7 @@ impl PartitionRpc {
         let now = cx.now.monotonic;
         if !self.links.contains_key(&leader) {
             let attempt = ConnectId(id.0 | ATTEMPT_FLAG);
-            let Some(address) = leader.address(cx.image) else {
+            let Some(address) = leader.address(cx.image, cx.config) else {
                 return self.complete(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
             };
             cx.actions.push(Action::Connect { attempt, address: address.into() });

@@ -48,6 +48,7 @@ pub struct Options {
     shell_setup: Option<String>,
     data_dir: Option<PathBuf>,
     has_metrics: bool,
+    has_configured_listeners: bool,
 }
 
 /// A broker that exited or timed out before it became ready.
@@ -95,6 +96,12 @@ impl Options {
     /// Enables the metrics endpoint on a free port.
     pub fn metrics(mut self) -> Self {
         self.has_metrics = true;
+        self
+    }
+
+    /// Omits `--listen`, for listeners from a properties file or the environment.
+    pub fn configured_listeners(mut self) -> Self {
+        self.has_configured_listeners = true;
         self
     }
 
@@ -461,7 +468,8 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
     let unless_given = |flag: &str, value: &str| {
         options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
     };
-    let sets_listeners = options.arguments.iter().any(|given| given.starts_with("listeners="));
+    let sets_listeners =
+        options.has_configured_listeners || options.arguments.iter().any(|given| given.starts_with("listeners="));
     let listen_argument = if sets_listeners { None } else { unless_given("--listen", &listen.to_string()) };
     let sets_log_dirs = options.arguments.iter().any(|given| given.starts_with("log.dirs="));
     let data_dir = (!sets_log_dirs).then(|| options.data_dir.clone().unwrap_or_else(|| data_dir(dir)));

@@ -9,6 +9,7 @@ use corelog_client::client::ClientConfig;
 use corelog_client::consumer::{Position, ReadEvent};
 use corelog_client::driver::Driver;
 use corelog_client::producer::EnqueueError;
+use corelog_client::security::Security;
 use corelog_client::{cluster_admin, groups};
 use corelog_wire::record_batch::NewRecord;
 
@@ -25,8 +26,13 @@ pub struct ClusterClient(pub Driver);
 impl ClusterClient {
     /// Creates a client for a comma-separated list of bootstrap servers.
     pub fn new(bootstrap: &str) -> Self {
+        Self::secured(bootstrap, Security::default())
+    }
+
+    /// Like [`Self::new`], for listeners with TLS or SASL.
+    pub fn secured(bootstrap: &str, security: Security) -> Self {
         let addresses = bootstrap.split(',').map(|address| address.parse().expect("HOST:PORT")).collect();
-        Self(Driver::new(ClientConfig { request_timeout: REQUEST_TIMEOUT, ..ClientConfig::new(addresses) }))
+        Self(Driver::new(ClientConfig { request_timeout: REQUEST_TIMEOUT, security, ..ClientConfig::new(addresses) }))
     }
 
     /// Creates a topic whose `min.insync.replicas` is a majority of its replicas.

@@ -213,7 +213,9 @@ impl Node {
                     self.fatal = Some(message);
                     return;
                 }
-                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Connect { .. } | Action::Ready | Action::AdmitPeers(_) => {
+                    panic!("cluster action from a standalone node")
+                }
                 Action::Move { .. } => panic!("moves are disabled"),
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),

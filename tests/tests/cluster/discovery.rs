@@ -46,7 +46,7 @@ fn assert_one_cluster(cluster: &mut Cluster) {
 }
 
 /// Replaces a system file for this thread and its children, which must have their own mount namespace.
-fn replace_file(path: &str, content: &str) -> NamedTempFile {
+pub(crate) fn replace_file(path: &str, content: &str) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
     mount(Some(file.path()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();

@@ -1,14 +1,18 @@
-//! Clusters of real processes on loopback. Network faults are in `tests/compat` and in the simulator.
+//! Clusters of real processes on loopback and in network namespaces. Network faults are in `tests/compat` and in the simulator.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod deployments;
 mod dev;
 mod discovery;
+mod keys;
 mod limits;
 mod membership;
 mod refusals;
 mod repair;
 mod replication;
+mod roles;
+mod upgrade;
 
 /// Returns `count` distinct values of about 1 KB.
 fn values(prefix: &str, count: usize) -> Vec<String> {

@@ -60,7 +60,6 @@ fn kafka_configuration_with_a_dedicated_controller() {
     client.create_topic("t", 1, 2);
     let expected = values("v", 10);
     client.produce("t", 0, &expected);
-    // A broker's peer port changes with each start.
     for id in [1, 2] {
         assert!(cluster.node_mut(id).stop().success());
         cluster.restart(id);

@@ -103,7 +103,7 @@ struct ClusterOptions {
     /// Address advertised to other nodes [default: the peer listen address]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     peer_advertise: Option<Endpoint>,
-    /// File with the secret that all nodes share, required unless the peer listener is on loopback [default:
+    /// File with the secret that all nodes share, required by a peer listener that is not on loopback [default:
     /// $CORELOG_PEER_SECRET, or corelog.peer.secret]
     #[arg(long, value_name = "FILE")]
     peer_secret_file: Option<PathBuf>,
@@ -229,6 +229,26 @@ fn warn_about_exposed_listeners(config: &BrokerConfig) {
     }
 }
 
+/// Warns about the listeners beyond loopback on which anyone, or any user, can act as a node.
+fn warn_about_open_internal_listeners(config: &BrokerConfig) {
+    let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.secret.is_none()) else { return };
+    let Some(internal) = &cluster.listeners else { return };
+
+    let controller = if cluster.is_controller { Some((&internal.controller, &cluster.peer_listen)) } else { None };
+    let inter_broker = config.inter_broker_listener().map(|id| config.listeners.get(id));
+    let listeners = controller.into_iter().chain(inter_broker.map(|it| (&it.name, &it.endpoint)));
+    for (name, endpoint) in listeners.filter(|(_, endpoint)| !endpoint.is_loopback()) {
+        if !config.authenticates(name) {
+            tracing::warn!(
+                "*** SECURITY: listener {name} on {endpoint} does not authenticate other nodes: anyone who can reach it \
+                 can ACT AS A NODE; use SASL, mutual TLS or --peer-secret-file, see docs/security.md ***"
+            );
+        } else if !config.authorizer.is_enabled {
+            tracing::warn!("no authorizer is configured, so every user of listener {name} can act as a node");
+        }
+    }
+}
+
 fn warn_about_unreachable_listeners(config: &BrokerConfig) {
     for NamedEndpoint { name, endpoint } in config.listeners.iter() {
         match config.listeners.advertised(name) {
@@ -286,6 +306,7 @@ impl Start {
         check::require(&config, self.cores, self.io_backend)?;
         warn_about_unreachable_listeners(&config);
         warn_about_exposed_listeners(&config);
+        warn_about_open_internal_listeners(&config);
         if let Some(machine) =
             config::machine_memory().filter(|all| config.memory.total + config::MEMORY_OVERHEAD > *all)
         {

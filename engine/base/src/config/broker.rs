@@ -5,10 +5,12 @@ mod cluster;
 mod dynamic;
 mod groups;
 mod ignored;
+mod internal_listeners;
 mod keys;
 mod listeners;
 mod log_dirs;
 mod per_listener;
+mod roles;
 mod sasl;
 mod share;
 mod timeouts;
@@ -34,10 +36,12 @@ use dynamic::Dynamic;
 pub(super) use dynamic::{Values, is_dynamic};
 pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
+pub use internal_listeners::{InternalListeners, NodeLogin};
 pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
+pub use roles::ControllerDefaults;
 use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 use share::SHARE_KEYS;
@@ -669,8 +673,7 @@ fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
     let is_synonym_of =
         |topic_key: &ConfigKey<TopicConfig>| topic_key.synonyms.iter().any(|synonym| synonym.name == row.name);
     match row.effect {
-        // These two select the listener whose security the peer connections must match.
-        Effect::Ignored => !matches!(row.name, "inter.broker.listener.name" | "security.inter.broker.protocol"),
+        Effect::Ignored => !internal_listeners::is_for_nodes(row.name),
         Effect::Field(_) => false,
         Effect::TopicDefault => {
             TOPIC_KEYS.iter().filter(|row| is_synonym_of(row)).all(|row| matches!(row.effect, Effect::Ignored))

@@ -61,7 +61,7 @@ impl Recovery<'_> {
 
         let mut entropy = Entropy::new(&self.options.entropy, NO_SHARD);
         let mut records = initial_user(&config.sasl, metadata.image().credentials(), &mut entropy);
-        records.extend(log_dir_facts(metadata, config));
+        records.extend(changed_facts(metadata, config));
 
         let mut registration = None;
         if config.cluster.is_none() {
@@ -260,8 +260,8 @@ fn unrecoverable(error: MetadataError) -> StartError {
     data_loss(format!("cannot recover directory {}: {error}", metadata::DIR))
 }
 
-/// Returns the records that bring the broker's [`LOG_DIR_FACTS`] up to date.
-fn log_dir_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
+/// Returns the records that bring the broker's facts up to date: [`LOG_DIR_FACTS`], and in a cluster its settings.
+fn changed_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
     let broker_id = metadata.local().id;
     let image = metadata.image();
 
@@ -272,10 +272,15 @@ fn log_dir_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataR
         count => Some(format!("{count}")),
     };
 
+    let mut facts: Vec<_> = LOG_DIR_FACTS.into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]).collect();
+    if config.cluster.is_some() {
+        facts.extend(config.broker_facts());
+    }
+
     let mut records = Vec::new();
-    for (key, value) in LOG_DIR_FACTS.map(String::from).into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]) {
-        if is_unknown || image.per_broker_configs().get(&(broker_id, key.clone())) != value.as_ref() {
-            records.push(MetadataRecord::PerBrokerConfig { broker_id, key, value });
+    for (key, value) in facts {
+        if is_unknown || image.fact(broker_id, key) != value.as_deref() {
+            records.push(MetadataRecord::PerBrokerConfig { broker_id, key: key.into(), value });
         }
     }
     records

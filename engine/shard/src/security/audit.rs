@@ -145,7 +145,7 @@ impl AuditLog {
         let fields = event.fields();
         let principal = session.principal.to_string();
         let host = Host(session.address.ip());
-        let listener = config.listeners.iter().nth(session.listener.0.into()).map_or("", |it| it.name.as_str());
+        let listener = &config.listeners.get(session.listener).name;
         let line = format!("event={name} principal={} host={host} listener={listener} {fields}", Quoted(&principal));
         state.lines.push(line);
     }

@@ -200,6 +200,10 @@ impl Authorizer {
         self.cached(session, Some(resource_type), name, || self.decide(acls, &Subject::of(session), resource))
     }
 
+    pub(crate) fn is_super_user(&self, principal: &Principal) -> bool {
+        self.config.super_users.contains(&principal.to_string())
+    }
+
     /// Whether a client may write to at least one topic, existing or not (KIP-679).
     pub(crate) fn may_write_any_topic(&self, acls: &Acls, session: &Session) -> bool {
         let decide = || Operations(if self.decide_any_topic(acls, &Subject::of(session)) { u16::MAX } else { 0 });

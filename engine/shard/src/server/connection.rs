@@ -26,12 +26,17 @@ use crate::quota::Client;
 /// Maximum capacity that an empty backlog retains.
 const BACKLOG_RETAINED: usize = 16;
 
+/// The end of an unlimited session on the controller listener. It differs from [`Instant::MAX`], so that one comparison per
+/// request finds all connections that are [restricted](Connection::is_restricted).
+const CONTROLLER_SESSION_END: Instant = Instant(Instant::MAX.0 - 1);
+
 /// The state of one client connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     session: Session,
     /// End of the SASL session: [`Instant::ZERO`] while there is none, [`Instant::MAX`] if it never ends or is not needed.
     pub(super) authenticated_until: Instant,
+    is_on_controller_listener: bool,
     last_active: Instant,
     /// Time at which the connection was opened or last fetched records.
     pub(super) last_progress: Instant,
@@ -86,6 +91,7 @@ impl Connection {
         Self {
             session,
             authenticated_until: Instant::MAX,
+            is_on_controller_listener: false,
             last_active: now,
             last_progress: now,
             idle_check: Instant::ZERO,
@@ -118,13 +124,30 @@ impl Connection {
     /// Starts or renews a SASL session.
     pub(crate) fn log_in(&mut self, session: Session, until: Instant) {
         self.session = session;
-        self.authenticated_until = until;
+        self.authenticated_until =
+            if self.is_on_controller_listener { until.min(CONTROLLER_SESSION_END) } else { until };
+    }
+
+    /// Restricts a new connection to the APIs of the controller listener.
+    pub(super) fn set_on_controller_listener(&mut self) {
+        self.is_on_controller_listener = true;
+        self.authenticated_until = CONTROLLER_SESSION_END;
+    }
+
+    pub(super) fn is_on_controller_listener(&self) -> bool {
+        self.is_on_controller_listener
+    }
+
+    /// Whether some requests must not reach their handler, because of the SASL session or the listener.
+    #[inline]
+    pub(super) fn is_restricted(&self) -> bool {
+        self.authenticated_until != Instant::MAX
     }
 
     /// Whether `frame` is for the authenticator instead of a handler.
     #[inline]
     pub(crate) fn must_authenticate(&self, frame: &[u8], now: Instant) -> bool {
-        self.authenticated_until != Instant::MAX
+        self.authenticated_until < CONTROLLER_SESSION_END
             && (now >= self.authenticated_until || frame.starts_with(&ApiKey::SaslHandshake.key().to_be_bytes()))
     }
 

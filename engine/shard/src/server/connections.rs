@@ -24,7 +24,11 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn insert(&mut self, cx: &Context<'_>, id: ConnectionId, session: Session) {
+        let is_on_controller_listener = cx.config.controller_listener() == Some(session.listener);
         let mut connection = Connection::new(session, cx.now.monotonic);
+        if is_on_controller_listener {
+            connection.set_on_controller_listener();
+        }
         if let Some(timeout) = idle_timeout(cx) {
             connection.idle_check = cx.now.monotonic.saturating_add(timeout);
             self.idle_checks.insert((connection.idle_check, id));

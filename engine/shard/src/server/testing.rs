@@ -348,7 +348,7 @@ impl TestBroker {
                 }
                 // Other brokers exist only in the metadata.
                 Action::Connect { .. } => {}
-                Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Ready | Action::AdmitPeers(_) => panic!("cluster action from a standalone node"),
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,

@@ -298,7 +298,7 @@ impl TestCluster {
             Action::Connect { attempt, address } => self.connect(at, attempt, &address),
             Action::Close(connection) => self.close(connection),
             Action::Ready => process.is_ready = true,
-            Action::Mark(_) => {}
+            Action::Mark(_) | Action::AdmitPeers(_) => {}
             Action::Log { message, .. } => {
                 self.log.push(format!("{} ms, host {host}: {message}", self.now.as_millis()))
             }
@@ -322,7 +322,12 @@ impl TestCluster {
         let to = (address.endpoint.port, if address.target == PeerTarget::Control { CONTROL } else { SHARD });
         let identity = |host| {
             let node = self.processes.get(&host)?.node;
-            Some(PeerIdentity { node, directory_id: self.directory_id(host), version: PEER_VERSION_MAX })
+            Some(PeerIdentity {
+                node,
+                directory_id: self.directory_id(host),
+                version: PEER_VERSION_MAX,
+                is_inter_broker: false,
+            })
         };
         let error = match (identity(from.0), identity(to.0)) {
             _ if self.paused.contains(&to.0) => ConnectError::Unreachable,

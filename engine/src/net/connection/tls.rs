@@ -55,6 +55,10 @@ impl Tls {
         Box::new(Self { session, input, progress: 0, output, output_bytes: 0, slice: None })
     }
 
+    pub(super) fn into_session(self) -> Box<Session> {
+        self.session
+    }
+
     /// Bytes received and not framed yet.
     pub(super) fn partial_bytes(&self) -> usize {
         self.session.incomplete_input().len() + self.input.len()
@@ -171,6 +175,16 @@ impl LargeFrame {
 }
 
 impl Connection {
+    /// Frames input that another thread has decrypted.
+    pub(crate) fn handle_decrypted(&mut self, input: Vec<u8>, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        match &mut self.tls {
+            Some(tls) => tls.input = input,
+            None => assert!(input.is_empty(), "plaintext stays in the socket"),
+        }
+        self.input_us = io.now_us;
+        self.frame_plaintext(io)
+    }
+
     /// Decrypts and frames a received chunk.
     pub(super) fn decrypt_chunk(&mut self, buffer: u16, len: usize, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let tls = self.tls.as_deref_mut().expect("the connection uses TLS");
@@ -237,7 +251,7 @@ impl Connection {
                 None => {
                     let (chunk, later) = rest.split_at(rest.len().min(SMALL_BYTES));
                     let length = self.decoder.feed(chunk, self.frame_limit(io), &mut self.frames);
-                    if let Some(length) = length.map_err(CloseReason::BadLength)? {
+                    if let Some(length) = length.map_err(|error| self.handle_bad_length(error, input.clone(), io))? {
                         let head = self.decoder.take_large();
                         self.begin_large(length, head, io);
                     }

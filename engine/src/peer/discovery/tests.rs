@@ -8,6 +8,7 @@ use super::*;
 use crate::peer::handshake::tests::hello;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
+const FOUNDING: FoundingId = FoundingId(0);
 
 fn new_node(node: i32) -> Hello {
     Hello { cluster_id: None, ..hello(node) }
@@ -42,6 +43,7 @@ fn config(node: usize, seeds: &[impl AsRef<str>]) -> ClusterConfig {
         is_broker: true,
         is_controller: true,
         secret: None,
+        listeners: None,
     }
 }
 
@@ -52,7 +54,7 @@ fn decide(local: Hello, seeds: &[(&str, &[Response])]) -> String {
     for (_, responses) in seeds {
         probes.push(Ok((0..).map(|index| address(index, false)).zip(responses.iter().cloned()).collect()));
     }
-    let round = Round { local, probes: &probes, member_of: None, elapsed: SOLE_FOUNDER_WAIT };
+    let round = Round { local, probes: &probes, member_of: None, is_complete: true, elapsed: SOLE_FOUNDER_WAIT };
     match Discovery::new(&config(1, &names)).handle_round(&round) {
         Ok(decision) => format!("{decision:?}"),
         Err(error) => error.to_string(),
@@ -61,7 +63,7 @@ fn decide(local: Hello, seeds: &[(&str, &[Response])]) -> String {
 
 #[test]
 fn joins_as_soon_as_one_address_has_a_cluster() {
-    let join = format!("{:?}", Decision::Join(CLUSTER));
+    let join = format!("{:?}", Decision::Join(CLUSTER, FOUNDING));
     assert_eq!(decide(new_node(1), &[("q", &[refused(), supporter(2), Response::Node(hello(3))])]), join);
     assert_eq!(decide(hello(1), &[("n2", &[refused()]), ("n3", &[supporter(3)])]), join);
 }
@@ -97,7 +99,13 @@ fn counted_voters_wait_while_as_many_addresses_are_silent() {
         let mut responses = vec![Response::Local, supporter(2), supporter(3)];
         responses.resize(3 + silent, refused());
         let probes = [Ok((0..).map(|index| address(index, false)).zip(responses).collect())];
-        let round = Round { local: new_node(1), probes: &probes, member_of: None, elapsed: SOLE_FOUNDER_WAIT };
+        let round = Round {
+            local: new_node(1),
+            probes: &probes,
+            member_of: None,
+            is_complete: true,
+            elapsed: SOLE_FOUNDER_WAIT,
+        };
         let config = ClusterConfig { initial_voters: Some(3), ..config(1, &["q"]) };
         Discovery::new(&config).handle_round(&round).unwrap()
     };
@@ -107,12 +115,39 @@ fn counted_voters_wait_while_as_many_addresses_are_silent() {
 }
 
 #[test]
+fn majority_of_static_voters_founds_after_a_wait() {
+    let decide = |responses: [Response; 3], elapsed, is_complete| {
+        let probes = responses.map(|response| Ok([(address(1, false), response)].into()));
+        let round = Round { local: new_node(1), probes: &probes, member_of: None, is_complete, elapsed };
+        let config = ClusterConfig { static_voters: [1, 2, 3].map(BrokerId).into(), ..config(1, &["n1", "n2", "n3"]) };
+        Discovery::new(&config).handle_round(&round).unwrap() == Decision::Found
+    };
+
+    assert!(decide([Response::Local, supporter(2), refused()], MAJORITY_WAIT, true));
+    assert!(decide([Response::Local, supporter(2), supporter(3)], Duration::ZERO, true));
+    assert!(!decide([Response::Local, supporter(2), refused()], SOLE_FOUNDER_WAIT, true));
+    assert!(!decide([Response::Local, supporter(2), refused()], MAJORITY_WAIT, false));
+    assert!(!decide([Response::Local, refused(), refused()], MAJORITY_WAIT, true));
+    assert!(!decide([Response::Local, supporter(4), refused()], MAJORITY_WAIT, true));
+    assert!(!decide([Response::Local, Response::Node(new_node(2)), refused()], MAJORITY_WAIT, true));
+}
+
+#[test]
 fn sole_founder_first_waits_for_members() {
     let mut discovery = Discovery::new(&config(1, &["n1"]));
     let probes = [Ok([(address(1, false), Response::Local)].into())];
-    let round = Round { local: new_node(1), probes: &probes, member_of: None, elapsed: Duration::from_secs(1) };
+    let round = Round {
+        local: new_node(1),
+        probes: &probes,
+        member_of: None,
+        is_complete: true,
+        elapsed: Duration::from_secs(1),
+    };
     assert!(matches!(discovery.handle_round(&round), Ok(Decision::Wait(_))));
-    assert_eq!(discovery.handle_round(&Round { member_of: Some(CLUSTER), ..round }).unwrap(), Decision::Join(CLUSTER));
+    assert_eq!(
+        discovery.handle_round(&Round { member_of: Some((CLUSTER, FOUNDING)), ..round }).unwrap(),
+        Decision::Join(CLUSTER, FOUNDING)
+    );
 }
 
 #[test]
@@ -120,6 +155,12 @@ fn conflicts_prevent_startup() {
     let foreign = Response::Node(Hello { cluster_id: Some(ClusterId([8; 16])), ..hello(3) });
     let both = [foreign.clone(), Response::Node(hello(2))];
     assert!(decide(hello(1), &[("n2", &[refused()]), ("n3", &[foreign])]).contains("but seed n3:9093 to cluster"));
+    assert!(decide(hello(1), &[("q", &both)]).starts_with("Join"));
+    assert!(decide(new_node(1), &[("q", &both)]).contains("different clusters"));
+
+    let refounded = Response::Node(Hello { founding: FoundingId(1), ..hello(3) });
+    let both = [refounded, Response::Node(hello(2))];
+    assert!(decide(hello(1), &[("n3", &both[..1])]).contains("founded separately"));
     assert!(decide(hello(1), &[("q", &both)]).starts_with("Join"));
     assert!(decide(new_node(1), &[("q", &both)]).contains("different clusters"));
     assert!(decide(new_node(2), &[("q", &both[1..])]).contains("node id 2 is in use"));
@@ -168,6 +209,8 @@ struct Model {
     started: Vec<usize>,
     is_dns_complete: bool,
     founded: u8,
+    /// The time for which every probing node has been running.
+    elapsed: Duration,
 }
 
 impl Model {
@@ -246,12 +289,12 @@ impl Model {
 
     fn end_round(&mut self, index: usize, mut discovery: Box<Discovery>, probes: &[SeedProbes]) -> Phase {
         let hello = &mut self.nodes[index].hello;
-        let round = Round { local: *hello, probes, member_of: None, elapsed: SOLE_FOUNDER_WAIT };
+        let round = Round { local: *hello, probes, member_of: None, is_complete: true, elapsed: self.elapsed };
         let decision = discovery.handle_round(&round).expect("there is only one cluster");
         hello.founder = discovery.nominee();
         match decision {
             Decision::Found => Phase::Recovering,
-            Decision::Join(id) => {
+            Decision::Join(id, _) => {
                 hello.cluster_id = Some(id);
                 Phase::Recovering
             }
@@ -322,11 +365,24 @@ fn run_model(seed: u64) {
     }
     // Two probes of a load balancer would be two samples of the nodes, like a name with two addresses.
     let ipv6 = [None, Some(false), Some(naming != Naming::LoadBalancer)][rng.usize(..3)];
-    let mut model = Model { rng, naming, ipv6, nodes, started: Vec::new(), is_dns_complete: false, founded: 0 };
+    let mut model = Model {
+        rng,
+        naming,
+        ipv6,
+        nodes,
+        started: Vec::new(),
+        is_dns_complete: false,
+        founded: 0,
+        elapsed: SOLE_FOUNDER_WAIT,
+    };
     let case = format!("seed {seed}: {count} nodes, {naming:?}, counted: {is_counted}");
 
     // A restart forgets a nomination, which only the complete list or number of the nodes makes up for.
-    model.run_unevenly(is_exact);
+    let accepts_majority = is_counted && has_static_voters && model.rng.bool();
+    if accepts_majority {
+        model.elapsed = MAJORITY_WAIT;
+    }
+    model.run_unevenly(is_exact && !accepts_majority);
     assert!(model.founded <= 1, "{case}");
     let must_form = is_counted || naming != Naming::LoadBalancer;
     assert_eq!((model.settle(), model.founded), (must_form, u8::from(must_form)), "{case}");
@@ -335,7 +391,11 @@ fn run_model(seed: u64) {
     }
 
     // After a total outage, some members return with empty disks.
-    let wiped_max = if is_exact { count - 1 } else { 2 };
+    let wiped_max = match is_exact {
+        _ if accepts_majority => count / 2,
+        true => count - 1,
+        false => 2,
+    };
     model.rng.shuffle(&mut model.started);
     for (rank, index) in model.started.iter().enumerate() {
         model.nodes[*index].phase = Phase::Down;

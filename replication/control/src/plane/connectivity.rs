@@ -67,7 +67,8 @@ impl Connectivity {
         // A fenced broker counts too, because it may have returned since.
         let local = cx.log.local().id;
         let others = || cx.log.image().brokers().keys().filter(|id| **id != local);
-        let unreachable: Vec<_> = others().filter(|id| cx.route(**id, true).is_none()).map(|id| id.0).collect();
+        let is_reached = |id| cx.route(id, true).is_some() || cx.links.reaches_as_broker(id);
+        let unreachable: Vec<_> = others().filter(|id| !is_reached(**id)).map(|id| id.0).collect();
         let has_controller_elsewhere = match staleness {
             Staleness::NoController => self.redirected_at.is_some_and(|at| cx.now < at + cx.session_timeout()),
             Staleness::LogStalled | Staleness::ShardStalled => true,

@@ -11,7 +11,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
@@ -317,10 +316,10 @@ impl Controller {
         if offset != self.tasks_offset {
             batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
             batches.push(elect_unclean_leaders(image, config.unclean_election_default));
-            batches.push(grow_internal_topic(image, OFFSETS_TOPIC, config.internal_replication_factor));
-            let factor = cx.config.transactions.topic_replication_factor;
-            batches.push(grow_internal_topic(image, TRANSACTION_STATE_TOPIC, factor));
-            batches.push(grow_internal_topic(image, SHARE_STATE_TOPIC, cx.config.share.topic_replication_factor));
+            batches.push(cx.config.controller_fact_changes(image));
+            for (topic, factor) in cx.config.internal_replication_factors(image) {
+                batches.push(grow_internal_topic(image, topic, factor));
+            }
         }
         if config.auto_leader_rebalance && cx.now >= self.next_balance {
             batches.push(self.plan_balance(cx));

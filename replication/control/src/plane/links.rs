@@ -1,6 +1,9 @@
 //! Control connections to other nodes: connecting with back-off, keep-alives, and bounded output.
 //!
 //! A connection serves both directions, whichever node opened it. Messages may be dropped, so senders retry.
+//!
+//! A connection through an inter-broker listener is never the route to a node. Brokers without the controller role have no
+//! other listener, so they open their own connections to the controllers.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,6 +50,7 @@ struct Link {
     last_sent: Instant,
     /// Bytes sent since the connection was last drained.
     unsent_bytes: usize,
+    is_outbound: bool,
     /// The seed through which this node opened the connection.
     seed: Option<usize>,
     /// Whether the seed has led to the same node again, so that this connection is to be closed.
@@ -71,7 +75,7 @@ struct Dial {
 #[derive(Default)]
 pub(super) struct Links {
     links: BTreeMap<ConnectionId, Link>,
-    /// The connections of each node, oldest first.
+    /// The connections of each node, oldest first, except for those through an inter-broker listener.
     by_node: BTreeMap<BrokerId, Vec<ConnectionId>>,
     dials: BTreeMap<Target, Dial>,
     last_attempt: u64,
@@ -108,9 +112,13 @@ impl Links {
             }
         }
 
-        let link = Link { peer, last_received: now, last_sent: now, unsent_bytes: 0, seed, is_replaced: false };
+        let is_outbound = attempt.is_some();
+        let link =
+            Link { peer, last_received: now, last_sent: now, unsent_bytes: 0, is_outbound, seed, is_replaced: false };
         self.links.insert(connection, link);
-        self.by_node.entry(peer.node).or_default().push(connection);
+        if !peer.is_inter_broker {
+            self.by_node.entry(peer.node).or_default().push(connection);
+        }
         self.down.remove(&peer.node);
     }
 
@@ -164,6 +172,9 @@ impl Links {
 
     pub(super) fn handle_closed(&mut self, connection: ConnectionId) {
         let Some(Link { peer, .. }) = self.links.remove(&connection) else { return };
+        if peer.is_inter_broker {
+            return;
+        }
         let connections = self.by_node.get_mut(&peer.node).expect("every link is indexed");
         connections.retain(|other| *other != connection);
         if connections.is_empty() {
@@ -180,6 +191,11 @@ impl Links {
     pub(super) fn find(&self, node: BrokerId, directory: Option<DirectoryId>) -> Option<Route> {
         let matches = |id: &&ConnectionId| directory.is_none_or(|wanted| self.links[*id].peer.directory_id == wanted);
         self.by_node.get(&node)?.iter().rev().find(matches).map(|id| Route::Peer(*id))
+    }
+
+    /// Returns whether this node has opened a connection to the inter-broker listener of `node`.
+    pub(super) fn reaches_as_broker(&self, node: BrokerId) -> bool {
+        self.links.values().any(|link| link.peer.node == node && link.peer.is_inter_broker && link.is_outbound)
     }
 
     /// Returns all connections.
@@ -226,8 +242,15 @@ impl Links {
         self.loopback.pop_front()
     }
 
-    /// Connects to `target`, unless it is connected, being connected or in back-off.
-    pub(super) fn connect(&mut self, now: Instant, target: Target, host: &str, port: u16, actions: &mut Vec<Action>) {
+    /// Connects to `target`, unless it is connected, being connected or in back-off. `address` returns the endpoint, and
+    /// whether that is an inter-broker listener.
+    pub(super) fn connect(
+        &mut self,
+        now: Instant,
+        target: Target,
+        address: impl FnOnce() -> (Endpoint, bool),
+        actions: &mut Vec<Action>,
+    ) {
         let dial = self.dials.entry(target).or_default();
         let node = if let Target::Node(node) = target { Some(node) } else { None };
         let is_connected = node.or(dial.node).is_some_and(|node| self.by_node.contains_key(&node));
@@ -235,14 +258,19 @@ impl Links {
         if (is_connected && !is_redial_due) || dial.attempt.is_some() || now < dial.retry_at {
             return;
         }
+        if node.or(dial.node).is_some_and(|node| self.reaches_as_broker(node)) {
+            return;
+        }
 
+        let dial = self.dials.get_mut(&target).expect("inserted above");
         self.last_attempt += 1;
         let attempt = ConnectId(self.last_attempt);
         dial.attempt = Some(attempt);
         dial.retry_at = now + Micros(BACKOFF_MIN.0 << dial.attempts.min(16)).min(BACKOFF_MAX);
         dial.attempts = dial.attempts.saturating_add(1);
 
-        let address = PeerAddress { node, endpoint: Endpoint { host: host.into(), port }, target: PeerTarget::Control };
+        let (endpoint, is_inter_broker) = address();
+        let address = PeerAddress { node, endpoint, is_inter_broker, target: PeerTarget::Control };
         actions.push(Action::Connect { attempt, address: Box::new(address) });
     }
 

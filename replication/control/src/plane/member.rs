@@ -81,6 +81,11 @@ impl Member {
         self.joined_at.is_some()
     }
 
+    /// Returns whether the node accepts clients.
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
     pub(super) fn handle_status(&mut self, status: Status) {
         if self.catch_up_offset.is_none() {
             self.catch_up_offset = Some(status.offset);

@@ -6,7 +6,6 @@
 pub(crate) mod history;
 mod lasting;
 pub(crate) mod load;
-mod network;
 
 use std::process::Command;
 use std::thread;
@@ -17,9 +16,9 @@ use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use nix::sys::signal::Signal;
 
+use corelog_tests::harness::network::{NETWORK, Network};
 use history::History;
 use load::{Load, Timeouts};
-use network::{NETWORK, Network};
 
 pub(crate) const PARTITIONS: i32 = 6;
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";

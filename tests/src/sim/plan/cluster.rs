@@ -142,6 +142,7 @@ impl Plan {
                 is_broker: *role != Roles::Controller,
                 is_controller: *role != Roles::Broker,
                 secret: None,
+                listeners: None,
             });
             let clock = Clock {
                 origin_us: random.below(1 << 40) as u64,

@@ -364,7 +364,7 @@ impl World {
                     trace::record(self.now_us, || format!("node {node} is ready"));
                     self.process(node, incarnation).into_iter().for_each(|process| process.is_ready = true);
                 }
-                Action::LimitConnections(_) | Action::LoadTls(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}
                 Action::Verify { connection, verification } => self.verify(connection, *verification),
                 Action::Authenticated(_) => {}
                 Action::Mark(mark) => self.report.increment(mark_label(mark)),

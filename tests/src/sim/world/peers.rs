@@ -172,7 +172,7 @@ impl World {
 
     fn identity(&self, node: usize) -> PeerIdentity {
         let directory_id = DirectoryId(self.directory_id(node));
-        PeerIdentity { node: BrokerId(node as i32), directory_id, version: PEER_VERSION_MAX }
+        PeerIdentity { node: BrokerId(node as i32), directory_id, version: PEER_VERSION_MAX, is_inter_broker: false }
     }
 
     fn send_packet(&mut self, link: u64, packet: Packet) {

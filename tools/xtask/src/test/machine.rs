@@ -26,6 +26,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("npm", "npm"),
     ("valgrind", "valgrind"),
     ("ip", "iproute2"),
+    ("nft", "nftables"),
     ("openssl", "openssl"),
     ("curl", "curl"),
     ("chromedriver", "chromium-driver"),

@@ -57,7 +57,7 @@ impl fmt::Debug for Sasl {
 
 /// The server message that an authentication waits for.
 #[derive(Debug)]
-pub(crate) enum Expected {
+pub enum Expected {
     /// An empty message. OAUTHBEARER may send an error instead.
     Empty,
     /// SCRAM's first message.
@@ -68,7 +68,7 @@ pub(crate) enum Expected {
 
 /// The client's side of a SCRAM exchange after its first message.
 #[derive(Debug)]
-pub(crate) struct ScramExchange {
+pub struct ScramExchange {
     hash: ScramHash,
     password: SecretBytes,
     /// The client's first message without its GS2 header.
@@ -117,6 +117,18 @@ impl Sasl {
             Some(text) => jaas::parse_module(text).map_err(|error| SecurityError::new(JAAS, error))?.options,
             None => Properties::new(),
         };
+        Self::from_login(mechanism, &options, properties)
+    }
+
+    /// Creates the settings from the `options` of a JAAS login module, and the other client `properties`.
+    ///
+    /// # Errors
+    /// If a setting that the mechanism needs is missing or invalid.
+    pub fn from_login(
+        mechanism: Mechanism,
+        options: &Properties,
+        properties: &Properties,
+    ) -> Result<Self, SecurityError> {
         let option = |name: &str| {
             let value = options.get(name).or(properties.get(&format!("sasl.{name}")));
             value.cloned().ok_or_else(|| SecurityError::new(JAAS, format!("{mechanism} needs the option {name}")))
@@ -133,7 +145,7 @@ impl Sasl {
                 let extension =
                     |(key, value): (&String, &String)| Some((key.strip_prefix("extension_")?.into(), value.clone()));
                 let extensions = options.iter().filter_map(extension).collect();
-                Credential::OAuthBearer(oauth::token_source(properties, &options)?, extensions)
+                Credential::OAuthBearer(oauth::token_source(properties, options)?, extensions)
             }
         };
         Ok(Self::new(credential, entropy().map_err(|error| SecurityError::new(MECHANISM, error))?))
@@ -148,8 +160,11 @@ impl Sasl {
         }
     }
 
-    /// Returns the first message of an authentication.
-    pub(crate) fn begin(&self) -> Result<(Vec<u8>, Expected), String> {
+    /// Returns the first message of an authentication. Blocks while a bearer token is loaded.
+    ///
+    /// # Errors
+    /// If there is no token.
+    pub fn begin(&self) -> Result<(Vec<u8>, Expected), String> {
         Ok(match &self.0.credential {
             Credential::Plain(user, password) => ([&[], user.as_bytes(), password.expose()].join(&0), Expected::Empty),
             Credential::Scram(hash, user, password) => self.begin_scram(*hash, user, password, ""),
@@ -176,7 +191,10 @@ impl Sasl {
     }
 
     /// Processes a message from the server. Returns the next one to send, or `None` once the client is authenticated.
-    pub(crate) fn respond(&self, expected: Expected, message: &[u8]) -> Result<Option<(Vec<u8>, Expected)>, String> {
+    ///
+    /// # Errors
+    /// If the server refuses the login, or fails to prove that it knows the credential.
+    pub fn respond(&self, expected: Expected, message: &[u8]) -> Result<Option<(Vec<u8>, Expected)>, String> {
         let text = String::from_utf8_lossy(message);
         match expected {
             Expected::Empty if message.is_empty() => Ok(None),

@@ -8,7 +8,8 @@ use core::fmt;
 use corelog_metadata::ids::BrokerId;
 
 use super::keys::{field, optional};
-use super::{BrokerConfig, Endpoint};
+use super::tls::PEER_PROTOCOL;
+use super::{BrokerConfig, Endpoint, InternalListeners};
 use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Kind, Value};
 
 /// The peer listener of a node that names only its seeds.
@@ -40,7 +41,8 @@ impl fmt::Debug for Secret {
 /// The settings of a node in cluster mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// The address on which the node accepts connections from other nodes.
+    /// The address on which the node accepts connections from other nodes: its peer listener, or else its controller
+    /// listener, or else its inter-broker listener.
     pub peer_listen: Endpoint,
     /// The address that other nodes connect to. Port 0 is replaced by the bound port before recovery.
     pub peer_advertised: Endpoint,
@@ -54,8 +56,27 @@ pub struct ClusterConfig {
     pub is_broker: bool,
     /// Whether the node may vote in the metadata quorum.
     pub is_controller: bool,
-    /// The shared secret. Optional only if the peer listener is on loopback or uses mutual TLS.
+    /// The shared secret. A peer listener needs it, unless it is on loopback or uses mutual TLS.
     pub secret: Option<Secret>,
+    /// The Kafka listeners through which the nodes communicate; `None` if the node has a peer listener.
+    pub listeners: Option<InternalListeners>,
+}
+
+impl ClusterConfig {
+    /// Whether [`Self::peer_listen`] is a client listener, as it is for a Kafka-style node without the controller role.
+    #[must_use]
+    pub fn is_reached_as_broker(&self) -> bool {
+        self.listeners.is_some() && !self.is_controller
+    }
+
+    /// Returns the address of a voter in a Kafka-style `controller.quorum.voters`. As in Kafka, it takes precedence over
+    /// the address that the voter advertises.
+    #[must_use]
+    pub fn static_address(&self, voter: BrokerId) -> Option<&Endpoint> {
+        // Without `corelog.peer.seeds`, the seeds start with the voters.
+        self.listeners.as_ref()?;
+        self.seeds.get(self.static_voters.iter().position(|id| *id == voter)?)
+    }
 }
 
 /// Parsed membership keys, which [`BrokerConfig::derive_cluster`] combines.
@@ -74,10 +95,14 @@ impl BrokerConfig {
     /// Sets [`Self::cluster`] from the membership keys. Call after the last [`Self::set`].
     ///
     /// The node stays standalone if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
-    /// only this node becomes a cluster that others can join once a secret is set.
+    /// only this node is a cluster if other hosts can reach its controller listener, or if a secret is set.
+    ///
+    /// A node communicates through Kafka's controller and inter-broker listeners, unless a `corelog.peer.*` address or
+    /// protocol is set or there is no controller listener. It then has a peer listener.
     ///
     /// # Errors
-    /// Fails if the keys contradict each other, or if the peer listener is reachable from other hosts without a secret.
+    /// Fails if the keys contradict each other, if a peer listener is reachable from other hosts without a secret, or if
+    /// the nodes cannot log in on a SASL listener.
     pub fn derive_cluster(&mut self, host_name: &str) -> Result<(), ConfigError> {
         let keys = &self.membership;
         let is_broker = self.has_role("broker");
@@ -94,7 +119,14 @@ impl BrokerConfig {
             return Err(ConfigError::new("corelog.peer.initial.voters", "contradicts controller.quorum.voters"));
         }
 
-        let is_alone = seeds.is_empty() || (keys.secret.is_none() && !expects_others && self.is_only_voter(host_name));
+        let has_peer_keys = has_peer_address || self.is_set(PEER_PROTOCOL);
+        let controller = if has_peer_keys { None } else { self.complete_controller_listener() };
+        let is_only_voter = !expects_others && self.is_only_voter(host_name);
+        // A single node needs no login, so one whose settings have none stays standalone.
+        let is_joinable = controller.is_some_and(|name| self.has_node_logins(name))
+            && self.listeners.controller().is_some_and(|listener| !listener.endpoint.is_loopback())
+            && !seeds.iter().all(Endpoint::is_loopback);
+        let is_alone = seeds.is_empty() || (is_only_voter && keys.secret.is_none() && !is_joinable);
         if is_broker && is_controller && !has_peer_address && is_alone {
             self.cluster = None;
             return Ok(());
@@ -113,11 +145,27 @@ impl BrokerConfig {
             return Err(ConfigError::new("controller.quorum.voters", message));
         }
 
-        let peer_listen = self.peer_listen(own_entry, !seeds.is_empty());
-        if keys.secret.is_none() {
-            self.check_without_peer_secret(&peer_listen)?;
+        let mut peer_listen = self.peer_listen(own_entry, !seeds.is_empty());
+        let has_secret = keys.secret.is_some();
+        let authentication = if has_secret { Ok(()) } else { self.check_without_peer_secret(&peer_listen) };
+        let listeners = match controller {
+            Some(name) => Some(self.derive_internal_listeners(name, has_secret, authentication.is_ok())?),
+            None => authentication.map(|()| None)?,
+        };
+
+        let mut peer_advertised = self.peer_advertised(own_entry, &peer_listen, host_name);
+        if listeners.is_some()
+            && !is_controller
+            && let Some(listener) = self.listeners.inter_broker(&self.inter_broker_name())
+        {
+            let (host, port) = self.listeners.resolve_advertised(listener, host_name, listener.endpoint.port);
+            peer_listen = listener.endpoint.clone();
+            peer_advertised = Endpoint { host, port };
         }
-        let peer_advertised = self.peer_advertised(own_entry, &peer_listen, host_name);
+
+        // The only bootstrap server may name this node in a way that discovery would take for a load balancer.
+        let is_sole_founder = listeners.is_some() && is_only_voter && is_controller && !has_secret;
+        let initial_voters = if is_sole_founder { Some(1) } else { keys.initial_voters };
 
         let static_voters = keys.voters.iter().map(|(id, _)| *id).collect();
         let secret = keys.secret.clone();
@@ -126,11 +174,18 @@ impl BrokerConfig {
             peer_advertised,
             seeds,
             static_voters,
-            initial_voters: keys.initial_voters,
+            initial_voters,
             is_broker,
             is_controller,
             secret,
+            listeners: listeners.clone(),
         });
+
+        if let Some(listeners) = listeners {
+            for name in listeners.inter_broker.iter().chain([&listeners.controller]) {
+                self.node_login(name)?;
+            }
+        }
         Ok(())
     }
 
@@ -267,8 +322,8 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.peer.listener",
         Kind::Text,
         None,
-        "Listen address for other nodes, as HOST:PORT (`--peer-listen`). By default the controller listener, or else \
-         127.0.0.1:9093.",
+        "Listen address for other nodes, as HOST:PORT (`--peer-listen`). By default nodes use the controller and \
+         inter-broker listeners, or else 127.0.0.1:9093.",
         |config, value| {
             config.membership.listen = Some(Endpoint::parse(value.text())?);
             Ok(())
@@ -293,8 +348,8 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.peer.secret",
         Kind::Password,
         None,
-        "Secret shared by all nodes, at least 16 characters. Required unless the peer listener is on loopback or uses \
-         mutual TLS.",
+        "Secret shared by all nodes, at least 16 characters. It replaces SASL and ACLs between nodes. A peer listener \
+         needs it, unless it is on loopback or uses mutual TLS.",
         |config, value| {
             if value.text().len() < SECRET_BYTES_MIN {
                 return Err(format!("must have at least {SECRET_BYTES_MIN} characters").into());
@@ -437,6 +492,8 @@ mod tests {
     const SECRET: &str = "corelog.peer.secret=0123456789abcdef";
     /// The listeners of Kafka's sample configuration.
     const KAFKA: &str = "listeners=PLAINTEXT://:9092,CONTROLLER://:9093 controller.listener.names=CONTROLLER";
+    const BROKER: &str = "process.roles=broker controller.quorum.voters=2@a:1 controller.listener.names=CONTROLLER";
+    const SASL: &str = "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT";
 
     /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `standalone`.
     fn derived(settings: &[&str]) -> Result<String, String> {
@@ -458,8 +515,14 @@ mod tests {
                 &[KAFKA, "process.roles=broker,controller controller.quorum.bootstrap.servers=localhost:9093"],
                 "standalone",
             ),
-            (&[KAFKA, "controller.quorum.bootstrap.servers=host:9093"], "standalone"),
-            (&[KAFKA, "controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "standalone"),
+            (&["controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.bootstrap.servers=host:9093"], ":9093 host:9093 1"),
+            (&[KAFKA, "controller.quorum.voters=1@kafka:9093"], ":9093 kafka:9093 1"),
+            (&[KAFKA, "controller.quorum.voters=1@a:9093,2@b:9093"], ":9093 a:9093 2"),
+            (&[BROKER, "listeners=PLAINTEXT://:1 advertised.listeners=PLAINTEXT://b:2"], ":1 b:2 1"),
+            (&[BROKER, SECRET, "listeners=PLAINTEXT://b:1"], "b:1 b:1 1"),
+            (&[BROKER, SECRET, "listeners=PLAINTEXT://b:1 corelog.peer.listener=b:5"], "b:5 b:5 1"),
             (&[KAFKA, SECRET, "controller.quorum.voters=1@kafka:9093"], ":9093 kafka:9093 1"),
             (&[KAFKA, SECRET, "controller.quorum.bootstrap.servers=a:1,b:1"], ":9093 host:9093 2"),
             (
@@ -482,7 +545,15 @@ mod tests {
     #[test]
     fn contradictions_are_rejected() {
         for (settings, expected) in [
-            (&[KAFKA, "controller.quorum.bootstrap.servers=other:9093"][..], "--peer-secret-file"),
+            (&[KAFKA, "corelog.peer.seeds=other:9093"][..], "--peer-secret-file"),
+            (&[BROKER, "corelog.peer.listener=0.0.0.0:1"], "--peer-secret-file"),
+            (
+                &[BROKER, "listeners=PLAINTEXT://b:1 listener.security.protocol.map=PLAINTEXT:PLAINTEXT"],
+                "--peer-secret",
+            ),
+            (&[BROKER, SASL], "sasl.mechanism.controller.protocol: nodes cannot log in on listener CONTROLLER"),
+            (&[BROKER, SASL, "sasl.mechanism.controller.protocol=PLAIN"], "controller.plain.sasl.jaas.config"),
+            (&[KAFKA, SASL, "controller.quorum.voters=1@a:1,2@b:1 sasl.enabled.mechanisms=PLAIN"], "no users"),
             (&["corelog.peer.secret=short"], "at least 16 characters"),
             (&["process.roles=broker"], "needs --seeds"),
             (&["corelog.peer.initial.voters=3"], "needs --seeds"),

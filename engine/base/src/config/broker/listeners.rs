@@ -75,13 +75,13 @@ impl Listeners {
         self.without_controllers(&self.configured)
     }
 
-    /// Returns a client listener.
+    /// Returns a client listener, or the controller listener for the id after theirs.
     ///
     /// # Panics
     /// If there is no such listener.
     #[must_use]
     pub fn get(&self, id: ListenerId) -> &NamedEndpoint {
-        self.iter().nth(usize::from(id.0)).expect("the listener is configured")
+        self.iter().nth(usize::from(id.0)).or_else(|| self.controller()).expect("the listener is configured")
     }
 
     /// Returns the security protocol of a client listener.
@@ -133,6 +133,13 @@ impl Listeners {
             }
             None => Ok(()),
         }
+    }
+
+    /// Whether a client listener or a controller listener uses SASL.
+    #[must_use]
+    pub fn has_sasl(&self) -> bool {
+        let mut names = self.iter().map(|listener| &listener.name).chain(&self.controller_names);
+        names.any(|name| self.protocol_of(name).is_some_and(SecurityProtocol::is_sasl))
     }
 
     /// Checks that every client listener has a security protocol.

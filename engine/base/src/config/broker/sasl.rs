@@ -114,6 +114,7 @@ pub struct OAuthConfig {
 
 impl BrokerConfig {
     /// Returns the SASL settings of each client listener in [`ListenerId`] order, or `None` if it does not use SASL.
+    /// Those of the [controller listener](Self::controller_listener) follow.
     ///
     /// # Errors
     /// Fails if a setting cannot be honoured. [`Self::validate`] reports the same.
@@ -127,10 +128,24 @@ impl BrokerConfig {
             let is_sasl = self.listeners.protocol(ListenerId(id)).is_sasl();
             settings.push(if is_sasl { Some(self.sasl_listener(&listener.name)?) } else { None });
         }
+        if let Some(id) = self.controller_listener() {
+            let name = &self.listeners.get(id).name;
+            let is_sasl = self.uses(name, super::SecurityProtocol::is_sasl);
+            settings.push(if is_sasl { Some(self.sasl_listener(name)?) } else { None });
+        }
         Ok(settings)
     }
 
-    fn sasl_listener(&self, listener: &str) -> Result<SaslListener, ConfigError> {
+    /// Returns the login module of a mechanism on a listener, if there is one.
+    pub(super) fn login_module(
+        &self,
+        listener: &str,
+        mechanism: Mechanism,
+    ) -> Result<Option<LoginModule>, ConfigError> {
+        MechanismSettings { config: self, listener, mechanism }.login_module()
+    }
+
+    pub(super) fn sasl_listener(&self, listener: &str) -> Result<SaslListener, ConfigError> {
         let value = |key| self.listener_value(listener, key).expect("the key has a default");
         let frame_bytes_max = value("sasl.server.max.receive.size").size();
         let mut sasl =

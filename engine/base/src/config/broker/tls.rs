@@ -1,6 +1,6 @@
 //! The `ssl.*` keys, and the listeners that use TLS. The engine reads the stores.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::config::{ConfigError, ConfigKey};
 use crate::types::ListenerId;
 
 const CLIENT_AUTH: &str = "ssl.client.auth";
-const PEER_PROTOCOL: &str = "corelog.peer.security.protocol";
+pub(super) const PEER_PROTOCOL: &str = "corelog.peer.security.protocol";
 const ADMIN_PROTOCOL: &str = "corelog.admin.security.protocol";
 
 /// The purpose of a TLS listener.
@@ -23,8 +23,8 @@ pub enum TlsRole {
     Client(ListenerId),
     /// Connections to and from other nodes.
     Peer {
-        /// The principals that may connect, such as `User:CN=a`; `None` if the peer secret or the trust store decides.
-        principals: Option<Vec<String>>,
+        /// The listener name whose settings apply.
+        listener: String,
     },
     /// The HTTP server for metrics and health checks.
     Admin,
@@ -68,14 +68,8 @@ impl BrokerConfig {
             }
         }
 
-        if let Some(cluster) = &self.cluster
-            && let Some(listener) = self.peer_tls_listener()
-        {
-            // Without a secret, the certificate is a peer's only credential, and a peer is not restricted by ACLs.
-            let is_checked = cluster.secret.is_none() && self.authorizer.is_enabled;
-            let principals =
-                if is_checked { Some(self.authorizer.super_users.iter().cloned().collect()) } else { None };
-            add(listener, TlsRole::Peer { principals });
+        for listener in self.peer_tls_listeners() {
+            add(listener.clone(), TlsRole::Peer { listener });
         }
 
         if self.explicit(ADMIN_PROTOCOL).is_some_and(|protocol| protocol == "SSL") {
@@ -84,7 +78,44 @@ impl BrokerConfig {
         listeners
     }
 
-    fn tls_values(&self, listener: &str) -> BTreeMap<&'static str, String> {
+    /// Returns the listener names with whose keys this node accepts or opens connections between nodes.
+    fn peer_tls_listeners(&self) -> BTreeSet<String> {
+        let Some(cluster) = &self.cluster else { return BTreeSet::new() };
+        let Some(internal) = &cluster.listeners else { return self.peer_tls_listener().into_iter().collect() };
+
+        let mut names: BTreeSet<_> = internal.inter_broker.iter().cloned().collect();
+        // A broker may have only a trust store for the controller listener.
+        if cluster.is_controller || self.has_static_key(&internal.controller) {
+            names.insert(internal.controller.clone());
+        }
+        names.retain(|name| self.uses(name, SecurityProtocol::is_tls));
+        if internal.admits_peer_listeners {
+            names.extend(self.peer_tls_listener());
+        }
+        names
+    }
+
+    /// Whether the static configuration has a private key for the listener.
+    pub(super) fn has_static_key(&self, listener: &str) -> bool {
+        let prefix = format!("listener.name.{}.", listener.to_ascii_lowercase());
+        let keys = ["ssl.keystore.location", "ssl.keystore.key"];
+        keys.iter().any(|key| self.is_set(key) || self.per_listener.contains_key(&format!("{prefix}{key}")))
+    }
+
+    /// Whether the listener name has a protocol under which every connection has a principal other than `ANONYMOUS`.
+    #[must_use]
+    pub fn authenticates(&self, listener: &str) -> bool {
+        self.uses(listener, SecurityProtocol::is_sasl)
+            || (self.uses(listener, SecurityProtocol::is_tls) && self.requires_certificates(listener))
+    }
+
+    fn requires_certificates(&self, listener: &str) -> bool {
+        self.tls_values(listener).get(CLIENT_AUTH).is_some_and(|mode| mode == "required")
+    }
+
+    /// Returns the effective `ssl.*` settings of a listener name, by key.
+    #[must_use]
+    pub fn tls_values(&self, listener: &str) -> BTreeMap<&'static str, String> {
         let value = |key| Some((key, self.listener_value(listener, key)?.to_string()));
         let keys = TLS_KEYS.iter().map(|row| row.name).filter(|key| key.starts_with("ssl."));
         let mut values: BTreeMap<_, _> = keys.filter_map(value).collect();
@@ -124,29 +155,30 @@ impl BrokerConfig {
         names.map(String::as_str).chain(["PEER", "ADMIN"])
     }
 
-    fn uses(&self, listener: &str, feature: fn(SecurityProtocol) -> bool) -> bool {
+    pub(super) fn uses(&self, listener: &str, feature: fn(SecurityProtocol) -> bool) -> bool {
         self.listeners.protocol_of(listener).is_some_and(feature)
     }
 
-    /// Returns the listeners whose traffic peer connections replace: the controller's, then the inter-broker one.
-    fn internal_listeners(&self) -> impl Iterator<Item = String> {
+    /// Returns the listeners whose traffic a peer listener takes over: the controller's, then the inter-broker one.
+    fn replaced_listeners(&self) -> impl Iterator<Item = String> {
         self.listeners.controller_names.first().cloned().into_iter().chain([self.inter_broker_name()])
     }
 
-    /// Returns the listener name whose `ssl.*` settings apply to peer connections, if they use TLS.
+    /// Returns the listener name whose `ssl.*` settings apply to a peer listener, if that uses TLS. Without one, no connection
+    /// between nodes uses TLS.
     pub fn peer_tls_listener(&self) -> Option<String> {
         match self.explicit(PEER_PROTOCOL) {
             Some(protocol) if protocol == "SSL" => Some("PEER".into()),
             Some(_) => None,
-            None => self.internal_listeners().find(|name| self.uses(name, SecurityProtocol::is_tls)),
+            None => self.replaced_listeners().find(|name| self.uses(name, SecurityProtocol::is_tls)),
         }
     }
 
-    /// Checks that nodes without a shared secret are authenticated as strongly as Kafka's would be.
+    /// Checks that a peer listener without a shared secret authenticates nodes as strongly as Kafka's would be.
     pub(super) fn check_without_peer_secret(&self, peer_listen: &super::Endpoint) -> Result<(), ConfigError> {
-        let is_mutual = |name: String| self.tls_values(&name).get(CLIENT_AUTH).is_some_and(|mode| mode == "required");
-        let reason = match self.internal_listeners().find(|name| self.uses(name, SecurityProtocol::is_sasl)) {
-            Some(name) => format!("listener {name} uses SASL, but nodes authenticate each other without it"),
+        let is_mutual = |name: String| self.requires_certificates(&name);
+        let reason = match self.replaced_listeners().find(|name| self.uses(name, SecurityProtocol::is_sasl)) {
+            Some(name) => format!("listener {name} uses SASL, but a peer listener does not"),
             None if peer_listen.is_loopback() || self.peer_tls_listener().is_some_and(is_mutual) => return Ok(()),
             None => format!("the peer listener {peer_listen} is not on loopback and does not use mutual TLS"),
         };
@@ -164,7 +196,7 @@ pub(super) const TLS_KEYS: &[ConfigKey<BrokerConfig>] = &[
     key(ADMIN_PROTOCOL, Choice(&["PLAINTEXT", "SSL"]), Some("PLAINTEXT"),
         "Whether metrics and health checks use HTTPS, with the settings of the listener name ADMIN."),
     key(PEER_PROTOCOL, Choice(&["PLAINTEXT", "SSL"]), None,
-        "Whether connections between nodes use TLS, with the settings of the listener name PEER. By default they use \
+        "Whether the peer listener uses TLS, with the settings of the listener name PEER. By default it uses \
          those of the controller listener or else the inter-broker listener, if it uses TLS."),
     key("ssl.allow.dn.changes", Kind::Boolean, Some("false"),
         "Whether a reloaded certificate may have another distinguished name."),
@@ -197,7 +229,7 @@ mod tests {
     use super::*;
 
     const NODE: &str = "listeners=A://:1,C://h:2 controller.listener.names=C inter.broker.listener.name=A \
-                        controller.quorum.bootstrap.servers=x:2,y:2";
+                        corelog.peer.seeds=x:2,y:2";
     const SECRET: &str = "corelog.peer.secret=0123456789abcdef";
     const MUTUAL: &str = "ssl.client.auth=required";
 

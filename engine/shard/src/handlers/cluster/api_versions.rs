@@ -16,6 +16,7 @@ use corelog_wire::api::api_versions::{
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
+use super::controller_listener;
 use crate::context::Context;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -40,12 +41,13 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let image = cx.metadata.image();
     let identity = &services.identity;
+    let is_controller = cx.config.controller_listener() == Some(request_cx.to.listener);
     if !ApiKey::ApiVersions.serves(request_cx.to.version) {
         // List the supported versions so that a newer client can retry with one of them (KIP-511).
         return Ok(error_response(
             &ReplyTo { version: 0, ..request_cx.to },
             ErrorCode::UNSUPPORTED_VERSION,
-            &version_ranges(image),
+            &version_ranges(image, is_controller),
         ));
     }
 
@@ -85,7 +87,7 @@ pub(crate) fn handle(
         min_version_level: *levels.end(),
     });
     Ok(request_cx.to.respond(&ApiVersionsResponse {
-        api_keys: (&version_ranges(image)).into(),
+        api_keys: (&version_ranges(image, is_controller)).into(),
         supported_features: (&supported).into(),
         finalized_features_epoch: FEATURES_EPOCH,
         finalized_features: (&finalized).into(),
@@ -97,7 +99,7 @@ fn error_response(to: &ReplyTo, error_code: ErrorCode, version_ranges: &[ApiVers
     to.respond(&ApiVersionsResponse { error_code, api_keys: version_ranges.into(), ..Default::default() })
 }
 
-fn version_ranges(image: &MetadataImage) -> Vec<ApiVersion> {
+fn version_ranges(image: &MetadataImage, is_controller: bool) -> Vec<ApiVersion> {
     let has_subscriptions =
         image.resource_configs().keys().any(|resource| matches!(resource, ConfigResource::ClientMetrics(_)));
     let is_telemetry = |api: &&ApiKey| matches!(api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
@@ -106,7 +108,8 @@ fn version_ranges(image: &MetadataImage) -> Vec<ApiVersion> {
         min_version: api.advertised_min(),
         max_version: api.max_version(),
     };
-    ApiKey::ALL.iter().filter(|api| has_subscriptions || !is_telemetry(api)).map(range).collect()
+    let on_listener = ApiKey::ALL.iter().filter(|api| !is_controller || controller_listener::has_api(**api));
+    on_listener.filter(|api| has_subscriptions || !is_telemetry(api)).map(range).collect()
 }
 
 /// Letters, digits, `-` and `.`, with a letter or digit at both ends (KIP-511).

@@ -1,12 +1,14 @@
 //! DescribeCluster handler.
 //!
-//! As on a Kafka broker's listener, requests for controller endpoints are rejected (KIP-919). Fenced brokers are listed
-//! on request (KIP-1073).
+//! A client listener lists the brokers to anyone, and the fenced ones on request (KIP-1073). The controller listener lists the
+//! controllers to clients that may alter the cluster (KIP-919).
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_control::metadata::Operation;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_cluster::{
     BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS, DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
@@ -14,9 +16,13 @@ use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::CLUSTER_DENIED;
+use crate::handlers::proposals::Proposals;
 use crate::handlers::topics::metadata::controller_id;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
+
+const NO_CONTROLLER: i32 = -1;
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -25,9 +31,21 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let identity = &services.identity;
     let request: DescribeClusterRequest = request_cx.decode()?;
-    if let Err((error_code, message)) = check_endpoint_type(request.endpoint_type) {
-        let error_message = Some(&*message);
-        return Ok(request_cx.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
+    let is_controller = cx.config.controller_listener() == Some(request_cx.to.listener);
+    if is_controller && let Err(code) = request_cx.authorize(cx, AclOperation::Alter, Resource::Cluster) {
+        return Ok(error_response(&request_cx.to, code, CLUSTER_DENIED));
+    }
+    if let Err((code, message)) = check_endpoint_type(request.endpoint_type, is_controller, request_cx.to.version) {
+        return Ok(error_response(&request_cx.to, code, &message));
+    }
+
+    let operations = if request.include_cluster_authorized_operations {
+        cx.authorized_operations(request_cx.session(), Resource::Cluster)
+    } else {
+        AUTHORIZED_OPERATIONS_OMITTED
+    };
+    if is_controller {
+        return Ok(describe_controllers(cx, request_cx.to, identity.cluster_id.clone(), operations));
     }
 
     let image = cx.metadata.image();
@@ -48,25 +66,55 @@ pub(crate) fn handle(
         cluster_id: &identity.cluster_id,
         controller_id: controller_id(image, listener),
         brokers: (&brokers).into(),
-        cluster_authorized_operations: if request.include_cluster_authorized_operations {
-            cx.authorized_operations(request_cx.session(), Resource::Cluster)
-        } else {
-            AUTHORIZED_OPERATIONS_OMITTED
-        },
+        cluster_authorized_operations: operations,
         ..DescribeClusterResponse::default()
     }))
 }
 
-fn check_endpoint_type(endpoint_type: i8) -> Result<(), (ErrorCode, String)> {
-    match endpoint_type {
-        BROKER_ENDPOINTS => Ok(()),
-        CONTROLLER_ENDPOINTS => {
-            let message =
-                String::from("request reached an endpoint of type BROKER, but wanted an endpoint of type CONTROLLER");
-            Err((ErrorCode::MISMATCHED_ENDPOINT_TYPE, message))
-        }
-        other => Err((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, format!("Unsupported endpoint type {other}"))),
-    }
+/// Asks the quorum for its leader, and responds. Clients of the controller listener are served by the metadata shard.
+fn describe_controllers(cx: &mut Context<'_>, to: ReplyTo, cluster_id: String, operations: i32) -> HandlerResult {
+    let respond = move |cx: &Context<'_>, controller_id| {
+        let nodes = cx.metadata.image().nodes().values().filter(|node| node.is_controller);
+        let controllers: Vec<_> = nodes
+            .map(|node| DescribeClusterBroker {
+                broker_id: node.id.0,
+                host: &node.peer_host,
+                port: i32::from(node.peer_port),
+                rack: None,
+                is_fenced: false,
+            })
+            .collect();
+        to.respond(&DescribeClusterResponse {
+            endpoint_type: CONTROLLER_ENDPOINTS,
+            cluster_id: &cluster_id,
+            controller_id,
+            brokers: (&controllers).into(),
+            cluster_authorized_operations: operations,
+            ..DescribeClusterResponse::default()
+        })
+    };
+
+    let Ok(id) = cx.metadata.request(Operation::DescribeQuorum) else { return respond(cx, NO_CONTROLLER) };
+    Proposals::single(id).respond_when_done(cx, 0, move |cx, failures| {
+        respond(cx, if failures.is_empty() { cx.metadata.quorum_status.leader } else { NO_CONTROLLER })
+    })
+}
+
+fn error_response(to: &ReplyTo, error_code: ErrorCode, message: &str) -> HandlerResult {
+    to.respond(&DescribeClusterResponse { error_code, error_message: Some(message), ..Default::default() })
+}
+
+fn check_endpoint_type(endpoint_type: i8, is_controller: bool, version: i16) -> Result<(), (ErrorCode, String)> {
+    let (reached, wanted) = match (endpoint_type, is_controller) {
+        (BROKER_ENDPOINTS, false) | (CONTROLLER_ENDPOINTS, true) => return Ok(()),
+        (BROKER_ENDPOINTS, true) => ("CONTROLLER", "BROKER"),
+        (CONTROLLER_ENDPOINTS, false) => ("BROKER", "CONTROLLER"),
+        (other, _) => return Err((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, format!("Unsupported endpoint type {other}"))),
+    };
+
+    // Version 0 predates endpoint types and their errors.
+    let code = if version == 0 { ErrorCode::INVALID_REQUEST } else { ErrorCode::MISMATCHED_ENDPOINT_TYPE };
+    Err((code, format!("request reached an endpoint of type {reached}, but wanted an endpoint of type {wanted}")))
 }
 
 #[cfg(test)]

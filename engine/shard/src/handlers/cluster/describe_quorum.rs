@@ -71,7 +71,10 @@ fn ask_controller(cx: &mut Context<'_>, to: ReplyTo) -> HandlerResult {
         Err(error) => return rejected(&to, &error.into()),
     };
     Proposals::single(id).respond_when_done(cx, 0, move |cx, failures| match single_outcome(failures) {
-        Ok(()) => respond(&to, &cx.metadata.quorum_status, PEER_LISTENER),
+        Ok(()) => {
+            let listener = cx.config.internal_listeners().map_or(PEER_LISTENER, |listeners| &listeners.controller);
+            respond(&to, &cx.metadata.quorum_status, listener)
+        }
         Err(rejection) => rejected(&to, &rejection),
     })
 }

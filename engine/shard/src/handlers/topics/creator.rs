@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use corelog_base::config::BrokerConfig;
 use corelog_base::ids::random_topic_id;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC};
+use corelog_metadata::MetadataImage;
 use corelog_metadata::controller::{self, InvalidConfig, NewTopic, Rejection, TopicDefaults, TopicResult};
 use corelog_metadata::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITION_MAX};
 use corelog_metadata::placement::Placement;
@@ -108,13 +109,24 @@ impl TopicCreator {
         result
     }
 
-    /// Creates topics with the broker's defaults. There is one result per name.
+    /// Creates topics with the defaults that this broker's configuration sets, and otherwise the controller's (KIP-1211).
+    /// There is one result per name.
     pub(super) fn create(
         &mut self,
         cx: &mut Context<'_>,
         names: &[&str],
     ) -> Vec<(String, Result<ProposalId, Rejection>)> {
-        let defaults = NewTopic { num_partitions: -1, replication_factor: -1, ..NewTopic::default() };
+        let config = cx.config;
+        let is_set = |key| config.explicit(key).is_some();
+        let defaults = NewTopic {
+            num_partitions: if is_set("num.partitions") { config.num_partitions } else { -1 },
+            replication_factor: if is_set("default.replication.factor") {
+                config.default_replication_factor
+            } else {
+                -1
+            },
+            ..NewTopic::default()
+        };
         let topics: Vec<_> = names.iter().map(|name| NewTopic { name, ..defaults.clone() }).collect();
         self.create_with(cx, &topics)
     }
@@ -143,7 +155,7 @@ pub(super) fn validate(
     validate_only: bool,
 ) -> Vec<TopicResult> {
     let config = cx.config;
-    let defaults = topic_defaults(config);
+    let defaults = topic_defaults(config, cx.metadata.image());
     controller::create_topics(
         cx.metadata.image(),
         topics,
@@ -154,11 +166,12 @@ pub(super) fn validate(
     )
 }
 
-/// Returns the broker's defaults and limits for new topics.
-pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
+/// Returns the controller's defaults and the broker's limits for new topics.
+pub(super) fn topic_defaults(config: &BrokerConfig, image: &MetadataImage) -> TopicDefaults {
+    let defaults = config.controller_defaults(image);
     TopicDefaults {
-        num_partitions: config.num_partitions,
-        replication_factor: config.default_replication_factor,
+        num_partitions: defaults.num_partitions,
+        replication_factor: defaults.replication_factor,
         partitions_max: config.partitions_max(),
     }
 }

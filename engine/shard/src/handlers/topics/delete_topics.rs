@@ -42,7 +42,8 @@ pub(crate) fn handle(
     };
 
     request_cx.check_entries(topics.len())?;
-    if !cx.config.delete_topics {
+    // Kafka asks only the controller. A broker's own setting counts too, because deleting cannot be undone.
+    if !cx.config.delete_topics || !cx.config.controller_defaults(cx.metadata.image()).delete_topics {
         return Ok(deletion_disabled(&request_cx.to, &topics));
     }
 

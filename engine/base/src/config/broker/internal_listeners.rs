@@ -1,0 +1,155 @@
+//! The listeners through which the nodes of a Kafka-style configuration reach each other, and their logins there.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use corelog_wire::sasl::Mechanism;
+
+use super::{BrokerConfig, SecurityProtocol};
+use crate::config::ConfigError;
+use crate::types::ListenerId;
+
+const CONTROLLER_MECHANISM: &str = "sasl.mechanism.controller.protocol";
+const INTER_BROKER_MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
+
+/// The client properties that a node's OAUTHBEARER login takes from the broker configuration.
+const OAUTH_LOGIN_KEYS: [&str; 4] = [
+    "sasl.oauthbearer.token.endpoint.url",
+    "sasl.oauthbearer.client.credentials.client.id",
+    "sasl.oauthbearer.client.credentials.client.secret",
+    "sasl.oauthbearer.scope",
+];
+
+/// Whether `key` is read only for the connections between nodes.
+pub(super) fn is_for_nodes(key: &str) -> bool {
+    let listener_keys =
+        ["inter.broker.listener.name", "security.inter.broker.protocol", CONTROLLER_MECHANISM, INTER_BROKER_MECHANISM];
+    listener_keys.contains(&key) || OAUTH_LOGIN_KEYS.contains(&key)
+}
+
+/// The Kafka listeners that a node uses in place of a peer listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InternalListeners {
+    /// The first of `controller.listener.names`, which carries the quorum. Only controllers bind it.
+    pub controller: String,
+    /// The name of the listener that carries replication; `None` on a dedicated controller.
+    pub inter_broker: Option<String>,
+    /// Whether the node binds the controller listener and can authenticate Kafka clients on it.
+    pub serves_controller_clients: bool,
+    /// Whether the configuration would also do for a peer listener. Nodes that have one, as all of 0.2.0 do, can then be
+    /// members of the same cluster.
+    pub admits_peer_listeners: bool,
+}
+
+/// The SASL login with which a node connects to a listener of other nodes. It has no `Debug` output, as it holds secrets.
+pub struct NodeLogin {
+    /// The mechanism.
+    pub mechanism: Mechanism,
+    /// The options of the JAAS login module, such as `username` and `password`.
+    pub options: BTreeMap<String, String>,
+    /// Further client properties.
+    pub properties: BTreeMap<String, String>,
+}
+
+impl BrokerConfig {
+    /// Returns the Kafka listeners between nodes, unless the node is standalone or has a peer listener.
+    #[must_use]
+    pub fn internal_listeners(&self) -> Option<&InternalListeners> {
+        self.cluster.as_ref()?.listeners.as_ref()
+    }
+
+    /// Returns the id of the listener on which this node accepts replicas besides clients.
+    #[must_use]
+    pub fn inter_broker_listener(&self) -> Option<ListenerId> {
+        let name = self.internal_listeners()?.inter_broker.as_ref()?;
+        (0..=u8::MAX).zip(self.listeners.iter()).find(|(_, it)| it.name == *name).map(|(id, _)| ListenerId(id))
+    }
+
+    /// Returns the id of the controller listener if Kafka clients can use it (KIP-919). It follows the client listeners.
+    #[must_use]
+    pub fn controller_listener(&self) -> Option<ListenerId> {
+        let is_served = self.internal_listeners()?.serves_controller_clients;
+        if is_served { Some(ListenerId(self.listeners.iter().count() as u8)) } else { None }
+    }
+
+    /// Returns this node's login on the internal listener `name`, or `None` if it needs none: the listener does not use
+    /// SASL, or the peer secret takes its place.
+    ///
+    /// # Errors
+    /// Fails if the mechanism is not supported, or has no login module. [`Self::derive_cluster`] reports the same.
+    pub fn node_login(&self, name: &str) -> Result<Option<NodeLogin>, ConfigError> {
+        let has_secret = self.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_some());
+        if has_secret || !self.uses(name, SecurityProtocol::is_sasl) {
+            return Ok(None);
+        }
+
+        let is_controller = self.listeners.controller_names.iter().any(|it| it == name);
+        let key = if is_controller { CONTROLLER_MECHANISM } else { INTER_BROKER_MECHANISM };
+        let unusable = |problem: String| {
+            let message = format!("nodes cannot log in on listener {name}: {problem}, or set corelog.peer.secret");
+            ConfigError::new(key, message)
+        };
+
+        let text = self.listener_value(name, key).expect("the key has a default");
+        let Some(mechanism) = Mechanism::from_name(text.text()) else {
+            let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
+            return Err(unusable(format!("{} is not supported; use one of {supported}", text.text())));
+        };
+        let Some(module) = self.login_module(name, mechanism)? else {
+            let prefix = format!("listener.name.{name}.{mechanism}").to_ascii_lowercase();
+            return Err(unusable(format!("{mechanism} has no login module; set {prefix}.sasl.jaas.config")));
+        };
+
+        let mut properties = BTreeMap::new();
+        for key in OAUTH_LOGIN_KEYS {
+            if let Some(value) = self.mechanism_value(name, mechanism.name(), key) {
+                properties.insert(key.into(), value.to_string());
+            }
+        }
+        Ok(Some(NodeLogin { mechanism, options: module.options, properties }))
+    }
+
+    /// Whether nodes without a secret could log in on the `controller` listener and the inter-broker listener.
+    pub(super) fn has_node_logins(&self, controller: &str) -> bool {
+        self.node_login(controller).is_ok() && self.node_login(&self.inter_broker_name()).is_ok()
+    }
+
+    /// Returns the name of the controller listener, if the configuration describes it as completely as Kafka requires.
+    pub(super) fn complete_controller_listener(&self) -> Option<&String> {
+        let name = self.listeners.controller_names.first()?;
+        let is_bound = !self.has_role("controller") || self.listeners.controller().is_some_and(|it| it.name == *name);
+
+        // As in Kafka, it is plaintext by default only while no protocol map is set.
+        let has_protocol = self.listeners.protocol_of(name).is_some() || !self.is_set("listener.security.protocol.map");
+        if is_bound && has_protocol { Some(name) } else { None }
+    }
+
+    /// Describes the internal listeners. `suits_peer_listener` means that the nodes could authenticate on a peer listener.
+    pub(super) fn derive_internal_listeners(
+        &self,
+        controller: &str,
+        has_secret: bool,
+        suits_peer_listener: bool,
+    ) -> Result<InternalListeners, ConfigError> {
+        let mut serves_controller_clients = self.has_role("controller");
+        if serves_controller_clients
+            && self.uses(controller, SecurityProtocol::is_sasl)
+            && let Err(error) = self.sasl_listener(controller)
+        {
+            // With a secret, only Kafka clients depend on these settings.
+            if !has_secret {
+                return Err(error);
+            }
+            serves_controller_clients = false;
+        }
+
+        let has_key = self.peer_tls_listener().is_none_or(|name| self.has_static_key(&name));
+        Ok(InternalListeners {
+            controller: controller.into(),
+            inter_broker: if self.has_role("broker") { Some(self.inter_broker_name()) } else { None },
+            serves_controller_clients,
+            admits_peer_listeners: suits_peer_listener && has_key,
+        })
+    }
+}
