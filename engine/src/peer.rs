@@ -362,7 +362,9 @@ impl Shared {
         }
 
         if !is_node {
-            let listener = protection.listener.filter(|_| port == Port::Main).ok_or(HandshakeError::NotAPeer)?;
+            let (Port::Main, Some(listener)) = (port, protection.listener) else {
+                return Err(HandshakeError::NotAPeer);
+            };
             if !self.security.authenticator().is_ready() {
                 return Err(HandshakeError::Starting(self.state().hello.node));
             }
