@@ -230,7 +230,8 @@ fn first_concurrent_creation_wins() {
     let id = host.open(1);
     send(&mut host, id, 12, Some(&named(&["t"])), true);
     let topic = NewTopic { name: "t", num_partitions: 5, replication_factor: 1, ..NewTopic::default() };
-    let defaults = topic_defaults(host.config(), host.image());
+    let config = host.config().clone();
+    let defaults = topic_defaults(&config, host.image());
     let created =
         controller::create_topics(host.image(), &[topic], &defaults, &mut || TopicId([5; 16]), &|_| Ok(()), false);
     let records = created.into_iter().next().unwrap().outcome.unwrap().records;
