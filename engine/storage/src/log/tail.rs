@@ -20,6 +20,9 @@ use crate::{Durability, FlushPoint};
 /// Maximum chunk size.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 
+/// A partition's chunk size follows its share of this many bytes of its shard's traffic.
+const CHUNK_ROUND_BYTES: u64 = 32 << 20;
+
 /// Descriptor lists up to this capacity are not shrunk.
 const BATCHES_KEPT: usize = 256;
 
@@ -71,10 +74,30 @@ impl Batch {
 #[derive(Debug, Default)]
 pub struct ChunkPool {
     spare: Vec<AppendBuf>,
+    /// The total capacity of all chunks that were taken.
+    taken_bytes: u64,
 }
 
 impl ChunkPool {
+    /// Returns the capacity for the successor of a full chunk.
+    ///
+    /// Sizes start small, so that a partition with little traffic holds little memory. Partitions with equal traffic fill
+    /// their chunks at the same moment, so their total size must be bounded too: faulting it in delays every commit.
+    fn next_capacity(&self, previous: &Chunk) -> usize {
+        let capacity = previous.buffer.capacity();
+        let taken_meanwhile = self.taken_bytes.saturating_sub(previous.taken_bytes_before);
+
+        if taken_meanwhile <= CHUNK_ROUND_BYTES / 2 {
+            capacity * 2
+        } else if taken_meanwhile <= CHUNK_ROUND_BYTES {
+            capacity
+        } else {
+            capacity / 2
+        }
+    }
+
     fn take(&mut self, capacity: usize, block: usize) -> AppendBuf {
+        self.taken_bytes += capacity as u64;
         let spare = if capacity == CHUNK_BYTES_MAX { self.spare.pop() } else { None };
         spare.unwrap_or_else(|| AppendBuf::with_capacity_and_align(capacity, block.max(ALIGN)))
     }
@@ -107,6 +130,8 @@ struct Chunk {
     segment: Offset,
     start: u64,
     buffer: AppendBuf,
+    /// The pool's `taken_bytes` when this chunk began.
+    taken_bytes_before: u64,
 }
 
 impl Chunk {
@@ -179,14 +204,15 @@ impl Tail {
         let block = self.block as usize;
         let skipped = (position % self.block) as usize;
 
-        // Chunks double in size, so that a partition with little traffic holds little memory.
-        let previous = self.chunks.back().filter(|c| c.segment == segment).map_or(0, |c| c.buffer.capacity());
-        let capacity = (previous * 2).max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
+        let previous = self.chunks.back().filter(|c| c.segment == segment);
+        let preferred = previous.map_or(0, |chunk| pool.next_capacity(chunk));
+        let capacity = preferred.max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
 
+        let taken_bytes_before = pool.taken_bytes;
         let mut buffer = pool.take(capacity, block);
         buffer.skip(skipped);
         self.memory += buffer.capacity();
-        self.chunks.push_back(Chunk { segment, start: position - skipped as u64, buffer });
+        self.chunks.push_back(Chunk { segment, start: position - skipped as u64, buffer, taken_bytes_before });
         self.chunks.back_mut().expect("one was pushed")
     }
 
@@ -415,7 +441,8 @@ impl Tail {
         buffer.skip((first.position - from) as usize);
         buffer.append(chunk.buffer.read((first.position - chunk.start) as usize..chunk.buffer.len()));
         self.memory = self.memory - chunk.buffer.capacity() + buffer.capacity();
-        self.chunks[0] = Chunk { segment: first.segment, start: from, buffer };
+        self.chunks[0].start = from;
+        self.chunks[0].buffer = buffer;
         before - self.memory
     }
 
@@ -527,6 +554,29 @@ mod tests {
         flushed.offset_position = 8_000;
         assert!(tail.evict_oldest(&flushed, &mut ChunkPool::default()).is_some());
         assert_eq!(tail.first_offset(), None);
+    }
+
+    #[test]
+    fn chunk_size_follows_the_share_of_traffic() {
+        const BATCH: [u8; 4096] = [0; 4096];
+        let pool = &mut ChunkPool::default();
+        let mut append = |tail: &mut Tail| {
+            let number = tail.batches().back().map_or(0, |last| last.base_offset.0 + 1);
+            tail.append(batch(number, 0, number as u64 * 4096, 4096), &[&BATCH], pool);
+            tail.drop_before(Offset(number), pool);
+        };
+
+        // One partition has half of the traffic, and a thousand share the rest.
+        let mut busy = Tail::new(4096);
+        let mut others: Vec<Tail> = (0..1000).map(|_| Tail::new(4096)).collect();
+        for _ in 0..100 {
+            for tail in &mut others {
+                append(tail);
+                append(&mut busy);
+            }
+            assert!(others.iter().map(Tail::memory).sum::<usize>() as u64 <= 2 * CHUNK_ROUND_BYTES);
+        }
+        assert!(busy.memory() >= CHUNK_BYTES_MAX);
     }
 
     #[test]
