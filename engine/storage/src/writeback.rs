@@ -557,7 +557,8 @@ impl WriteBack {
         let indexed = writes_index.then_some((offset_entries, time_entries));
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
 
-        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
+        let bytes = p.unplaced(&plan).iter().map(|range| range.end - range.start).sum();
+        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default(), bytes };
         if steps.is_empty() {
             cx.slots.release_slot();
             return self.written_back(write, cx);
@@ -715,7 +716,7 @@ impl WriteBack {
     }
 
     /// Advances a partition's flush point after its write-back became durable.
-    fn written_back(&mut self, SegmentWrite { id, plan, indexed }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+    fn written_back(&mut self, SegmentWrite { id, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
         self.out_of_space = false;
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };

@@ -20,6 +20,8 @@ pub(super) struct SegmentWrite {
     pub(super) id: PartitionId,
     pub(super) plan: WriteBackPlan,
     pub(super) indexed: (usize, usize),
+    /// The bytes that the job writes to the segment, which exclude the placed ones.
+    pub(super) bytes: u64,
 }
 
 /// The write-backs waiting for a `syncfs`.
@@ -57,7 +59,8 @@ impl SyncfsBatch {
     pub(super) fn ended(&mut self, written: Option<SegmentWrite>) {
         self.writing -= 1;
         if let Some(write) = written {
-            self.written_bytes += write.plan.to - write.plan.from;
+            // Placed bytes do not count. Each sync writes to every file with buffered runs, so a pass should need only one.
+            self.written_bytes += write.bytes;
             self.written.push(write);
         }
     }
@@ -89,7 +92,7 @@ mod tests {
     fn written(id: u32) -> SegmentWrite {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
-        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0) }
+        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0), bytes: plan.to - plan.from }
     }
 
     #[test]
