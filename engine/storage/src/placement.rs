@@ -1,7 +1,8 @@
 //! Direct placement: keeps the active segments of busy partitions open, so that commits can write to them.
 //!
 //! A batch whose segment is open is *staged* in the journal, which decides per commit whether to write it there. Any other
-//! batch is journaled and written back later, so nothing ever waits for a file.
+//! batch is journaled and written back later, so nothing ever waits for a file. A *run* is the staged batches of one
+//! segment in one commit; see [`crate::journal::runs`].
 //!
 //! Invariants:
 //! - A file is created only once the first batch of its segment is durable in the journal, so recovery knows the segment.
@@ -29,6 +30,7 @@ use crate::log::placed::PlacementMode;
 use crate::partitions::Partitions;
 use crate::removal::Removals;
 use crate::submit::Io;
+use crate::tail_cache::TailCache;
 use crate::writeback::WriteBack;
 use crate::{LogLimits, PartitionId, StorageError};
 
@@ -38,9 +40,15 @@ const IN_FLIGHT_MAX: usize = 4;
 const SWEEP_INTERVAL: Micros = Micros::from_secs(1);
 /// A file is closed after this many sweeps without a placed run.
 const IDLE_SWEEPS_MAX: u8 = 10;
-/// A file grows by this many of the smallest runs: 128 MiB if direct, which is the largest extent of ext4. From its fifth
-/// extent on, each sync of a file writes another block of metadata.
+/// A file grows by this many of the smallest runs: 128 MiB if direct, which is the largest extent of ext4.
 const GROWTH_RUNS: u64 = 4096;
+/// With up to this many files on a congested device, short runs are placed too. A commit takes about one operation per
+/// file, so the commit interval can still keep them within the rate of a small network volume.
+const SHORT_RUN_FILES_MAX: usize = 24;
+/// With this many files on a congested device, segments roll instead of growing. See [`Growth::may_roll`].
+const ROLL_FILES_MIN: usize = 8;
+/// A segment below `segment.bytes` divided by this grows even then, which bounds the number of segments.
+const ROLL_SIZE_DIVISOR: u64 = 16;
 /// The unused space in all files is about the free space divided by this, and at most [`UNUSED_BYTES_MAX`].
 const FREE_SPACE_DIVISOR: u64 = 16;
 const UNUSED_BYTES_MAX: u64 = 2 << 30;
@@ -69,6 +77,16 @@ enum FileJob {
     /// Returns the unused space of an idle file. The partition's directory is locked.
     Shrink,
     Close,
+}
+
+/// The way in which files get more space.
+#[derive(Clone, Copy)]
+struct Growth {
+    /// The largest allocation, in bytes.
+    bytes_max: u64,
+    /// Whether a new segment is better than a second allocation. An ext4 inode holds four extents, which is about one
+    /// allocation. With more, every commit logs another block per file: with 16 files, 40% of all device operations.
+    may_roll: bool,
 }
 
 /// The next step for a file in the queue.
@@ -106,6 +124,7 @@ pub(crate) struct PlacementContext<'a> {
     pub(crate) io: Io<'a>,
     pub(crate) partitions: &'a mut Partitions,
     pub(crate) journal: &'a mut Journal,
+    pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a DiskSpace,
     pub(crate) removals: &'a mut Removals,
     pub(crate) write_back: &'a mut WriteBack,
@@ -164,6 +183,7 @@ impl Placement {
             return None;
         }
         let key = (log.id, log.active().base_offset);
+        let files = self.files.len();
         let Some(state) = self.files.get_mut(&key) else {
             self.request_file(log, size, mode, journal);
             return None;
@@ -179,7 +199,16 @@ impl Placement {
         if state.is_retired || end > state.allocated {
             return None;
         }
-        Some(SegmentFile { file: state.file?, mode })
+        Some(SegmentFile { file: state.file?, mode, run_bytes_min: self.run_bytes_min(mode, files, journal) })
+    }
+
+    /// Returns the size from which a run is placed while there are that many `files`.
+    fn run_bytes_min(&self, mode: PlacementMode, files: usize, journal: &Journal) -> usize {
+        if mode == PlacementMode::Direct && files <= SHORT_RUN_FILES_MAX && self.load.is_limited() {
+            journal.geometry().short_run_bytes_min()
+        } else {
+            journal.geometry().run_bytes_min(mode)
+        }
     }
 
     /// Queues the opening of the active segment, if the open commit has enough of its bytes for a run.
@@ -190,7 +219,7 @@ impl Placement {
         }
         log.last_commit.1 += size;
 
-        let is_busy = log.last_commit.1 >= journal.geometry().run_bytes_min(mode) as u64;
+        let is_busy = log.last_commit.1 >= self.run_bytes_min(mode, self.files.len() + 1, journal) as u64;
         if !is_busy || self.files.len() >= self.files_max {
             return;
         }
@@ -259,7 +288,7 @@ impl Placement {
         if self.load.is_due(now) {
             let bytes = cx.journal.submitted_bytes() + cx.journal.placed_bytes();
             self.load.update(Totals { at: now, bytes, commits: cx.journal.submitted_sequence(), stalled });
-            cx.journal.set_run_interval(self.load.commit_interval());
+            cx.journal.set_run_intervals(self.load.commit_intervals());
         }
         if !self.files.is_empty() {
             self.poll_files(now, cx);
@@ -272,7 +301,10 @@ impl Placement {
             self.sweep(cx.partitions);
         }
 
-        let growth_max = (cx.disk.available / FREE_SPACE_DIVISOR).min(UNUSED_BYTES_MAX) / self.files.len() as u64;
+        let growth = Growth {
+            bytes_max: (cx.disk.available / FREE_SPACE_DIVISOR).min(UNUSED_BYTES_MAX) / self.files.len() as u64,
+            may_roll: self.load.is_limited() && self.files.len() >= ROLL_FILES_MIN,
+        };
         for _ in 0..self.queue.len() {
             if self.in_flight.len() >= IN_FLIGHT_MAX {
                 break;
@@ -280,7 +312,7 @@ impl Placement {
             let key = self.queue.pop_front().expect("each file is taken once");
             let state = self.files.get_mut(&key).expect("a queued file exists");
 
-            match state.next_step(key, growth_max, cx) {
+            match state.next_step(key, growth, cx) {
                 NextStep::Submit(job, steps) => {
                     self.in_flight.insert(cx.io.submit(StorageTask::Placement, steps), (key, job));
                 }
@@ -365,25 +397,40 @@ impl PlacementFile {
         self.schedule(key, queue);
     }
 
-    /// Decides the file's next operation. It may grow by `growth_max` bytes.
-    fn next_step(&mut self, key: SegmentKey, growth_max: u64, cx: &mut PlacementContext<'_>) -> NextStep {
+    /// Decides the file's next operation.
+    fn next_step(&mut self, key: SegmentKey, growth: Growth, cx: &mut PlacementContext<'_>) -> NextStep {
         self.is_retired |= !is_active_segment(key, cx.partitions);
         let (id, _) = key;
 
         match (self.file, self.is_retired) {
-            (None, false) => self.open(id, growth_max, cx),
+            (None, false) => self.open(id, growth.bytes_max, cx),
             (None, true) => NextStep::Forget,
-            (Some(file), false) => {
-                let log = &mut cx.partitions[id];
-                if log.is_allocating {
-                    return NextStep::Wait;
-                }
-                let Some(len) = self.plan_growth(log, growth_max, cx.journal) else { return NextStep::Done };
-                log.is_allocating = true;
-                NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
-            }
+            (Some(file), false) => self.grow(key, file, growth, cx),
             (Some(file), true) => self.close(key, file, cx),
         }
+    }
+
+    /// Provides space for further batches, in the open `file` or in a new segment.
+    fn grow(&mut self, key: SegmentKey, file: FileId, growth: Growth, cx: &mut PlacementContext<'_>) -> NextStep {
+        let (id, _) = key;
+        let log = &mut cx.partitions[id];
+        if log.is_allocating {
+            return NextStep::Wait;
+        }
+        let Some(len) = self.plan_growth(log, growth.bytes_max, cx.journal) else { return NextStep::Done };
+
+        let is_large = log.active().len > log.config.segment_bytes / ROLL_SIZE_DIVISOR;
+        if growth.may_roll && is_large && self.mode == PlacementMode::Direct {
+            assert!(!log.is_truncating, "a truncation retires the partition's files");
+            // The first append sets the time of the new segment.
+            log.roll(0);
+            cx.tails.account_roll(log);
+            self.is_retired = true;
+            return self.close(key, file, cx);
+        }
+
+        log.is_allocating = true;
+        NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
     }
 
     /// Returns the next step towards closing the open `file`.
@@ -468,7 +515,7 @@ impl PlacementFile {
         }
 
         // Growing early keeps batches from falling back to the journal meanwhile.
-        self.grow_at = from + growth / 2;
+        self.grow_at = from + growth / 8 * 7;
         Some(len)
     }
 

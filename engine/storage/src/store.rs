@@ -119,7 +119,7 @@ macro_rules! context {
     (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (Placement, $($args:tt)*) => {
-        context!(PlacementContext { partitions, journal, disk, removals, write_back }, $($args)*)
+        context!(PlacementContext { partitions, journal, tails, disk, removals, write_back }, $($args)*)
     };
     (WriteBack, $($args:tt)*) => {
         context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)

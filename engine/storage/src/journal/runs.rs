@@ -1,6 +1,6 @@
 //! The batches of the open commit that may be written to their segments instead of the journal.
 //!
-//! A *run* is a sequence of adjacent batches of one segment in one commit. Once it has [`Geometry::run_bytes_min`] bytes,
+//! A *run* is a sequence of adjacent batches of one segment in one commit. Once it has [`SegmentFile::run_bytes_min`] bytes,
 //! it is *placed*: the commit writes it to the segment, and journals a reference. The batches of a run that stays smaller
 //! become ordinary entries when the commit is sealed.
 //!
@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use corelog_base::io::{Buffers, FileId, Step};
+use corelog_base::types::Micros;
 use corelog_wire::record_batch::{HEADER_LEN, crc_of};
 use smallvec::SmallVec;
 
@@ -35,9 +36,15 @@ impl Geometry {
         }
     }
 
+    /// Returns the size from which a direct run is placed if operations are to spare: 12 KiB, which admits one batch of
+    /// the Java producer's default size.
+    pub(crate) fn short_run_bytes_min(&self) -> usize {
+        (self.zero_copy_bytes / 8 * 3).max(2 * self.block)
+    }
+
     /// Returns the most journal space that a batch of `size` bytes adds to its run.
-    pub(super) fn staged_len(&self, size: usize, mode: PlacementMode) -> usize {
-        if size >= self.run_bytes_min(mode) { self.reference_len(1, mode) } else { ENTRY_HEADER_LEN + size }
+    pub(super) fn staged_len(&self, size: usize, target: SegmentFile) -> usize {
+        if size >= target.run_bytes_min { self.reference_len(1, target.mode) } else { ENTRY_HEADER_LEN + size }
     }
 
     fn reference_len(&self, batches: usize, mode: PlacementMode) -> usize {
@@ -45,11 +52,21 @@ impl Geometry {
     }
 }
 
+/// The minimum times between commits with small runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RunIntervals {
+    /// For a commit with any run for [`PlacementMode::Direct`].
+    pub(crate) direct: Micros,
+    pub(crate) buffered: Micros,
+}
+
 /// An open segment file that has disk space allocated for the batches that are staged for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentFile {
     pub(crate) file: FileId,
     pub(crate) mode: PlacementMode,
+    /// The size from which a run is placed. It may differ between the batches of a run.
+    pub(crate) run_bytes_min: usize,
 }
 
 /// A batch of a run.
@@ -97,6 +114,11 @@ impl Runs {
         self.bytes >= (2 * geometry.batch_bytes * self.runs.len()).min(UNWRITTEN_BYTES_MAX / geometry.depth)
     }
 
+    /// Returns the time that must separate this commit from the last one with runs.
+    pub(super) fn interval(&self, intervals: RunIntervals) -> Micros {
+        if self.has_direct { intervals.direct } else { intervals.buffered }
+    }
+
     /// Adds a batch. If its run is now placed, returns the bytes of the segment that the commit will write.
     pub(super) fn stage(&mut self, target: SegmentFile, batch: StagedBatch, geometry: &Geometry) -> Option<Range<u64>> {
         let size = (batch.range.end - batch.range.start) as usize;
@@ -104,14 +126,14 @@ impl Runs {
         let run = &mut self.runs[index];
         run.range.end = batch.range.end;
         run.batches.push(batch);
-        run.is_placed = run.range.end - run.range.start >= geometry.run_bytes_min(target.mode) as u64;
+        run.is_placed |= run.range.end - run.range.start >= target.run_bytes_min as u64;
 
         let journal_len = if run.is_placed {
             next_entry(geometry.reference_len(run.batches.len(), target.mode))
         } else {
             run.journal_len + next_entry(ENTRY_HEADER_LEN + size)
         };
-        let reserved = next_entry(geometry.staged_len(size, target.mode));
+        let reserved = next_entry(geometry.staged_len(size, target));
         assert!(journal_len <= run.journal_len + reserved, "a run stays within its reserved space");
         self.journal_len = self.journal_len - run.journal_len + journal_len;
         self.bytes += size;
@@ -137,13 +159,16 @@ impl Runs {
         index
     }
 
-    /// Passes the journal entries of all runs to `push`, and adds their segment writes to `io`.
-    pub(super) fn seal(self, block: usize, io: &mut SegmentIo, mut push: impl FnMut(&NewEntry, &[&[u8]])) {
+    /// Passes the journal entries of all runs to `push`, and adds their segment writes to `io`. Returns the size of the
+    /// placed batches.
+    pub(super) fn seal(self, block: usize, io: &mut SegmentIo, mut push: impl FnMut(&NewEntry, &[&[u8]])) -> u64 {
         // Each sync of new blocks commits the file system's log. Syncs that follow all of the writes share one such commit.
         let is_single = self.runs.iter().filter(|run| run.is_placed).count() == 1;
 
+        let mut placed_bytes = 0;
         for run in self.runs {
             if run.is_placed {
+                placed_bytes += run.range.end - run.range.start;
                 let (entry, payload) = run.reference(block);
                 push(&entry, &[&payload]);
                 run.write(block, is_single, io);
@@ -156,6 +181,7 @@ impl Runs {
                 push(&batch.entry, &pieces);
             }
         }
+        placed_bytes
     }
 }
 
@@ -185,7 +211,7 @@ impl Run {
 
     /// Adds the write of the run to `io`, and its sync. The only run of a commit needs no separate operation for that.
     fn write(self, block: usize, is_single: bool, io: &mut SegmentIo) {
-        let SegmentFile { file, mode } = self.target;
+        let SegmentFile { file, mode, .. } = self.target;
         let written = mode.written_range(self.range, block);
 
         let mut data = Buffers::new();

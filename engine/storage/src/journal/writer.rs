@@ -22,7 +22,7 @@ use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
 use super::ring::Ring;
-use super::runs::{Runs, SegmentFile, StagedBatch};
+use super::runs::{RunIntervals, Runs, SegmentFile, StagedBatch};
 use super::segment_io::SegmentIoQueue;
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 
@@ -161,10 +161,10 @@ pub struct Journal {
     /// The batches of the open commit that may go to their segments.
     runs: Runs,
     segment_io: SegmentIoQueue,
-    /// Minimum time between commits with small direct runs, and the time of the last one.
-    run_interval: Micros,
+    /// Minimum time between commits with small runs, and the time of the last one.
+    run_intervals: RunIntervals,
     last_run_commit: Instant,
-    /// Bytes of all segment writes since startup.
+    /// The size of all placed batches since startup.
     placed_bytes: u64,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
@@ -213,7 +213,7 @@ impl Journal {
             open: None,
             runs: Runs::default(),
             segment_io: SegmentIoQueue::default(),
-            run_interval: Micros(0),
+            run_intervals: RunIntervals::default(),
             last_run_commit: Instant::ZERO,
             placed_bytes: 0,
             commits: VecDeque::new(),
@@ -278,9 +278,9 @@ impl Journal {
         self.open.as_ref().map_or(self.next_sequence, |open| open.sequence)
     }
 
-    /// Sets the minimum time between commits with small direct runs.
-    pub(crate) fn set_run_interval(&mut self, interval: Micros) {
-        self.run_interval = interval;
+    /// Sets the minimum time between commits with small runs.
+    pub(crate) fn set_run_intervals(&mut self, intervals: RunIntervals) {
+        self.run_intervals = intervals;
     }
 
     /// Returns the number of commits whose journal writes, or whose segment writes, are in flight.
@@ -535,7 +535,7 @@ impl Journal {
     /// Reserves space for a batch of `len` bytes that may be placed in `target`. The caller must first check
     /// [`Self::has_capacity`], and must call [`Self::stage`] before any other append.
     pub(crate) fn reserve_staged(&mut self, len: usize, target: SegmentFile) -> EntryLocation {
-        let len = self.geometry.staged_len(len, target.mode);
+        let len = self.geometry.staged_len(len, target);
         self.reserve(len, len)
     }
 
@@ -647,13 +647,12 @@ impl Journal {
         open.reserved = 0;
 
         let io = self.segment_io.of(open.sequence);
-        runs.seal(self.geometry.block, io, |entry, payload| {
+        self.placed_bytes += runs.seal(self.geometry.block, io, |entry, payload| {
             let len = payload.iter().map(|piece| piece.len()).sum();
             open.push(&entry.header(len, open.sequence, self.incarnation), payload);
         });
 
         self.unwritten_bytes += open.write_len() + io.bytes;
-        self.placed_bytes += io.bytes as u64;
     }
 
     /// Makes the next commit start a new file, so that the current one can be released.
@@ -681,7 +680,7 @@ impl Journal {
                 if self.open.is_none() || self.should_gather(now) {
                     break;
                 }
-                if self.runs.has_direct {
+                if !self.runs.is_empty() {
                     self.last_run_commit = now;
                 }
                 self.seal_open_commit();
@@ -709,9 +708,12 @@ impl Journal {
         if is_writing {
             return true;
         }
-        if self.runs.has_direct && now < self.last_run_commit + self.run_interval {
-            open.linger_deadline = Some(self.last_run_commit + self.run_interval);
-            return true;
+        if !self.runs.is_empty() {
+            let due_at = self.last_run_commit + self.runs.interval(self.run_intervals);
+            if now < due_at {
+                open.linger_deadline = Some(due_at);
+                return true;
+            }
         }
 
         // A commit on which no acknowledgement depends can linger.

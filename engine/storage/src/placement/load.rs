@@ -10,6 +10,7 @@
 use corelog_base::config::PlacementPolicy;
 use corelog_base::types::{Instant, Micros};
 
+use crate::journal::runs::RunIntervals;
 use crate::log::placed::PlacementMode;
 
 /// Minimum length of a measurement.
@@ -26,6 +27,9 @@ const STALLED_WINDOWS_MIN: u32 = 3;
 const HOLD: Micros = Micros::from_secs(30);
 /// The longest interval between commits.
 const INTERVAL_MAX: Micros = Micros::from_millis(12);
+/// The interval between commits with only buffered runs. Each takes one operation and one block, whatever its size. Their
+/// stalls come from the kernel's write-back, so a longer interval would not end them.
+const BUFFERED_INTERVAL: Micros = Micros::from_millis(1);
 
 /// The journal's counters at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,9 +78,20 @@ impl Load {
         }
     }
 
-    /// Returns the minimum time between commits with small runs.
-    pub(super) fn commit_interval(&self) -> Micros {
-        self.commit_interval
+    /// Returns whether to treat the device as the bottleneck, and save its bytes and operations at other costs.
+    pub(super) fn is_limited(&self) -> bool {
+        self.policy == PlacementPolicy::Always || self.is_congested()
+    }
+
+    /// Returns whether the device was congested when the last window ended.
+    fn is_congested(&self) -> bool {
+        self.window_start.at < self.congested_until
+    }
+
+    /// Returns the minimum times between commits with small runs.
+    pub(super) fn commit_intervals(&self) -> RunIntervals {
+        let buffered = if self.is_congested() { BUFFERED_INTERVAL } else { Micros(0) };
+        RunIntervals { direct: self.commit_interval, buffered }
     }
 
     #[inline]
@@ -106,7 +121,7 @@ impl Load {
             self.busy_until = now + HOLD;
         }
 
-        let is_congested = now < self.congested_until;
+        let is_congested = self.is_congested();
         if self.policy == PlacementPolicy::Auto {
             self.allows_direct = is_congested || now < self.busy_until;
             // Buffered writes cost a copy and a system call per run, which only a congested device justifies.
@@ -138,7 +153,7 @@ mod tests {
     fn run(load: &mut Load, windows: u64, rate: u64, commits_max: u64) -> Micros {
         let before = load.window_start.stalled;
         for _ in 0..windows {
-            let period = load.commit_interval().0.max(500);
+            let period = load.commit_interval.0.max(500);
             let mut totals = load.window_start;
             totals.at += WINDOW;
             totals.bytes += rate * WINDOW.0 / 1_000_000;
@@ -157,7 +172,7 @@ mod tests {
             run(&mut load, 3, 8 << 20, 1_000);
         }
         assert!(!load.allows(PlacementMode::Direct));
-        assert_eq!(load.commit_interval(), Micros(0));
+        assert_eq!(load.commit_interval, Micros(0));
     }
 
     #[test]
@@ -173,7 +188,7 @@ mod tests {
         run(&mut load, 5, 8 << 20, 50);
         let stalled = run(&mut load, 500, 8 << 20, 50);
         assert!(stalled.0 < 500 * WINDOW.0 / 25, "{stalled:?}");
-        assert!((3_500..5_000).contains(&load.commit_interval().0) && load.allows(PlacementMode::Buffered));
+        assert!((3_500..5_000).contains(&load.commit_interval.0) && load.allows(PlacementMode::Buffered));
 
         run(&mut load, HOLD.0 / WINDOW.0, 1 << 20, 1_000);
         assert!(!load.allows(PlacementMode::Direct));

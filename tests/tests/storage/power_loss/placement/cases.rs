@@ -12,7 +12,7 @@ use corelog_wire::record_batch::{ProduceRules, batches, validate};
 
 use crate::formats;
 use crate::power_loss::model::{BLOCK, placing_config};
-use crate::power_loss::store::{Store, build, parse};
+use crate::power_loss::store::{PARTITIONS, Store, TOPIC, build, parse};
 
 const FIRST_SEGMENT: &str = "topics/t-0/00000000000000000000.log";
 const FIXTURE: &str = "v4-placed";
@@ -111,6 +111,32 @@ fn large_appends_are_written_once() {
         println!("leader: {is_leader}, {level:?}: {ratio:.3} device bytes per record byte");
         assert!((1.0..=1.15).contains(&ratio));
     }
+}
+
+/// Commits 60 batches to each of `busy` partitions, with 128 KiB of preallocation per file. Checks partition 0 after a
+/// crash at each commit, and returns its number of segments.
+fn count_segments(busy: usize) -> usize {
+    let mut store = Store::with_config(placing_config(256 << 10, 16 << 20), 0, 1 << 20, false);
+    let config = store.logs.partition(store.id(0)).config().clone();
+    for index in PARTITIONS..busy {
+        store.logs.create(TOPIC, "t", index as i32, LeaderEpoch(0), config.clone());
+    }
+
+    for offset in 0..60 {
+        store.logs.set_available_disk_bytes(16 * busy as u64 * (128 << 10));
+        (0..busy).for_each(|index| store.append_next(index));
+        store.run_until_idle();
+
+        let mut recovered = store.reopen(store.disk.restart(offset as u64)).unwrap();
+        assert_eq!(recovered.offsets(0), Vec::from_iter(0..=offset));
+    }
+    store.logs.partition(store.id(0)).segments().len()
+}
+
+#[test]
+fn many_busy_segments_roll_instead_of_growing() {
+    assert_eq!(count_segments(4), 1);
+    assert!((3..=5).contains(&count_segments(8)));
 }
 
 /// Checks that `disk` opens only with consent, and then has the `expected` offsets, also after another crash.
