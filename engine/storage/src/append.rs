@@ -328,7 +328,8 @@ impl Appender {
         if partition.roll_if_due(&new, now.wall_ms) {
             cx.tails.account_roll(partition);
         }
-        let ends_buffering = partition.has_buffered_writes && placement_mode(partition, &new) == PlacementMode::Direct;
+        let ends_buffering =
+            partition.placement.has_buffered_writes && placement_mode(partition, &new) == PlacementMode::Direct;
         if ends_buffering && partition.active().is_buffered {
             // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
             partition.roll(now.wall_ms);
@@ -387,7 +388,7 @@ impl Appender {
 
         // This batch may need to be durable, and the log must have no gap before it.
         if ends_buffering {
-            partition.has_buffered_writes = false;
+            partition.placement.has_buffered_writes = false;
             cx.placement.sync_buffered(id, cx.journal);
         }
 
@@ -549,7 +550,7 @@ fn stage(
     let header = header.try_into().expect("the first piece of a batch is its header");
     let batch = StagedBatch { entry, header, range: position..end, blocks };
     let Some(written) = journal.stage(target, batch) else { return false };
-    log.placed.add(segment, written);
+    log.placement.ranges.add(segment, written);
     true
 }
 

@@ -350,7 +350,7 @@ impl PartitionCheckpoint {
         partition.assigned_at = self.assigned_at;
         partition.high_watermark_hint = self.high_watermark_hint;
         partition.flushed = flushed;
-        partition.placed = PlacedRanges::default();
+        partition.placement.ranges = PlacedRanges::default();
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
 

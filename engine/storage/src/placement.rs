@@ -184,13 +184,8 @@ impl Placement {
 
     /// Queues the opening of the active segment, if the open commit has enough of its bytes for a run.
     fn request_file(&mut self, log: &mut PartitionLog, size: u64, mode: PlacementMode, journal: &Journal) {
-        let sequence = journal.open_sequence();
-        if log.last_commit.0 != sequence {
-            log.last_commit = (sequence, 0);
-        }
-        log.last_commit.1 += size;
-
-        let is_busy = log.last_commit.1 >= journal.geometry().run_bytes_min(mode) as u64;
+        let commit_bytes = log.placement.last_commit.add(journal.open_sequence(), size);
+        let is_busy = commit_bytes >= journal.geometry().run_bytes_min(mode) as u64;
         if !is_busy || self.files.len() >= self.files_max {
             return;
         }
@@ -322,7 +317,7 @@ impl Placement {
             }
             FileJob::Grow { len } => {
                 if let Some(log) = cx.partitions.get_mut(id) {
-                    log.is_allocating = false;
+                    log.placement.is_allocating = false;
                 }
                 state.handle_allocation(len, &result, &mut cx.io);
             }
@@ -375,11 +370,11 @@ impl PlacementFile {
             (None, true) => NextStep::Forget,
             (Some(file), false) => {
                 let log = &mut cx.partitions[id];
-                if log.is_allocating {
+                if log.placement.is_allocating {
                     return NextStep::Wait;
                 }
                 let Some(len) = self.plan_growth(log, growth_max, cx.journal) else { return NextStep::Done };
-                log.is_allocating = true;
+                log.placement.is_allocating = true;
                 NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
             }
             (Some(file), true) => self.close(key, file, cx),
@@ -425,7 +420,7 @@ impl PlacementFile {
 
         // Write-back creates directories, because it can sync many of them at once. It needs a whole block to write.
         if !log.has_dir {
-            log.wants_dir = true;
+            log.placement.wants_dir = true;
             if log.active().len >= cx.io.block as u64 {
                 cx.write_back.request_pass_if_idle();
             }

@@ -465,7 +465,7 @@ impl WriteBack {
         freed_files: u64,
         cx: &WriteBackContext<'_>,
     ) -> FlushAction {
-        if log.busy || log.is_allocating || cx.removals.dirs.contains(&log.dir()) {
+        if log.busy || log.placement.is_allocating || cx.removals.dirs.contains(&log.dir()) {
             return FlushAction::AwaitDirectory;
         }
 
@@ -474,7 +474,9 @@ impl WriteBack {
             Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
                 return FlushAction::Write(plan);
             }
-            Some(plan) if !log.placed.is_empty() || (log.wants_dir && !log.has_dir) => return FlushAction::Write(plan),
+            Some(plan) if !log.placement.ranges.is_empty() || (log.placement.wants_dir && !log.has_dir) => {
+                return FlushAction::Write(plan);
+            }
             plan => plan,
         };
         if cleaner_awaits_seal(log) {
@@ -552,7 +554,8 @@ impl WriteBack {
             return self.submit(WriteBackJob::LoadIndex { id, segment: plan.segment }, steps, cx);
         }
 
-        let preallocates = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none() && p.placed.is_empty();
+        let preallocates =
+            plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none() && p.placement.ranges.is_empty();
         let allocate = if preallocates { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
         let indexed = writes_index.then_some((offset_entries, time_entries));
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
@@ -720,8 +723,8 @@ impl WriteBack {
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
 
-        let had_placed = !p.placed.is_empty();
-        let size_limit = p.placed.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
+        let had_placed = !p.placement.ranges.is_empty();
+        let size_limit = p.placement.ranges.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
         let was_cut_short = plan.seal.is_some() || plan.to + cx.io.block as u64 > size_limit;
 
         let dirty = p.dirty_bytes();
@@ -829,7 +832,7 @@ impl WriteBack {
             let Some(id) = self.to_finalize.pop_front() else { break };
             let Some(p) = cx.partitions.get_mut(id) else { continue };
             let dir = p.dir();
-            if p.busy || p.is_allocating || cx.removals.dirs.contains(&dir) {
+            if p.busy || p.placement.is_allocating || cx.removals.dirs.contains(&dir) {
                 self.to_finalize.push_back(id);
                 break;
             }

@@ -22,7 +22,7 @@ use corelog_wire::record_batch::RecordBatch;
 use crate::log::aborted::{self, AbortedTransaction};
 use crate::log::compaction_state::CompactionState;
 use crate::log::leader_epochs::LeaderEpochs;
-use crate::log::placed::{PlacedRanges, PlacementMode};
+use crate::log::placed::{PlacedRanges, PlacementMode, PlacementState};
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
@@ -61,16 +61,8 @@ pub struct PartitionLog {
     pub(crate) segments: VecDeque<Segment>,
     /// Progress of write-back.
     pub(crate) flushed: FlushPoint,
-    /// The unflushed bytes that commits have written to the segments.
-    pub(crate) placed: PlacedRanges,
-    /// Whether a segment may have buffered writes that no commit has synced.
-    pub(crate) has_buffered_writes: bool,
-    /// A recent commit's sequence and its bytes for this partition, which show whether placement would pay.
-    pub(crate) last_commit: (u64, u64),
-    /// Whether placement waits for write-back to create the directory.
-    pub(crate) wants_dir: bool,
-    /// Whether placement is extending a segment file, which must not be cut to its length meanwhile.
-    pub(crate) is_allocating: bool,
+    /// The state of direct placement.
+    pub(crate) placement: PlacementState,
     /// Recently appended batches.
     pub(crate) tail: Tail,
     /// Leader epochs with records.
@@ -335,11 +327,7 @@ impl PartitionLog {
             durable_at: AckPoint::NOW,
             segments,
             flushed: FlushPoint::begin(Offset(0)),
-            placed: PlacedRanges::default(),
-            has_buffered_writes: false,
-            last_commit: (0, 0),
-            wants_dir: false,
-            is_allocating: false,
+            placement: PlacementState::default(),
             tail: Tail::new(block),
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
@@ -757,7 +745,7 @@ impl PartitionLog {
         let is_rolled = self.active().base_offset != segment;
 
         // Find the end of the segment's data that is durable in the journal, within the size limit of a job.
-        let limit = self.placed.position_after_gaps(segment, from, WRITE_BACK_BYTES_MAX);
+        let limit = self.placement.ranges.position_after_gaps(segment, from, WRITE_BACK_BYTES_MAX);
         let mut data_end = from;
         let mut covers_segment = true;
         for batch in self.unflushed().take_while(|b| b.segment == segment) {
@@ -798,7 +786,7 @@ impl PartitionLog {
     /// Returns the ranges of whole blocks that `plan` must write, because no commit has placed them.
     pub(crate) fn unplaced(&self, plan: &WriteBackPlan) -> Vec<Range<u64>> {
         let block = self.tail.block();
-        let mut gaps = self.placed.gaps(plan.segment, plan.from..plan.seal.unwrap_or(plan.to), block);
+        let mut gaps = self.placement.ranges.gaps(plan.segment, plan.from..plan.seal.unwrap_or(plan.to), block);
         if let Some(last) = gaps.last_mut() {
             last.end = last.end.next_multiple_of(block);
         }
@@ -808,13 +796,13 @@ impl PartitionLog {
     /// Records that commits may write to the active segment through the page cache.
     pub(crate) fn mark_buffered(&mut self) {
         self.segments.back_mut().expect("a partition has a segment").is_buffered = true;
-        self.has_buffered_writes = true;
+        self.placement.has_buffered_writes = true;
     }
 
     /// Returns whether the page cache may have the only written copy of some batches.
     pub(crate) fn has_unflushed_buffered_runs(&self) -> bool {
         let mut unsealed = self.segments.range(self.segment_of(self.flushed.segment)..);
-        !self.placed.is_empty() && unsealed.any(|segment| segment.is_buffered)
+        !self.placement.ranges.is_empty() && unsealed.any(|segment| segment.is_buffered)
     }
 
     /// Advances the flush point, and the producer state kept for it.
@@ -838,7 +826,7 @@ impl PartitionLog {
             }
         }
         self.flushed = after;
-        self.placed.drop_flushed(&after);
+        self.placement.ranges.drop_flushed(&after);
     }
 
     /// Removes the producers that match `is_removed`, except those with an open transaction.
@@ -948,7 +936,7 @@ impl PartitionLog {
     pub fn mark_dir_lost(&mut self, has_remains: bool) {
         self.has_dir = false;
         self.has_partial_dir = has_remains;
-        self.placed = PlacedRanges::default();
+        self.placement.ranges = PlacedRanges::default();
     }
 
     /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.
@@ -964,7 +952,7 @@ impl PartitionLog {
             return;
         }
 
-        self.placed.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
+        self.placement.ranges.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
         if mode == PlacementMode::Buffered {
             self.mark_buffered();
         }

@@ -1,4 +1,4 @@
-//! The parts of a log that commits have written to its segments, and that write-back therefore skips.
+//! A log's state of direct placement, above all the parts that commits have written, and that write-back therefore skips.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -25,6 +25,39 @@ impl PlacementMode {
             Self::Direct => start..range.end - range.end % block,
             Self::Buffered => start..range.end,
         }
+    }
+}
+
+/// The state of direct placement in one log.
+#[derive(Debug, Default)]
+pub(crate) struct PlacementState {
+    /// The unflushed bytes that commits have written to the segments.
+    pub(crate) ranges: PlacedRanges,
+    /// Whether a segment may have buffered writes that no commit has synced.
+    pub(crate) has_buffered_writes: bool,
+    /// The log's share of a recent commit, which shows whether placement would pay.
+    pub(crate) last_commit: CommitBytes,
+    /// Whether placement waits for write-back to create the directory.
+    pub(crate) wants_dir: bool,
+    /// Whether placement is extending a segment file, which must not be cut to its length meanwhile.
+    pub(crate) is_allocating: bool,
+}
+
+/// The bytes that one log has in one commit.
+#[derive(Debug, Default)]
+pub(crate) struct CommitBytes {
+    sequence: u64,
+    bytes: u64,
+}
+
+impl CommitBytes {
+    /// Counts `bytes` for commit `sequence`, which replaces any earlier commit. Returns the total for that commit.
+    pub(crate) fn add(&mut self, sequence: u64, bytes: u64) -> u64 {
+        if self.sequence != sequence {
+            *self = Self { sequence, bytes: 0 };
+        }
+        self.bytes += bytes;
+        self.bytes
     }
 }
 

@@ -181,7 +181,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     let file = ids.file();
     let mode = OpenMode { direct: !active.is_buffered, ..OpenMode::WRITE };
     steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode });
-    for gap in p.placed.gaps(active.base_offset, p.flushed.position..active.len, block as u64) {
+    for gap in p.placement.ranges.gaps(active.base_offset, p.flushed.position..active.len, block as u64) {
         let mut pieces = Vec::new();
         p.tail.slices(active.base_offset, gap.start, gap.end, &mut pieces);
         let len = (gap.end - gap.start) as usize;

@@ -40,8 +40,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "remainder-counts-as-placed",
         breaks: "write-back skips a direct run's last partial block",
         file: APPEND,
-        original: "log.placed.add(segment, written);",
-        mutated: "log.placed.add(segment, if MUTANT { written.start..end } else { written });",
+        original: "log.placement.ranges.add(segment, written);",
+        mutated: "log.placement.ranges.add(segment, if MUTANT { written.start..end } else { written });",
     },
     Mutant {
         name: "placement-file-name-not-synced",
