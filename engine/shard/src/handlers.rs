@@ -17,6 +17,7 @@
 pub(crate) mod access;
 mod client_info;
 pub(crate) mod delayed;
+mod leader_endpoints;
 pub(crate) mod messages;
 mod proposals;
 mod request;

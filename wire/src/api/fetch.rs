@@ -186,15 +186,15 @@ message! {
         first_offset: i64 [4+],
     }
 
-    /// A broker endpoint.
+    /// A leader's endpoint (KIP-951). Other APIs share it, so its fields exist in every version that has the list.
     pub struct NodeEndpoint<'a> {
         /// The broker id.
-        node_id: i32 [16+],
+        node_id: i32 [0+],
         /// The host name.
-        host: &'a str [16+],
+        host: &'a str [0+],
         /// The port.
-        port: i32 [16+],
+        port: i32 [0+],
         /// The rack, or null.
-        rack: Option<&'a str> [16+, nullable 16+],
+        rack: Option<&'a str> [0+, nullable 0+],
     }
 }

@@ -10,6 +10,7 @@
 //! - v12: adds partitions to the transaction implicitly (KIP-890).
 //! - v13: topic ids instead of names (KIP-516).
 
+pub use super::fetch::NodeEndpoint;
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 use crate::ids::TopicId;
@@ -107,17 +108,5 @@ message! {
         leader_id: i32 [10+, default -1],
         /// The leader epoch, or -1.
         leader_epoch: i32 [10+, default -1],
-    }
-
-    /// A broker endpoint.
-    pub struct NodeEndpoint<'a> {
-        /// The broker id.
-        node_id: i32 [10+],
-        /// The host name.
-        host: &'a str [10+],
-        /// The port.
-        port: i32 [10+],
-        /// The rack, or null.
-        rack: Option<&'a str> [10+, nullable 10+],
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - v2: acquire modes (KIP-1206) and renewals (KIP-1222).
 
+pub use super::fetch::NodeEndpoint;
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 use crate::ids::TopicId;
@@ -156,17 +157,5 @@ message! {
         last_offset: i64 [0+],
         /// The number of deliveries so far.
         delivery_count: i16 [0+],
-    }
-
-    /// A broker's address.
-    pub struct NodeEndpoint<'a> {
-        /// The broker id.
-        node_id: i32 [0+],
-        /// The host name.
-        host: &'a str [0+],
-        /// The port.
-        port: i32 [0+],
-        /// The rack, or null.
-        rack: Option<&'a str> [0+, nullable 0+],
     }
 }

@@ -26,7 +26,7 @@ use corelog_metadata::{MetadataImage, TopicImage};
 use corelog_partition::{EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadRequest, ReplicaHandle};
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
-    LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+    LeaderIdAndEpoch, PartitionData,
 };
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
@@ -42,6 +42,7 @@ use crate::fetch_session::{
 use crate::handlers::delayed::{
     DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
 };
+use crate::handlers::leader_endpoints::LeaderEndpoints;
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
@@ -566,7 +567,7 @@ impl DelayedFetch {
         let response = FetchResponse {
             session_id,
             responses: responses[..].into(),
-            node_endpoints: (&endpoints).into(),
+            node_endpoints: endpoints.as_array(),
             ..FetchResponse::default()
         };
         let ranges: Vec<&FileRange> = sent().filter_map(|(_, state)| state.zero_copy()).collect();
@@ -628,22 +629,12 @@ impl DelayedFetch {
     }
 
     /// Returns the endpoints of the leaders referenced in the response (KIP-951).
-    fn endpoints<'c>(&self, image: &'c MetadataImage, config: &'c BrokerConfig) -> Vec<NodeEndpoint<'c>> {
+    fn endpoints<'c>(&self, image: &'c MetadataImage, config: &'c BrokerConfig) -> LeaderEndpoints<'c> {
         if self.to.version < FIRST_WITH_ENDPOINTS || self.state.iter().all(|state| state.leader.is_none()) {
-            return Vec::new();
+            return LeaderEndpoints::default();
         }
-        let is_referenced =
-            |id: i32| self.state.iter().any(|state| state.leader.is_some_and(|(leader, _)| leader == id));
-        image
-            .endpoints(self.to.listener_name(config))
-            .filter(|(id, _)| is_referenced(id.0))
-            .map(|(id, at)| NodeEndpoint {
-                node_id: id.0,
-                host: &at.host,
-                port: at.port.into(),
-                rack: image.brokers()[&id].rack.as_deref(),
-            })
-            .collect()
+        let leaders = self.state.iter().filter_map(|state| state.leader).map(|(id, _)| id);
+        LeaderEndpoints::of(leaders, &self.to, image, config)
     }
 }
 

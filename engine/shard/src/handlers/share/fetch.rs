@@ -4,7 +4,7 @@
 //! other, each within the budget that the previous ones left, because an acquisition cannot be undone. If there are
 //! none, the request waits until an owner wakes it. The response is sent when all its writes are confirmed.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -33,6 +33,7 @@ use crate::context::Context;
 use crate::handlers::delayed::{
     DelayedOperation, Expired, Interrupted, ReadBudget, ReadStatus, ShareReplied, Status, TryComplete, Wait,
 };
+use crate::handlers::leader_endpoints::LeaderEndpoints;
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::quota::Kind;
@@ -626,17 +627,9 @@ impl DelayedOperation for DelayedShareFetch {
         self.entries.retain(|it| it.is_listed || !it.error.is_none() || !it.acquisition.ranges.is_empty());
         let acquisition_lock_timeout_ms = share::lock_duration_ms(&cx.for_coordinator(), &self.holder.group);
         let leaders: Vec<_> = self.entries.iter().map(|entry| entry.current_leader(cx)).collect();
-        let referenced: BTreeSet<_> = leaders.iter().map(|it| it.leader_id).filter(|id| *id >= 0).collect();
-        let image = cx.metadata.image();
-        let endpoints: Vec<_> = image
-            .endpoints(self.to.listener_name(cx.config))
-            .filter(|(id, _)| referenced.contains(&id.0))
-            .map(|(id, at)| {
-                let rack = image.brokers()[&id].rack.as_deref();
-                NodeEndpoint { node_id: id.0, host: &at.host, port: at.port.into(), rack }
-            })
-            .collect();
-        let node_endpoints = (&endpoints).into();
+        let leader_ids = leaders.iter().map(|leader| leader.leader_id);
+        let endpoints = LeaderEndpoints::of(leader_ids, &self.to, cx.metadata.image(), cx.config);
+        let node_endpoints = endpoints.as_array();
         if self.to.api == ApiKey::ShareAcknowledge {
             return self.respond_to_acknowledge(leaders, node_endpoints, acquisition_lock_timeout_ms);
         }

@@ -7,14 +7,13 @@ use core::ops::Range;
 
 use corelog_base::config::BrokerConfig;
 use corelog_metadata::{MetadataImage, TopicImage};
-use corelog_wire::api::produce::{
-    BatchIndexAndErrorMessage, NodeEndpoint, ProduceResponse, TopicProduceData, TopicProduceResponse,
-};
+use corelog_wire::api::produce::{BatchIndexAndErrorMessage, ProduceResponse, TopicProduceData, TopicProduceResponse};
 use corelog_wire::ids::TopicId;
 use smallvec::SmallVec;
 
 use super::{FIRST_WITH_ENDPOINTS, PartitionResult};
 use crate::context::Context;
+use crate::handlers::leader_endpoints::LeaderEndpoints;
 use crate::handlers::{HandlerResult, ReplyTo};
 use crate::quota::Kind;
 
@@ -76,7 +75,7 @@ pub(super) fn respond(
     let endpoints = endpoints(to, results, cx.metadata.image(), cx.config);
     let response = ProduceResponse {
         responses: responses[..].into(),
-        node_endpoints: (&endpoints).into(),
+        node_endpoints: endpoints.as_array(),
         throttle_time_ms: i32::try_from(throttle_ms).unwrap_or(i32::MAX),
     };
     to.respond_in(cx.response_memory, &response, throttle_ms)
@@ -88,19 +87,10 @@ fn endpoints<'c>(
     results: &[PartitionResult],
     image: &'c MetadataImage,
     config: &'c BrokerConfig,
-) -> Vec<NodeEndpoint<'c>> {
-    let is_referenced = |id| results.iter().any(|partition| partition.leader.is_some_and(|(leader, _)| leader == id));
+) -> LeaderEndpoints<'c> {
     if to.version < FIRST_WITH_ENDPOINTS || results.iter().all(|partition| partition.leader.is_none()) {
-        return Vec::new();
+        return LeaderEndpoints::default();
     }
-    image
-        .endpoints(to.listener_name(config))
-        .filter(|(id, _)| is_referenced(id.0))
-        .map(|(id, at)| NodeEndpoint {
-            node_id: id.0,
-            host: &at.host,
-            port: at.port.into(),
-            rack: image.brokers()[&id].rack.as_deref(),
-        })
-        .collect()
+    let leaders = results.iter().filter_map(|partition| partition.leader).map(|(id, _)| id);
+    LeaderEndpoints::of(leaders, to, image, config)
 }
