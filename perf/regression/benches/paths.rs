@@ -582,7 +582,7 @@ library_benchmark_group!(
 main!(
     config = LibraryBenchmarkConfig::default()
         .tool(Callgrind::default())
-        .tool(Dhat::default())
+        .tool(Dhat::with_args(["--num-callers=100"]))
         .env("GLIBC_TUNABLES", TUNABLES),
     library_benchmark_groups = paths
 );
