@@ -298,7 +298,7 @@ impl Shard {
         self.audit.poll(now.monotonic, actions);
 
         // Requests may be waiting for a budget that was used up.
-        self.has_more |= self.logs.reset_recompression_budget();
+        self.has_more |= self.logs.recompression.reset();
         self.logs.reset_lookup_budget();
         self.server.reset_fan_out_budget();
 

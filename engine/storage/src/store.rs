@@ -15,11 +15,10 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 
-use crate::aborted_repair::AbortedRepair;
 use crate::append::{AppendContext, Appender};
 use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
-use crate::index_repair::{IndexRepair, RepairContext};
+use crate::index_repair::RepairContext;
 use crate::job_slots::JobSlots;
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedSearch;
@@ -31,11 +30,13 @@ use crate::partitions::Partitions;
 use crate::placement::{Placement, PlacementContext};
 use crate::producer_limit::ProducerLimit;
 use crate::read::{ReadContext, Reads};
+use crate::recompression::RecompressionBudget;
 use crate::refusals::{Refusals, RefusedTopic};
 use crate::removal::Removals;
+use crate::repairs::Repairs;
 use crate::retention::{Retention, RetentionContext, log_start_entry};
 use crate::scheduler::{Device, Input, Pressure, Scheduler};
-use crate::scrub::{Integrity, Scrubber};
+use crate::scrub::Integrity;
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
 use crate::truncation::{Change, TruncationContext, Truncations};
@@ -68,8 +69,6 @@ pub struct LogStore {
     partitions: Partitions,
     appender: Appender,
     placement: Placement,
-    /// Bytes recompressed in this iteration.
-    recompressed_bytes: usize,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
@@ -80,9 +79,7 @@ pub struct LogStore {
     retention: Retention,
     removals: Removals,
     reads: Reads,
-    repair: IndexRepair,
-    aborted_repair: AbortedRepair,
-    scrubber: Scrubber,
+    repairs: Repairs,
     compactor: Compactor,
     truncations: Truncations,
     events: LogEvents,
@@ -90,6 +87,8 @@ pub struct LogStore {
     commits: CommitStats,
     /// Placement of new partitions, and the space of each log directory.
     pub log_dirs: LogDirs,
+    /// Limits the admission of produce requests, which charge it.
+    pub recompression: RecompressionBudget,
 }
 
 /// Borrows the fields of the store that make up a task's context.
@@ -172,18 +171,16 @@ impl LogStore {
             ),
             producer_limit,
             removals: Removals::default(),
-            recompressed_bytes: 0,
             write_back,
             reads: Reads::new(limits.read_bytes, limits.segment_reads == SegmentReads::Splice),
-            repair: IndexRepair::default(),
-            aborted_repair: AbortedRepair::default(),
-            scrubber: Scrubber::new(limits.scrub, limits.seed),
+            repairs: Repairs::new(limits.scrub, limits.seed),
             truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
             counts: LogCounts::default(),
             commits: CommitStats::new(reached.written),
             log_dirs: LogDirs::default(),
+            recompression: RecompressionBudget::default(),
         }
     }
 
@@ -377,7 +374,7 @@ impl LogStore {
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
             reads: self.reads.counts,
-            scrub: self.scrubber.stats,
+            scrub: self.repairs.scrubber.stats,
             open_segments: self.reads.open_files() as u64,
             journal_files_used: journal.files_in_use() as u64,
             journal_files_max: journal.geometry().files_max as u64,
@@ -402,7 +399,7 @@ impl LogStore {
     /// full disk does not block: the append fails instead.
     #[inline]
     pub fn can_accept(&mut self, bytes: usize) -> bool {
-        self.recompression_budget() > 0 && self.has_capacity(bytes)
+        self.recompression.remaining() > 0 && self.has_capacity(bytes)
     }
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
@@ -466,24 +463,6 @@ impl LogStore {
         }
 
         self.journal.has_capacity_for_batch(bytes)
-    }
-
-    /// Returns the remaining recompression budget of this iteration, in bytes.
-    #[inline]
-    pub fn recompression_budget(&self) -> usize {
-        limits::REENCODED_BYTES_PER_ITERATION.saturating_sub(self.recompressed_bytes)
-    }
-
-    /// Charges `bytes` to the recompression budget.
-    #[inline]
-    pub fn charge_recompression(&mut self, bytes: usize) {
-        self.recompressed_bytes += bytes;
-    }
-
-    /// Resets the recompression budget. Returns whether it was exhausted, in which case requests may be waiting.
-    #[inline]
-    pub fn reset_recompression_budget(&mut self) -> bool {
-        core::mem::take(&mut self.recompressed_bytes) >= limits::REENCODED_BYTES_PER_ITERATION
     }
 
     /// Assigns offsets to a validated batch and appends it. A duplicate returns the original's offset.
@@ -697,7 +676,7 @@ impl LogStore {
 
     /// Verifies all segments of a partition in the background. Call this again until the result is known.
     pub fn check_integrity(&mut self, now: Instant, id: PartitionId) -> Integrity {
-        self.scrubber.check(now, id)
+        self.repairs.scrubber.check(now, id)
     }
 
     /// Finds a record by timestamp below offset `end`.
@@ -934,11 +913,8 @@ impl LogStore {
             StorageTask::Compaction => {
                 self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
             }
-            StorageTask::IndexRepair if self.aborted_repair.owns(op) => {
-                self.aborted_repair.handle_completion(now.monotonic, result, context!(Repair, self, actions))
-            }
             StorageTask::IndexRepair => {
-                self.repair.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
+                self.repairs.handle_rebuild_completion(now.monotonic, op, result, context!(Repair, self, actions))
             }
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
             StorageTask::Read => self.read_completed(op, result, actions),
@@ -946,7 +922,7 @@ impl LogStore {
                 self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
             }
             StorageTask::Scrub => {
-                self.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+                self.repairs.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
             }
             StorageTask::Placement => {
                 self.placement.handle_completion(op, result, context!(Placement, self, actions))?
@@ -986,7 +962,7 @@ impl LogStore {
         self.advance_watermarks(now, actions);
 
         self.tails.evict(now.monotonic, &mut self.partitions);
-        self.poll_repairs(now.monotonic, actions);
+        self.repairs.poll(now.monotonic, context!(Repair, self, actions));
 
         let mut claimed_bytes = 0;
         while let Some((op, result)) = self.reads.poll_claimed(&mut claimed_bytes) {
@@ -1052,10 +1028,8 @@ impl LogStore {
     /// Returns whether the tasks other than write-back, removals and the journal can cause no further I/O.
     fn are_tasks_idle(&self) -> bool {
         self.compactor.is_idle()
-            && !self.repair.is_reading()
-            && self.aborted_repair.is_idle()
+            && self.repairs.is_idle()
             && self.reads.is_idle()
-            && self.scrubber.is_idle()
             && self.placement.file_count() == 0
             && self.truncations.is_idle()
     }
@@ -1076,18 +1050,6 @@ impl LogStore {
         self.commits.submitted(self.journal.submitted_sequence(), now);
         self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
         self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.unwritten_bytes());
-    }
-
-    /// Advances the index rebuilds and the scrubber.
-    #[inline]
-    fn poll_repairs(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.repair.poll(now, context!(Repair, self, actions));
-        if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
-            self.aborted_repair.poll(now, context!(Repair, self, actions));
-        }
-        if self.scrubber.is_due(now) {
-            self.scrubber.poll(now, context!(Repair, self, actions));
-        }
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.
@@ -1160,8 +1122,7 @@ impl LogStore {
     /// Returns the monotonic time by which [`Self::poll`] must be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let deadlines = [
-            self.scrubber.next_deadline(),
-            self.repair.next_deadline(),
+            self.repairs.next_deadline(),
             self.retention.next_deadline(),
             self.journal.next_deadline(),
             self.placement.next_deadline(),

@@ -182,13 +182,13 @@ impl Partitions<'_> {
     /// Returns the bytes that may still be recompressed in this iteration of the event loop.
     #[inline]
     pub fn recompression_budget(&self) -> usize {
-        self.logs.recompression_budget()
+        self.logs.recompression.remaining()
     }
 
     /// Charges `bytes` to the recompression budget.
     #[inline]
     pub fn charge_recompression(&mut self, bytes: usize) {
-        self.logs.charge_recompression(bytes);
+        self.logs.recompression.charge(bytes);
     }
 
     /// Holds `frame`, and with it the node's frame memory, while this shard has too many unflushed bytes.
