@@ -109,7 +109,9 @@ struct PlacementFile {
     allocated: u64,
     /// The segment length at which the file should grow.
     grow_at: u64,
-    /// The last commit that uses the file or, before it is open, the one that must be durable first.
+    /// The commit that must be durable before the file is opened, once its sync was requested.
+    open_after: Option<u64>,
+    /// The last commit that uses the file, or 0.
     sequence: u64,
     has_unsynced_writes: bool,
     /// Whether it is in the queue or has an operation in flight.
@@ -213,13 +215,8 @@ impl Placement {
 
     /// Queues the opening of the active segment, if the open commit has enough of its bytes for a run.
     fn request_file(&mut self, log: &mut PartitionLog, size: u64, mode: PlacementMode, journal: &Journal) {
-        let sequence = journal.open_sequence();
-        if log.last_commit.0 != sequence {
-            log.last_commit = (sequence, 0);
-        }
-        log.last_commit.1 += size;
-
-        let is_busy = log.last_commit.1 >= self.run_bytes_min(mode, self.files.len() + 1, journal) as u64;
+        let commit_bytes = log.placement.last_commit.add(journal.open_sequence(), size);
+        let is_busy = commit_bytes >= self.run_bytes_min(mode, self.files.len() + 1, journal) as u64;
         if !is_busy || self.files.len() >= self.files_max {
             return;
         }
@@ -230,6 +227,7 @@ impl Placement {
             mode,
             allocated: 0,
             grow_at: u64::MAX,
+            open_after: None,
             sequence: 0,
             has_unsynced_writes: false,
             is_scheduled: false,
@@ -354,7 +352,7 @@ impl Placement {
             }
             FileJob::Grow { len } => {
                 if let Some(log) = cx.partitions.get_mut(id) {
-                    log.is_allocating = false;
+                    log.placement.is_allocating = false;
                 }
                 state.handle_allocation(len, &result, &mut cx.io);
             }
@@ -414,7 +412,7 @@ impl PlacementFile {
     fn grow(&mut self, key: SegmentKey, file: FileId, growth: Growth, cx: &mut PlacementContext<'_>) -> NextStep {
         let (id, _) = key;
         let log = &mut cx.partitions[id];
-        if log.is_allocating {
+        if log.placement.is_allocating {
             return NextStep::Wait;
         }
         let Some(len) = self.plan_growth(log, growth.bytes_max, cx.journal) else { return NextStep::Done };
@@ -429,7 +427,7 @@ impl PlacementFile {
             return self.close(key, file, cx);
         }
 
-        log.is_allocating = true;
+        log.placement.is_allocating = true;
         NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
     }
 
@@ -463,16 +461,14 @@ impl PlacementFile {
     /// Opens the active segment of a partition, as soon as that is allowed.
     fn open(&mut self, id: PartitionId, growth_max: u64, cx: &mut PlacementContext<'_>) -> NextStep {
         let log = &mut cx.partitions[id];
-        if self.sequence == 0 {
-            self.sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
-        }
-        if self.sequence > cx.journal.durable_sequence() || log.busy {
+        let open_after = *self.open_after.get_or_insert_with(|| cx.journal.request_sync(cx.io.ids, cx.io.actions));
+        if open_after > cx.journal.durable_sequence() || log.busy {
             return NextStep::Wait;
         }
 
         // Write-back creates directories, because it can sync many of them at once. It needs a whole block to write.
         if !log.has_dir {
-            log.wants_dir = true;
+            log.placement.wants_dir = true;
             if log.active().len >= cx.io.block as u64 {
                 cx.write_back.request_pass_if_idle();
             }
