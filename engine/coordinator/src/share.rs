@@ -60,7 +60,7 @@ impl ShareMember {
 
 /// The type of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AcknowledgeType {
     /// The offset has no record.
     Gap,
     /// The record was processed.
@@ -81,7 +81,7 @@ pub struct Acknowledgement {
     /// The offset after the last one.
     pub end: Offset,
     /// Applies to every offset of the range.
-    pub outcome: Outcome,
+    pub outcome: AcknowledgeType,
 }
 
 /// The remaining limits of a ShareFetch request.

@@ -37,9 +37,9 @@ use crate::runtime::{Event, Records, Replayed, Runtime, Write};
 pub const WRITE_TIMEOUT: Micros = Micros::from_secs(5);
 
 /// The result of an operation: the producer id and epoch to use from now on.
-pub type Outcome = Result<Producer, ErrorCode>;
+pub type TransactionOutcome = Result<Producer, ErrorCode>;
 
-/// The receiver of an [`Outcome`].
+/// The receiver of a [`TransactionOutcome`].
 #[derive(Clone, Copy, Debug)]
 pub enum Requester {
     /// A delayed request, through [`TransactionCoordinator::poll_reply`].
@@ -315,7 +315,7 @@ impl TransactionCoordinator {
 
     /// Returns the next outcome for a delayed request.
     #[inline]
-    pub fn poll_reply(&mut self) -> Option<(RequestId, Outcome)> {
+    pub fn poll_reply(&mut self) -> Option<(RequestId, TransactionOutcome)> {
         self.shared.replies.pop_front()
     }
 

@@ -48,7 +48,7 @@ use links::{Links, Route, Target};
 use member::{Member, Report};
 use operations::{Operations, Origin};
 use phase::Phase;
-use protocol::{Heartbeat, Outcome, PeerMessage};
+use protocol::{Heartbeat, OperationOutcome, PeerMessage};
 use quorum_metrics::QuorumMetrics;
 use requests::{NO_RESPONSE, Requests};
 use shards::{Progress, Shards};
@@ -463,7 +463,7 @@ impl Node {
                     Some(controller) if cx.is_registered(peer) => {
                         self.operations.handle_request(cx, &controller.sessions, origin, operation)
                     }
-                    _ => origin.respond(cx, Outcome::Retry),
+                    _ => origin.respond(cx, OperationOutcome::Retry),
                 }
             }
             PeerMessage::Response { id, outcome } => self.requests.handle_response(cx.now, from, id, outcome),

@@ -9,7 +9,7 @@ use corelog_wire::encoder::EncodeError;
 
 use super::offsets::OffsetAndMetadata;
 use super::records;
-use super::state::Group;
+use super::state::AnyGroup;
 use super::state::classic::{PersistTicket, StoredGroup};
 use crate::runtime;
 
@@ -104,7 +104,7 @@ impl ChangeSet {
     }
 
     /// Adds the tombstones of an empty group.
-    pub(crate) fn removed(&mut self, name: &Arc<str>, group: &Group) -> Result<(), EncodeError> {
+    pub(crate) fn removed(&mut self, name: &Arc<str>, group: &AnyGroup) -> Result<(), EncodeError> {
         let tombstones = match group.heartbeat_group() {
             Some(group) => group.tombstones()?,
             None => [records::group(name, None)?].into(),

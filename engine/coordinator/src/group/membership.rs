@@ -13,23 +13,20 @@ use corelog_wire::api::consumer_group_heartbeat::JOIN_EPOCH;
 use corelog_wire::error_code::ErrorCode;
 
 use super::requests::WriteStatus;
-use super::state::classic::{self, Sanitized, StoredGroup, StoredMember};
+use super::state::classic::{ClassicGroup, Sanitized, StoredGroup, StoredMember};
 use super::state::consumer::{Consumer, ConsumerGroup};
-use super::state::heartbeat_protocol::{self, AnyGroup, GroupContext, Heartbeat, Rejection};
+use super::state::heartbeat_protocol::{AnyHeartbeatGroup, GroupContext, Heartbeat, HeartbeatGroup, Rejection};
 use super::state::share::Share;
 use super::state::streams::Streams;
-use super::state::{Group, GroupType};
+use super::state::{AnyGroup, GroupType};
 use super::writer::Held;
 use super::{GroupCoordinator, records, settings};
 use crate::context::{Context, TopicAuthorizer};
 use crate::runtime::Waiter;
 
 /// Decides whether a group of another type may be replaced, and builds its replacement.
-pub type Convert<P> = fn(
-    &GroupContext<'_>,
-    &Arc<str>,
-    &classic::Group<RequestId>,
-) -> Option<Result<heartbeat_protocol::Group<P>, Rejection>>;
+pub type Convert<P> =
+    fn(&GroupContext<'_>, &Arc<str>, &ClassicGroup<RequestId>) -> Option<Result<HeartbeatGroup<P>, Rejection>>;
 
 /// The [`Convert`] of consumer groups: an empty classic group is replaced, and one with members is upgraded.
 pub const UPGRADE: Convert<Consumer> = |gx, id, classic| match classic.size() {
@@ -50,11 +47,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// `GROUP_ID_NOT_FOUND`.
-    pub fn modern_group<P: GroupType>(
-        &self,
-        index: i32,
-        group: &str,
-    ) -> Result<&heartbeat_protocol::Group<P>, Rejection> {
+    pub fn heartbeat_group<P: GroupType>(&self, index: i32, group: &str) -> Result<&HeartbeatGroup<P>, Rejection> {
         let entry = self.table.entry(index, group).filter(|entry| entry.is_stored).ok_or_else(|| not_found(group))?;
         P::of(&entry.group).ok_or_else(|| wrong_type::<P>(group))
     }
@@ -120,7 +113,7 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
         create: Option<Convert<P>>,
-        change: impl FnOnce(&mut heartbeat_protocol::Group<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
+        change: impl FnOnce(&mut HeartbeatGroup<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
     ) -> Result<R, Rejection> {
         let is_new = self.table.entry(index, group).is_none();
         if is_new && create.is_none() {
@@ -142,7 +135,7 @@ impl GroupCoordinator {
 
             // The replacement is built separately, so that a failed change leaves the existing group as it is.
             let mut replacement = if is_new {
-                heartbeat_protocol::Group::new(Arc::clone(&name))
+                HeartbeatGroup::new(Arc::clone(&name))
             } else {
                 let converted = match (create, existing.classic()) {
                     (Some(convert), Some(classic)) => convert(gx, &name, classic),
@@ -194,7 +187,7 @@ impl GroupCoordinator {
         cx: &Context<'_>,
         index: i32,
         group: &str,
-        operation: impl FnOnce(&mut Group, &mut GroupContext<'_>) -> R,
+        operation: impl FnOnce(&mut AnyGroup, &mut GroupContext<'_>) -> R,
     ) -> Option<R> {
         // Larger assignments are allowed as long as an existing member could grow by any amount.
         let may_grow = self.table.usage.has_memory_for_member(cx, 1, usize::MAX);
@@ -238,7 +231,14 @@ impl GroupCoordinator {
     }
 
     /// Replaces a classic group. Its waiting members are told to rejoin.
-    fn replace_classic(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, mut group: Group, is_new: bool) {
+    fn replace_classic(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        mut group: AnyGroup,
+        is_new: bool,
+    ) {
         let bytes_max = self.record_bytes_max(cx, index);
         let entry = self.table.entry_mut(index, name).expect("group exists");
         if !is_new {
@@ -261,8 +261,8 @@ impl GroupCoordinator {
         let bytes_max = self.record_bytes_max(cx, index);
         let entry = self.table.entry_mut(index, name).expect("group exists");
         let mut group = match stored {
-            Some(stored) => classic::Group::restore(cx.now, &settings(cx.config), (**name).into(), stored),
-            None => classic::Group::new(cx.now, (**name).into()),
+            Some(stored) => ClassicGroup::restore(cx.now, &settings(cx.config), (**name).into(), stored),
+            None => ClassicGroup::new(cx.now, (**name).into()),
         };
 
         let mut stored = group.stored();
@@ -287,7 +287,7 @@ impl GroupCoordinator {
 
         let mut effects = Vec::new();
         group.rebalance_or_complete(cx.now, format_args!("converted from a consumer group"), &mut effects);
-        entry.group = Group::Classic(group);
+        entry.group = AnyGroup::Classic(group);
         cx.log(LogLevel::Info, format!("group {} was converted to a classic group", Sanitized(name)));
         self.changed.insert((index, Arc::clone(name)));
         self.apply_effects(cx, index, name, effects);

@@ -10,8 +10,8 @@ use corelog_base::types::{Instant, Now};
 use corelog_partition::rpc::CallTicket;
 
 use super::offsets::Offsets;
-use super::state::Group;
-use super::state::classic::{self, GroupSettings, StoredGroup};
+use super::state::AnyGroup;
+use super::state::classic::{ClassicGroup, GroupSettings, StoredGroup};
 use super::state::heartbeat_protocol::records::LoadedRecords;
 use super::writer::GroupWriter;
 
@@ -19,7 +19,7 @@ use super::writer::GroupWriter;
 #[derive(Debug)]
 pub(super) struct GroupEntry {
     /// Membership state. Empty while the partition is loading.
-    pub(super) group: Group,
+    pub(super) group: AnyGroup,
     pub(super) offsets: Offsets,
     /// The records of a group that is not classic, while the partition is loading.
     pub(super) loaded: LoadedRecords,
@@ -42,7 +42,7 @@ impl GroupEntry {
     /// Creates the entry of an empty classic group.
     pub(super) fn new(now: Now, name: &str) -> Self {
         Self {
-            group: Group::Classic(classic::Group::new(now, name.to_string())),
+            group: AnyGroup::Classic(ClassicGroup::new(now, name.to_string())),
             loaded: LoadedRecords::new(),
             writer: GroupWriter::default(),
             offsets: Offsets::default(),
@@ -56,10 +56,10 @@ impl GroupEntry {
     }
 
     /// Rebuilds the classic group from `stored`, or returns an empty one.
-    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> Group {
-        Group::Classic(match &self.stored {
-            Some(stored) => classic::Group::restore(now, settings, name.to_string(), stored.clone()),
-            None => classic::Group::new(now, name.to_string()),
+    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> AnyGroup {
+        AnyGroup::Classic(match &self.stored {
+            Some(stored) => ClassicGroup::restore(now, settings, name.to_string(), stored.clone()),
+            None => ClassicGroup::new(now, name.to_string()),
         })
     }
 

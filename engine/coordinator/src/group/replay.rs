@@ -11,7 +11,7 @@ use corelog_base::limits;
 use corelog_base::types::Now;
 
 use super::records::{self, CoordinatorRecord};
-use super::state::Group;
+use super::state::AnyGroup;
 use super::table::GroupTable;
 use super::{GroupCoordinator, settings};
 use crate::context::Context;
@@ -133,7 +133,7 @@ impl GroupCoordinator {
             entry.stored.take_if(|stored| !stored.members.is_empty());
         } else if !records.is_empty() {
             self.with_group(cx, index, name, |group, gx| {
-                if let Some(restored) = Group::restore(gx, name, &records, &mut malformed) {
+                if let Some(restored) = AnyGroup::restore(gx, name, &records, &mut malformed) {
                     *group = restored;
                 }
             });

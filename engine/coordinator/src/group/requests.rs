@@ -17,7 +17,7 @@ use super::state::consumer::{Consumer, ConsumerGroup};
 use super::state::heartbeat_protocol::GroupContext;
 use super::state::heartbeat_protocol::partitions::TopicPartition;
 use super::state::share::Share;
-use super::state::{Group, GroupType};
+use super::state::{AnyGroup, GroupType};
 use super::writer::Held;
 use super::{GroupCoordinator, Reply, settings};
 use crate::context::Context;
@@ -159,10 +159,10 @@ impl GroupCoordinator {
 
         let existing = self.table.entry(index, group).map(|entry| &entry.group);
         let before = match existing {
-            Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
-            Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
-            Some(Group::Streams(group)) if group.members().is_empty() => 0,
-            Some(Group::Streams(_) | Group::Share(_)) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            Some(AnyGroup::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
+            Some(AnyGroup::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
+            Some(AnyGroup::Streams(group)) if group.members().is_empty() => 0,
+            Some(AnyGroup::Streams(_) | AnyGroup::Share(_)) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
             None => 0,
         };
 
@@ -344,9 +344,9 @@ impl GroupCoordinator {
     /// Validates the member fields of an OffsetFetch request, which classic groups ignore.
     pub fn check_fetch(&self, index: i32, group: &str, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
         match self.table.entry(index, group).map(|entry| &entry.group) {
-            Some(Group::Consumer(group)) => group.check_fetch(member_id, epoch),
-            Some(Group::Streams(group)) => group.check_fetch(member_id, epoch),
-            Some(Group::Classic(_) | Group::Share(_)) | None => Ok(()),
+            Some(AnyGroup::Consumer(group)) => group.check_fetch(member_id, epoch),
+            Some(AnyGroup::Streams(group)) => group.check_fetch(member_id, epoch),
+            Some(AnyGroup::Classic(_) | AnyGroup::Share(_)) | None => Ok(()),
         }
     }
 
@@ -476,23 +476,23 @@ impl GroupCoordinator {
 
 /// Checks that the sender of a commit may write these offsets of the group.
 fn check_committer(
-    group: &mut Group,
+    group: &mut AnyGroup,
     cx: &Context<'_>,
     committer: &Committer<'_>,
     offsets: &[(&str, i32, OffsetAndMetadata)],
 ) -> Result<(), ErrorCode> {
     match group {
-        Group::Classic(group) => {
+        AnyGroup::Classic(group) => {
             let Committer { member_id, instance_id, generation, producer, .. } = *committer;
             group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())
         }
-        Group::Share(_) => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+        AnyGroup::Share(_) => Err(ErrorCode::GROUP_ID_NOT_FOUND),
         group if group.is_deleted() => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-        Group::Consumer(group) => {
+        AnyGroup::Consumer(group) => {
             let partitions = offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
             group.check_commit(committer, partitions.map(Some))
         }
-        Group::Streams(group) => {
+        AnyGroup::Streams(group) => {
             let tasks = offsets.iter().map(|(topic, index, _)| group.protocol.task_of(topic, *index));
             group.check_commit(committer, tasks)
         }

@@ -12,10 +12,10 @@ use alloc::sync::Arc;
 use corelog_base::types::{Instant, RequestId};
 use corelog_wire::error_code::ErrorCode;
 
-use self::classic::{GroupState, OffsetExpiry};
+use self::classic::{ClassicGroup, GroupState, OffsetExpiry};
 use self::consumer::{Consumer, ConsumerGroup};
 use self::heartbeat_protocol::records::LoadedRecords;
-use self::heartbeat_protocol::{AnyGroup, GroupContext, Protocol};
+use self::heartbeat_protocol::{AnyHeartbeatGroup, GroupContext, HeartbeatGroup, Protocol};
 use self::share::{Share, ShareGroup};
 use self::streams::{Streams, StreamsGroup};
 
@@ -25,9 +25,9 @@ const HEARTBEAT_GROUP_BYTES: usize = 2_048;
 /// A group of any type. One that has only offsets is a classic group.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most groups are classic")]
-pub enum Group {
+pub enum AnyGroup {
     /// A group whose leader computes the assignment, or one that has only offsets.
-    Classic(classic::Group<RequestId>),
+    Classic(ClassicGroup<RequestId>),
     /// A consumer group (KIP-848).
     Consumer(Box<ConsumerGroup>),
     /// A share group (KIP-932).
@@ -36,40 +36,40 @@ pub enum Group {
     Streams(Box<StreamsGroup>),
 }
 
-/// A view of a [`Group`] that does not distinguish the protocols of [`heartbeat_protocol`].
+/// A view of an [`AnyGroup`] that does not distinguish the protocols of [`heartbeat_protocol`].
 enum View<'a> {
-    Classic(&'a classic::Group<RequestId>),
-    Heartbeat(&'a dyn AnyGroup),
+    Classic(&'a ClassicGroup<RequestId>),
+    Heartbeat(&'a dyn AnyHeartbeatGroup),
 }
 
-/// A protocol that has a variant in [`Group`].
+/// A protocol that has a variant in [`AnyGroup`].
 pub trait GroupType: Protocol {
     /// Returns the group if it has this protocol.
-    fn of(group: &Group) -> Option<&heartbeat_protocol::Group<Self>>;
+    fn of(group: &AnyGroup) -> Option<&HeartbeatGroup<Self>>;
     /// Like [`Self::of`], for a mutable group.
-    fn of_mut(group: &mut Group) -> Option<&mut heartbeat_protocol::Group<Self>>;
+    fn of_mut(group: &mut AnyGroup) -> Option<&mut HeartbeatGroup<Self>>;
     /// Puts a group of this protocol in its variant.
-    fn wrap(group: heartbeat_protocol::Group<Self>) -> Group;
+    fn wrap(group: HeartbeatGroup<Self>) -> AnyGroup;
 }
 
-/// Implements everything that must list the variants of [`Group`] other than `Classic`.
+/// Implements everything that must list the variants of [`AnyGroup`] other than `Classic`.
 macro_rules! heartbeat_group_types {
     ($($name:ident),*) => {
         $(impl GroupType for $name {
-            fn of(group: &Group) -> Option<&heartbeat_protocol::Group<Self>> {
-                if let Group::$name(group) = group { Some(group) } else { None }
+            fn of(group: &AnyGroup) -> Option<&HeartbeatGroup<Self>> {
+                if let AnyGroup::$name(group) = group { Some(group) } else { None }
             }
 
-            fn of_mut(group: &mut Group) -> Option<&mut heartbeat_protocol::Group<Self>> {
-                if let Group::$name(group) = group { Some(group) } else { None }
+            fn of_mut(group: &mut AnyGroup) -> Option<&mut HeartbeatGroup<Self>> {
+                if let AnyGroup::$name(group) = group { Some(group) } else { None }
             }
 
-            fn wrap(group: heartbeat_protocol::Group<Self>) -> Group {
-                Group::$name(Box::new(group))
+            fn wrap(group: HeartbeatGroup<Self>) -> AnyGroup {
+                AnyGroup::$name(Box::new(group))
             }
         })*
 
-        impl Group {
+        impl AnyGroup {
             fn view(&self) -> View<'_> {
                 match self {
                     Self::Classic(group) => View::Classic(group),
@@ -77,21 +77,21 @@ macro_rules! heartbeat_group_types {
                 }
             }
 
-            pub(crate) fn heartbeat_group_mut(&mut self) -> Option<&mut dyn AnyGroup> {
+            pub(crate) fn heartbeat_group_mut(&mut self) -> Option<&mut dyn AnyHeartbeatGroup> {
                 match self {
                     Self::Classic(_) => None,
                     $(Self::$name(group) => Some(&mut **group),)*
                 }
             }
 
-            /// Rebuilds a group from records of any heartbeat protocol type. See [`heartbeat_protocol::Group::restore`].
+            /// Rebuilds a group from records of any heartbeat protocol type. See [`HeartbeatGroup::restore`].
             pub(crate) fn restore(
                 gx: &GroupContext<'_>,
                 id: &Arc<str>,
                 records: &LoadedRecords,
                 malformed: &mut usize,
             ) -> Option<Self> {
-                $(if let Some(group) = heartbeat_protocol::Group::restore(gx, id, records, malformed) {
+                $(if let Some(group) = HeartbeatGroup::restore(gx, id, records, malformed) {
                     return Some($name::wrap(group));
                 })*
                 None
@@ -102,23 +102,23 @@ macro_rules! heartbeat_group_types {
 
 heartbeat_group_types!(Consumer, Share, Streams);
 
-impl Group {
+impl AnyGroup {
     /// Returns the group if it is a classic one.
-    pub fn classic(&self) -> Option<&classic::Group<RequestId>> {
+    pub fn classic(&self) -> Option<&ClassicGroup<RequestId>> {
         if let Self::Classic(group) = self { Some(group) } else { None }
     }
 
-    pub(crate) fn classic_mut(&mut self) -> Option<&mut classic::Group<RequestId>> {
+    pub(crate) fn classic_mut(&mut self) -> Option<&mut ClassicGroup<RequestId>> {
         if let Self::Classic(group) = self { Some(group) } else { None }
     }
 
-    pub(crate) fn heartbeat_group(&self) -> Option<&dyn AnyGroup> {
+    pub(crate) fn heartbeat_group(&self) -> Option<&dyn AnyHeartbeatGroup> {
         if let View::Heartbeat(group) = self.view() { Some(group) } else { None }
     }
 
     /// Returns the group type as named in ListGroups.
     pub(crate) fn type_name(&self) -> &'static str {
-        self.heartbeat_group().map_or("classic", AnyGroup::type_name)
+        self.heartbeat_group().map_or("classic", AnyHeartbeatGroup::type_name)
     }
 
     /// Returns the protocol type, which is empty if a classic group never had members.
@@ -223,6 +223,6 @@ impl Group {
     }
 
     pub(crate) fn offset_expiry(&self) -> OffsetExpiry {
-        self.classic().map_or(OffsetExpiry::SinceCommit, classic::Group::offset_expiry)
+        self.classic().map_or(OffsetExpiry::SinceCommit, ClassicGroup::offset_expiry)
     }
 }

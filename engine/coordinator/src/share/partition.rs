@@ -29,7 +29,8 @@ use super::chunk::Chunk;
 use super::reader::{Reader, Wanted};
 use super::window::{DeadLetters, Run, Window};
 use super::{
-    Acknowledgement, Acquisition, Budget, Key, Outcome, Reply, Settings, ShareMember, Shared, Write, dead_letters,
+    AcknowledgeType, Acknowledgement, Acquisition, Budget, Key, Reply, Settings, ShareMember, Shared, Write,
+    dead_letters,
 };
 use crate::context::Context;
 
@@ -328,11 +329,11 @@ impl SharePartition {
 
         for &Acknowledgement { first, end, outcome } in acknowledgements {
             let counter = match outcome {
-                Outcome::Gap => continue,
-                Outcome::Accept => &mut shared.counts.accepted,
-                Outcome::Release => &mut shared.counts.released,
-                Outcome::Reject => &mut shared.counts.rejected,
-                Outcome::Renew => &mut shared.counts.renewed,
+                AcknowledgeType::Gap => continue,
+                AcknowledgeType::Accept => &mut shared.counts.accepted,
+                AcknowledgeType::Release => &mut shared.counts.released,
+                AcknowledgeType::Reject => &mut shared.counts.rejected,
+                AcknowledgeType::Renew => &mut shared.counts.renewed,
             };
             // Offsets below the start offset had no effect.
             *counter += (end.max(start) - first.max(start)) as u64;

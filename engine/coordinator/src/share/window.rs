@@ -16,7 +16,7 @@ use corelog_base::types::{Instant, Offset};
 use corelog_partition::share_state::{DeliveryState, StateBatch};
 use corelog_wire::error_code::ErrorCode;
 
-use super::{Acknowledgement, Outcome, Settings, ShareMember};
+use super::{AcknowledgeType, Acknowledgement, Settings, ShareMember};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum SpanState {
@@ -233,16 +233,20 @@ impl Window {
 
         for &Acknowledgement { first, end, outcome } in current {
             // Locks are not stored.
-            if outcome != Outcome::Renew {
+            if outcome != AcknowledgeType::Renew {
                 self.version += 1;
             }
             for span in self.select(first.max(start), end) {
                 match (outcome, &mut span.state) {
-                    (Outcome::Gap, _) => span.set(SpanState::Archived),
-                    (Outcome::Accept, _) => span.set(SpanState::Acknowledged),
-                    (Outcome::Release | Outcome::Reject, _) => span.fail(now, settings, outcome == Outcome::Reject),
-                    (Outcome::Renew, SpanState::Acquired { deadline, .. }) => *deadline = now + settings.lock_duration,
-                    (Outcome::Renew, _) => unreachable!("checked above"),
+                    (AcknowledgeType::Gap, _) => span.set(SpanState::Archived),
+                    (AcknowledgeType::Accept, _) => span.set(SpanState::Acknowledged),
+                    (AcknowledgeType::Release | AcknowledgeType::Reject, _) => {
+                        span.fail(now, settings, outcome == AcknowledgeType::Reject)
+                    }
+                    (AcknowledgeType::Renew, SpanState::Acquired { deadline, .. }) => {
+                        *deadline = now + settings.lock_duration
+                    }
+                    (AcknowledgeType::Renew, _) => unreachable!("checked above"),
                 }
             }
         }
@@ -266,7 +270,7 @@ impl Window {
         let mut spans = self.spans[from..].iter().take_while(|span| span.first < end);
         let is_held =
             |span: &Span| matches!(&span.state, SpanState::Acquired { holder, .. } if holder.is_same_member(member));
-        if !spans.all(is_held) || (outcome == Outcome::Renew && !settings.may_renew) {
+        if !spans.all(is_held) || (outcome == AcknowledgeType::Renew && !settings.may_renew) {
             return Err(ErrorCode::INVALID_RECORD_STATE);
         }
         Ok(())

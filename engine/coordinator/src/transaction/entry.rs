@@ -20,7 +20,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::transaction_state::TransactionLogKey;
 
 use super::state::{Decision, Inputs, Operation, Status, Transaction, decide};
-use super::{Outcome, Requester};
+use super::{Requester, TransactionOutcome};
 use crate::context::Context;
 use crate::runtime::{BatchKind, ChangeSet, NewRecord};
 
@@ -48,7 +48,7 @@ type Record = ChangeSet<(Arc<str>, u64)>;
 /// The queues and indexes that all entries of a coordinator share.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    pub(super) replies: VecDeque<(RequestId, Outcome)>,
+    pub(super) replies: VecDeque<(RequestId, TransactionOutcome)>,
     /// At most one timer per entry. It may fire early.
     pub(super) timers: BTreeSet<(Instant, Key)>,
     /// Entries with a write that the runtime does not have yet.
@@ -67,7 +67,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    fn reply(&mut self, cx: &mut Context<'_>, requester: Requester, outcome: Outcome) {
+    fn reply(&mut self, cx: &mut Context<'_>, requester: Requester, outcome: TransactionOutcome) {
         match requester {
             Requester::Request(request) => self.replies.push_back((request, outcome)),
             Requester::Call(ticket) => cx.calls.respond(ticket, outcome.err().unwrap_or(ErrorCode::NONE)),
@@ -93,7 +93,7 @@ impl Scope<'_, '_> {
         }
     }
 
-    fn reply(&mut self, requester: Requester, outcome: Outcome) {
+    fn reply(&mut self, requester: Requester, outcome: TransactionOutcome) {
         self.shared.reply(self.cx, requester, outcome);
     }
 }
@@ -115,7 +115,7 @@ struct Write {
     stage: WriteStage,
     /// `None` is a tombstone.
     state: Option<Transaction>,
-    waiters: Vec<(Requester, Outcome)>,
+    waiters: Vec<(Requester, TransactionOutcome)>,
 }
 
 /// An operation that waits for markers or for a producer id.

@@ -14,7 +14,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, ShardId};
 use corelog_coordinator::group::state::classic::{JoinResponse, SyncResponse};
 use corelog_coordinator::share;
-use corelog_coordinator::transaction::Outcome;
+use corelog_coordinator::transaction::TransactionOutcome;
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::ProposalId;
 use corelog_partition::rpc::CallOutput;
@@ -145,7 +145,7 @@ pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
 /// The transaction coordinator finished the operation.
-pub(crate) struct TransactionChanged(pub(crate) Outcome);
+pub(crate) struct TransactionChanged(pub(crate) TransactionOutcome);
 /// The call for the entry with this index returned.
 pub(crate) struct CallCompleted(pub(crate) usize, pub(crate) ErrorCode);
 /// Like [`CallCompleted`], with the output.

@@ -8,7 +8,7 @@ use corelog_base::internal_topics::{OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Offset, ProducerEpoch};
 use corelog_coordinator::transaction::state::Producer;
-use corelog_coordinator::transaction::{COMPLETION_DELAY, Outcome, WRITE_TIMEOUT};
+use corelog_coordinator::transaction::{COMPLETION_DELAY, TransactionOutcome, WRITE_TIMEOUT};
 use corelog_storage::Marker;
 use corelog_wire::api::add_partitions_to_txn::*;
 use corelog_wire::api::describe_transactions::*;
@@ -91,12 +91,12 @@ impl Fixture {
         self.host.send(self.client, 5, &request);
     }
 
-    fn init(&mut self, id: &str) -> Outcome {
+    fn init(&mut self, id: &str) -> TransactionOutcome {
         self.send_init(id);
         self.init_result()
     }
 
-    fn init_result(&mut self) -> Outcome {
+    fn init_result(&mut self) -> TransactionOutcome {
         let response: InitProducerIdResponse = decode(ApiKey::InitProducerId, 5, &self.reply());
         if response.error_code.is_none() {
             Ok(Producer::new(response.producer_id, response.producer_epoch))

@@ -18,7 +18,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::Context;
 use super::controller::retired;
 use super::links::Route;
-use super::protocol::{Outcome, PeerMessage};
+use super::protocol::{OperationOutcome, PeerMessage};
 use super::requests::NO_RESPONSE;
 use super::sessions::Sessions;
 use crate::metadata::{Applied, MemberStatus, Operation, QuorumStatus};
@@ -36,7 +36,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn respond(self, cx: &mut Context<'_>, outcome: Outcome) {
+    pub(super) fn respond(self, cx: &mut Context<'_>, outcome: OperationOutcome) {
         if self.id != NO_RESPONSE {
             cx.send(self.route, PeerMessage::Response { id: self.id, outcome });
         }
@@ -77,10 +77,10 @@ impl Operations {
         let proposed = match operation {
             Operation::Propose(batch) if origin.id == NO_RESPONSE => return self.submit(cx, batch),
             Operation::Propose(batch) => propose(cx, &batch),
-            Operation::Barrier => Err(Outcome::decided(cx.log.image().offset().0, Ok(()))),
-            Operation::DescribeQuorum => Err(Outcome::Described(describe(cx, sessions))),
+            Operation::Barrier => Err(OperationOutcome::decided(cx.log.image().offset().0, Ok(()))),
+            Operation::DescribeQuorum => Err(OperationOutcome::Described(describe(cx, sessions))),
             // The remaining operations derive a node record from the image.
-            _ if cx.log.has_unapplied_node_change() => Err(Outcome::Retry),
+            _ if cx.log.has_unapplied_node_change() => Err(OperationOutcome::Retry),
             Operation::AddVoter { node, directory_id } => {
                 add_voter(cx, sessions, BrokerId(node), DirectoryId(directory_id))
             }
@@ -107,7 +107,7 @@ impl Operations {
     /// Proposes the queued submissions in order, until the log has no room. Invalid ones are dropped.
     fn propose_submissions(&mut self, cx: &mut Context<'_>) {
         while let Some(batch) = self.submissions.front() {
-            if propose(cx, batch) == Err(Outcome::Retry) {
+            if propose(cx, batch) == Err(OperationOutcome::Retry) {
                 break;
             }
             self.submissions.pop_front();
@@ -130,7 +130,7 @@ impl Operations {
 
         for proposal in cx.log.quorum.take_abandoned() {
             if let Some(origin) = self.proposed.remove(&proposal) {
-                origin.respond(cx, Outcome::unknown());
+                origin.respond(cx, OperationOutcome::unknown());
             }
         }
 
@@ -143,7 +143,7 @@ impl Operations {
         let is_due =
             |it: &mut Response| applied_everywhere.is_none_or(|applied| it.offset <= applied) || now >= it.until;
         while let Some(Response { origin, offset, result, .. }) = self.applied.pop_front_if(is_due) {
-            origin.respond(cx, Outcome::decided(offset, result));
+            origin.respond(cx, OperationOutcome::decided(offset, result));
         }
     }
 }
@@ -155,7 +155,7 @@ fn lowest_applied_offset(cx: &Context<'_>, sessions: &Sessions) -> Option<u64> {
     heartbeats.map(|heartbeat| heartbeat.applied).min()
 }
 
-impl From<ProposeError> for Outcome {
+impl From<ProposeError> for OperationOutcome {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader | ProposeError::Overloaded => Self::Retry,
@@ -164,7 +164,7 @@ impl From<ProposeError> for Outcome {
     }
 }
 
-impl From<MembershipError> for Outcome {
+impl From<MembershipError> for OperationOutcome {
     fn from(error: MembershipError) -> Self {
         match error {
             MembershipError::Propose(error) => error.into(),
@@ -174,10 +174,10 @@ impl From<MembershipError> for Outcome {
     }
 }
 
-fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, Outcome> {
+fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, OperationOutcome> {
     let mut records = match encoding::decode(batch) {
         Ok(records) if !records.is_empty() => records,
-        _ => return Err(Outcome::rejected(ErrorCode::INVALID_REQUEST, "invalid metadata records")),
+        _ => return Err(OperationOutcome::rejected(ErrorCode::INVALID_REQUEST, "invalid metadata records")),
     };
 
     // An unregistered broker also leaves the quorum, unless it is a controller whose replicas were not moved away.
@@ -194,7 +194,7 @@ fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, Outcome> {
     }
 
     if !retirements.is_empty() && cx.log.has_unapplied_node_change() {
-        return Err(Outcome::Retry);
+        return Err(OperationOutcome::Retry);
     }
     records.extend(retirements);
     Ok(cx.log.propose(&records)?)
@@ -221,12 +221,13 @@ fn add_voter(
     sessions: &Sessions,
     id: BrokerId,
     directory_id: DirectoryId,
-) -> Result<ProposalId, Outcome> {
+) -> Result<ProposalId, OperationOutcome> {
     if is_voter(cx, id) {
-        return Err(Outcome::rejected(ErrorCode::DUPLICATE_VOTER, format!("node {id} is already a voter")));
+        return Err(OperationOutcome::rejected(ErrorCode::DUPLICATE_VOTER, format!("node {id} is already a voter")));
     }
 
-    let invalid = |problem: &str| Outcome::rejected(ErrorCode::INVALID_REQUEST, format!("node {id} {problem}"));
+    let invalid =
+        |problem: &str| OperationOutcome::rejected(ErrorCode::INVALID_REQUEST, format!("node {id} {problem}"));
     let node = match find_node(cx, id, directory_id) {
         Some(node) if sessions.live(cx, id).is_some() => node,
         _ => return Err(invalid(&format!("is not running in this cluster with directory id {directory_id}"))),
@@ -241,12 +242,12 @@ fn add_voter(
     Ok(cx.log.propose(&[record]).unwrap_or(promotion))
 }
 
-fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Result<ProposalId, Outcome> {
+fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Result<ProposalId, OperationOutcome> {
     let node = match find_node(cx, id, directory_id) {
         Some(node) if is_voter(cx, id) => node,
         _ => {
             let message = format!("node {id} with directory id {directory_id} is not a voter");
-            return Err(Outcome::rejected(ErrorCode::VOTER_NOT_FOUND, message));
+            return Err(OperationOutcome::rejected(ErrorCode::VOTER_NOT_FOUND, message));
         }
     };
     if is_last_voter(cx, id) {
@@ -260,14 +261,14 @@ fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -
     Ok(cx.log.quorum.change_membership(MembershipChange::Demote(id))?)
 }
 
-fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalId, Outcome> {
+fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalId, OperationOutcome> {
     if id == cx.log.local().id {
         let message = format!("node {id} is the active controller and cannot be unregistered");
-        return Err(Outcome::rejected(ErrorCode::INVALID_REQUEST, message));
+        return Err(OperationOutcome::rejected(ErrorCode::INVALID_REQUEST, message));
     }
     let Some(node) = cx.log.image().nodes().get(&id).filter(|node| node.is_controller).map(retired) else {
         let message = format!("Controller ID {id} is not currently registered");
-        return Err(Outcome::rejected(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
+        return Err(OperationOutcome::rejected(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
     };
     Ok(cx.log.propose(&[MetadataRecord::RegisterNode(node)])?)
 }

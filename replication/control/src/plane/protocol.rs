@@ -39,7 +39,7 @@ pub(super) enum PeerMessage {
     /// To the active controller.
     Request { id: u64, operation: Operation },
     /// Sent on the connection of the request.
-    Response { id: u64, outcome: Outcome },
+    Response { id: u64, outcome: OperationOutcome },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ pub(super) struct Status {
 
 /// The result of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(super) enum Outcome {
+pub(super) enum OperationOutcome {
     /// Nothing was done, and the request should be sent again.
     Retry,
     /// The result holds for an image at `offset`, which is 0 if it depends on none. A timeout decides nothing.
@@ -84,7 +84,7 @@ pub(super) enum Outcome {
     Described(QuorumStatus),
 }
 
-impl Outcome {
+impl OperationOutcome {
     pub(super) fn decided(offset: u64, result: Result<(), Rejection>) -> Self {
         Self::Decided { offset, error: result.err().map(|rejection| (rejection.code.0, rejection.message)) }
     }
@@ -143,7 +143,7 @@ mod tests {
     use crate::metadata::MemberStatus;
 
     fn sample() -> PeerMessage {
-        PeerMessage::Response { id: 7, outcome: Outcome::unknown() }
+        PeerMessage::Response { id: 7, outcome: OperationOutcome::unknown() }
     }
 
     #[test]
@@ -206,9 +206,9 @@ mod tests {
             ("add voter", request(Operation::AddVoter { node: 1, directory_id })),
             ("remove voter", request(Operation::RemoveVoter { node: 1, directory_id })),
             ("unregister controller", request(Operation::UnregisterController { node: 1 })),
-            ("retry", response(Outcome::Retry)),
-            ("decided", response(Outcome::Decided { offset: 1, error: Some((2, "reason".into())) })),
-            ("described", response(Outcome::Described(quorum))),
+            ("retry", response(OperationOutcome::Retry)),
+            ("decided", response(OperationOutcome::Decided { offset: 1, error: Some((2, "reason".into())) })),
+            ("described", response(OperationOutcome::Described(quorum))),
         ];
         let frames = samples.map(|(label, message)| {
             // A new variant needs a sample.
@@ -229,7 +229,10 @@ mod tests {
                     | Operation::UnregisterController { .. },
                 ..
             }
-            | M::Response { outcome: Outcome::Retry | Outcome::Decided { .. } | Outcome::Described(_), .. }) = message;
+            | M::Response {
+                outcome: OperationOutcome::Retry | OperationOutcome::Decided { .. } | OperationOutcome::Described(_),
+                ..
+            }) = message;
             let frame = message.encode(1);
             assert_eq!(M::decode(&frame[4..]), Ok(message));
             (label, frame)

@@ -14,7 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::Context;
 use super::links::Route;
-use super::protocol::{Outcome, PeerMessage};
+use super::protocol::{OperationOutcome, PeerMessage};
 use crate::message::ControlMessage;
 use crate::metadata::Operation;
 
@@ -40,7 +40,7 @@ impl Request {
 struct Decision {
     /// The start of the response timeout.
     since: Instant,
-    outcome: Outcome,
+    outcome: OperationOutcome,
 }
 
 /// The requests by id. Each moves from `unsent` to `sent` to `decided`, or back to `unsent` for a retry.
@@ -60,7 +60,7 @@ impl Requests {
         assert!(previous.is_none(), "request ids are unique");
     }
 
-    pub(super) fn handle_response(&mut self, now: Instant, from: Route, id: u64, outcome: Outcome) {
+    pub(super) fn handle_response(&mut self, now: Instant, from: Route, id: u64, outcome: OperationOutcome) {
         // The request may have timed out, or have been sent again on another route.
         if self.sent.get(&id).is_none_or(|(route, _)| *route != from) {
             return;
@@ -68,13 +68,13 @@ impl Requests {
 
         let (_, request) = self.sent.remove(&id).expect("checked above");
         let offset = match outcome {
-            Outcome::Retry => {
+            OperationOutcome::Retry => {
                 self.retry_at = now + RETRY_DELAY;
                 self.unsent.insert(id, request);
                 return;
             }
-            Outcome::Decided { offset, .. } => offset,
-            Outcome::Described(_) => 0,
+            OperationOutcome::Decided { offset, .. } => offset,
+            OperationOutcome::Described(_) => 0,
         };
         self.decided.insert((offset, id), Decision { since: request.since, outcome });
     }
@@ -105,12 +105,12 @@ impl Requests {
             unknown.push(id);
         }
         for id in unknown {
-            self.decided.insert((0, id), Decision { since: cx.now, outcome: Outcome::unknown() });
+            self.decided.insert((0, id), Decision { since: cx.now, outcome: OperationOutcome::unknown() });
         }
 
         for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + send_timeout) {
             let message = "no active controller accepted the request; a majority of the metadata quorum may be down";
-            let outcome = Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message);
+            let outcome = OperationOutcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message);
             self.decided.insert((0, id), Decision { since: cx.now, outcome });
         }
     }
@@ -135,7 +135,7 @@ impl Requests {
         let Self { unsent, sent, decided, .. } = core::mem::take(self);
         let ids = unsent.into_keys().chain(sent.into_keys()).chain(decided.into_keys().map(|(_, id)| id));
         for id in ids {
-            let outcome = Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, "the broker is shutting down");
+            let outcome = OperationOutcome::rejected(ErrorCode::REQUEST_TIMED_OUT, "the broker is shutting down");
             self.decided.insert((0, id), Decision { since: now, outcome });
         }
     }
@@ -149,9 +149,9 @@ impl Requests {
         }
 
         let (error, status) = match first.remove().outcome {
-            Outcome::Decided { error, .. } => (error, None),
-            Outcome::Described(status) => (None, Some(status.into())),
-            Outcome::Retry => unreachable!("a request to retry is not decided"),
+            OperationOutcome::Decided { error, .. } => (error, None),
+            OperationOutcome::Described(status) => (None, Some(status.into())),
+            OperationOutcome::Retry => unreachable!("a request to retry is not decided"),
         };
         let result = match error {
             Some((code, message)) => Err(Rejection { code: ErrorCode(code), message }),

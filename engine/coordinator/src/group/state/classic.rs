@@ -118,7 +118,7 @@ const GROUP_BYTES: usize = 1_024;
 
 /// A classic group.
 #[derive(Debug)]
-pub struct Group<T> {
+pub struct ClassicGroup<T> {
     id: String,
     state: GroupState,
     /// `None` for records written by Kafka before 2.1.
@@ -144,7 +144,7 @@ pub struct Group<T> {
     next_replacements: Vec<Replacement>,
 }
 
-impl<T> Group<T> {
+impl<T> ClassicGroup<T> {
     /// An empty group of generation 0.
     pub(crate) fn new(now: Now, id: String) -> Self {
         Self {

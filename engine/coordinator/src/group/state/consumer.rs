@@ -27,12 +27,12 @@ use super::heartbeat_protocol::assignor::{Assignee, Problem};
 use super::heartbeat_protocol::partitions::TopicPartition;
 use super::heartbeat_protocol::records::RecordKey;
 use super::heartbeat_protocol::subscriptions::{Subscription, Subscriptions};
-use super::heartbeat_protocol::{self, GroupContext, Heartbeat, HeartbeatResult, Protocol, Rejection};
+use super::heartbeat_protocol::{GroupContext, Heartbeat, HeartbeatGroup, HeartbeatResult, Protocol, Rejection};
 
 /// Pause between two slices of a search for the topics of a regular expression.
 const SEARCH_PAUSE: Micros = Micros::from_millis(1);
 
-pub(crate) type ConsumerGroup = heartbeat_protocol::Group<Consumer>;
+pub(crate) type ConsumerGroup = HeartbeatGroup<Consumer>;
 
 /// The attributes that are specific to a member of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -114,15 +114,19 @@ pub trait Protocol: Debug + Default + Sized {
 
     /// Called in each heartbeat of member `id`, with its former details if they changed. Returns whether the group
     /// epoch must be raised.
-    fn refresh(group: &mut Group<Self>, gx: &GroupContext<'_>, id: &MemberId, previous: Option<&Self::Details>)
-    -> bool;
+    fn refresh(
+        group: &mut HeartbeatGroup<Self>,
+        gx: &GroupContext<'_>,
+        id: &MemberId,
+        previous: Option<&Self::Details>,
+    ) -> bool;
 
     /// Computes the sorted target of each member, in member id order, and charges the work to `gx`. `None` postpones
     /// the assignment.
-    fn assign(group: &Group<Self>, gx: &mut GroupContext<'_>) -> Option<Vec<Vec<Self::Unit>>>;
+    fn assign(group: &HeartbeatGroup<Self>, gx: &mut GroupContext<'_>) -> Option<Vec<Vec<Self::Unit>>>;
 
     /// Does background work, at the time that the protocol has set in the group's `poll_at`.
-    fn poll(_: &mut Group<Self>, _: &mut GroupContext<'_>) {}
+    fn poll(_: &mut HeartbeatGroup<Self>, _: &mut GroupContext<'_>) {}
 
     /// Returns the protocol's own records that exist.
     fn keys(&self) -> Vec<Self::Key>;
@@ -132,10 +136,10 @@ pub trait Protocol: Debug + Default + Sized {
 
     /// Encodes the current value of a record, or returns `None` for a tombstone. Not called for records of removed
     /// members or for [`RecordKey::TargetEpoch`].
-    fn encode(group: &Group<Self>, key: &RecordKey<Self::Key>) -> Result<Option<Vec<u8>>, EncodeError>;
+    fn encode(group: &HeartbeatGroup<Self>, key: &RecordKey<Self::Key>) -> Result<Option<Vec<u8>>, EncodeError>;
 
     /// Applies the last value of a record while loading. Member records come before all others.
-    fn restore(group: &mut Group<Self>, key: HeartbeatGroupKey<'_>, value: &[u8]) -> Result<(), DecodeError>;
+    fn restore(group: &mut HeartbeatGroup<Self>, key: HeartbeatGroupKey<'_>, value: &[u8]) -> Result<(), DecodeError>;
 }
 
 /// The inputs of one operation on a group.
@@ -291,7 +295,7 @@ impl<P: Protocol> Member<P> {
 
 /// A group of the protocol `P`.
 #[derive(Debug)]
-pub struct Group<P: Protocol> {
+pub struct HeartbeatGroup<P: Protocol> {
     pub(crate) id: Arc<str>,
     /// The group epoch.
     pub epoch: i32,
@@ -321,7 +325,7 @@ pub struct Group<P: Protocol> {
     log: Vec<String>,
 }
 
-impl<P: Protocol> Group<P> {
+impl<P: Protocol> HeartbeatGroup<P> {
     /// Creates an empty group that is not in the log yet.
     pub fn new(id: Arc<str>) -> Self {
         Self {
@@ -523,8 +527,8 @@ fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     a.into_iter().chain(b).min()
 }
 
-/// The operations of a [`Group`] that do not depend on its protocol.
-pub trait AnyGroup {
+/// The operations of a [`HeartbeatGroup`] that do not depend on its protocol.
+pub trait AnyHeartbeatGroup {
     /// Returns [`Protocol::NAME`].
     fn type_name(&self) -> &'static str;
     /// Returns the state as named by Kafka. Linear in the number of members.
@@ -555,7 +559,7 @@ pub trait AnyGroup {
     fn tombstones(&self) -> Result<Vec<NewRecord>, EncodeError>;
 }
 
-impl<P: Protocol> AnyGroup for Group<P> {
+impl<P: Protocol> AnyHeartbeatGroup for HeartbeatGroup<P> {
     fn type_name(&self) -> &'static str {
         P::NAME
     }

@@ -19,9 +19,9 @@ use super::heartbeat_protocol::assignor::{Assignee, Problem};
 use super::heartbeat_protocol::partitions::{self, ByTopic, TopicPartition, sorted};
 use super::heartbeat_protocol::records::RecordKey;
 use super::heartbeat_protocol::subscriptions::{Subscription, Subscriptions};
-use super::heartbeat_protocol::{self, Current, GroupContext, Member, Profile, Protocol};
+use super::heartbeat_protocol::{Current, GroupContext, HeartbeatGroup, Member, Profile, Protocol};
 
-pub(crate) type ShareGroup = heartbeat_protocol::Group<Share>;
+pub(crate) type ShareGroup = HeartbeatGroup<Share>;
 
 /// The state that is specific to a share group.
 #[derive(Debug, Default)]

@@ -34,13 +34,13 @@ use self::topology::{TaskSet, Topology};
 use super::classic::MemberId;
 use super::heartbeat_protocol::records::RecordKey;
 use super::heartbeat_protocol::subscriptions::{Subscription, Subscriptions, mix};
-use super::heartbeat_protocol::{self, GroupContext, Protocol};
+use super::heartbeat_protocol::{GroupContext, HeartbeatGroup, Protocol};
 
 /// Estimated memory per claim, tag or task offset, excluding its strings.
 const ENTRY_BYTES: usize = 128;
 
 /// A streams group.
-pub type StreamsGroup = heartbeat_protocol::Group<Streams>;
+pub type StreamsGroup = HeartbeatGroup<Streams>;
 
 /// A status code of StreamsGroupHeartbeat and its detail.
 pub type Status = (i8, String);

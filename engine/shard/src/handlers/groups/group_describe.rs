@@ -10,7 +10,9 @@ use corelog_base::limits;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::state::consumer::{Consumer, ConsumerDetails};
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::{ByTopic, TopicPartition, sorted};
-use corelog_coordinator::group::state::heartbeat_protocol::{AnyGroup, Group, Profile, Protocol, Rejection};
+use corelog_coordinator::group::state::heartbeat_protocol::{
+    AnyHeartbeatGroup, HeartbeatGroup, Profile, Protocol, Rejection,
+};
 use corelog_coordinator::group::state::share::Share;
 use corelog_coordinator::group::state::streams::Streams;
 use corelog_coordinator::runtime::routing::LocateError;
@@ -142,15 +144,15 @@ fn describe(
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
     }
     if request_cx.to.api == ApiKey::StreamsGroupDescribe {
-        return streams::describe(cx, request_cx, coordinator.modern_group::<Streams>(index, group)?, remaining);
+        return streams::describe(cx, request_cx, coordinator.heartbeat_group::<Streams>(index, group)?, remaining);
     }
 
     let description = if request_cx.to.api == ApiKey::ShareGroupDescribe {
         let details =
             |subscription: &Arc<_>| ConsumerDetails { subscription: Arc::clone(subscription), ..Default::default() };
-        Description::new(coordinator.modern_group::<Share>(index, group)?, "simple", details)
+        Description::new(coordinator.heartbeat_group::<Share>(index, group)?, "simple", details)
     } else {
-        let group = coordinator.modern_group::<Consumer>(index, group)?;
+        let group = coordinator.heartbeat_group::<Consumer>(index, group)?;
         Description::new(group, group.protocol.preferred_assignor(cx.config).name(), ConsumerDetails::clone)
     };
 
@@ -171,7 +173,7 @@ fn describe(
 
 impl Description {
     fn new<P: Protocol<Unit = TopicPartition>>(
-        group: &Group<P>,
+        group: &HeartbeatGroup<P>,
         assignor: &'static str,
         details: impl Fn(&P::Details) -> ConsumerDetails,
     ) -> Self {

@@ -16,7 +16,7 @@ use corelog_coordinator::group::state::consumer::{Consumer, ConsumerHeartbeat};
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::{self, ByTopic, TopicPartition, sorted};
 use corelog_coordinator::group::state::heartbeat_protocol::subscriptions::Subscription;
 use corelog_coordinator::group::state::heartbeat_protocol::{
-    Group, GroupContext, Heartbeat, HeartbeatResult, Rejection,
+    GroupContext, Heartbeat, HeartbeatGroup, HeartbeatResult, Rejection,
 };
 use corelog_coordinator::group::state::share::Share;
 use corelog_coordinator::runtime::Waiter;
@@ -96,8 +96,9 @@ pub(crate) mod consumer {
             topics: fields.topics,
             create: UPGRADE,
         };
-        let apply =
-            |group: &mut Group<Consumer>, gx: &mut GroupContext<'_>| group.consumer_heartbeat(gx, &heartbeat, fields);
+        let apply = |group: &mut HeartbeatGroup<Consumer>, gx: &mut GroupContext<'_>| {
+            group.consumer_heartbeat(gx, &heartbeat, fields)
+        };
         Ok(call.run(&mut services.coordinator, cx, |cx| validate(cx, &request), apply))
     }
 
@@ -168,7 +169,7 @@ pub(crate) mod share {
             topics,
             create: |_, _, _| None,
         };
-        Ok(call.run(&mut services.coordinator, cx, validate, |group: &mut Group<Share>, gx| {
+        Ok(call.run(&mut services.coordinator, cx, validate, |group: &mut HeartbeatGroup<Share>, gx| {
             group.heartbeat(gx, &heartbeat, |subscription| Subscription::update(subscription, topics, None))
         }))
     }
@@ -208,7 +209,7 @@ impl<P: GroupType> HeartbeatCall<'_, P> {
         coordinator: &mut GroupCoordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
-        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
+        apply: impl FnOnce(&mut HeartbeatGroup<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
     ) -> Result<(Result<R, Rejection>, WriteStatus), ShardId> {
         let Self { request_cx, group, heartbeat, .. } = *self;
         let topics = self.topics.unwrap_or_default();
@@ -253,7 +254,7 @@ impl<P: GroupType<Unit = TopicPartition>> HeartbeatCall<'_, P> {
         coordinator: &mut GroupCoordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
-        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> HeartbeatOutcome,
+        apply: impl FnOnce(&mut HeartbeatGroup<P>, &mut GroupContext<'_>) -> HeartbeatOutcome,
     ) -> HandlerResult {
         let to = self.request_cx.to;
         let outcome = match self.execute(coordinator, cx, validate, apply) {

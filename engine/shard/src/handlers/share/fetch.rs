@@ -12,7 +12,7 @@ use corelog_base::metrics::ShareRequestCounts;
 use corelog_base::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
 use corelog_coordinator::share::sessions::{SessionRequest, TopicPartition};
 use corelog_coordinator::share::{
-    self, Acknowledgement, Acquisition, Budget, Outcome, Reply, Request, ShareMember, Write,
+    self, AcknowledgeType, Acknowledgement, Acquisition, Budget, Reply, Request, ShareMember, Write,
 };
 use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
@@ -402,11 +402,11 @@ fn parse(
 
         for code in types {
             let outcome = match code {
-                GAP => Outcome::Gap,
-                ACCEPT => Outcome::Accept,
-                RELEASE => Outcome::Release,
-                REJECT => Outcome::Reject,
-                RENEW if may_renew => Outcome::Renew,
+                GAP => AcknowledgeType::Gap,
+                ACCEPT => AcknowledgeType::Accept,
+                RELEASE => AcknowledgeType::Release,
+                REJECT => AcknowledgeType::Reject,
+                RENEW if may_renew => AcknowledgeType::Renew,
                 _ => return Err(INVALID),
             };
 

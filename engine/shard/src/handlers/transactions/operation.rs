@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_coordinator::runtime::routing::LocateError;
 use corelog_coordinator::transaction::state::{Operation, Producer};
-use corelog_coordinator::transaction::{Outcome, Requester};
+use corelog_coordinator::transaction::{Requester, TransactionOutcome};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnResponse;
 use corelog_wire::api::end_txn::EndTxnResponse;
@@ -36,7 +36,7 @@ pub(crate) enum Response {
 pub(crate) struct DelayedTransactionOperation {
     to: ReplyTo,
     response: Response,
-    outcome: Outcome,
+    outcome: TransactionOutcome,
 }
 
 /// Checks the permission that every change of a transactional id needs.
@@ -74,7 +74,7 @@ pub(crate) fn submit(
 }
 
 impl Response {
-    pub(crate) fn build(&self, to: &ReplyTo, outcome: Outcome) -> HandlerResult {
+    pub(crate) fn build(&self, to: &ReplyTo, outcome: TransactionOutcome) -> HandlerResult {
         // Older versions do not know `PRODUCER_FENCED` (KIP-588).
         let first_with_producer_fenced = if matches!(self, Self::InitProducerId) { 4 } else { 2 };
         let error_code = match outcome {

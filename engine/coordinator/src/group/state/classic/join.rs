@@ -10,7 +10,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::members::{Member, Profile, Protocol, RemovedMember, timeout_from_millis};
 use super::requests::{GroupSettings, JoinParams, Sanitized};
-use super::{Effect, Group, GroupState, JoinResponse, JoinedMember, MemberId, SyncResponse};
+use super::{ClassicGroup, Effect, GroupState, JoinResponse, JoinedMember, MemberId, SyncResponse};
 
 /// Time a new member may wait for its first generation, as in Kafka. It cannot heartbeat yet and may have died.
 const NEW_MEMBER_JOIN_TIMEOUT: Micros = Micros::from_secs(300);
@@ -37,7 +37,7 @@ enum Admission {
     Rejoin(MemberId),
 }
 
-impl<T> Group<T> {
+impl<T> ClassicGroup<T> {
     /// Handles a JoinGroup request. The response is an [`Effect::Join`], now or later. The caller validates the group
     /// id.
     pub(crate) fn join(

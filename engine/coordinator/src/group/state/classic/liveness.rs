@@ -8,9 +8,9 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::members::{Expired, RemovedMember};
 use super::requests::{LeavingMember, Sanitized};
-use super::{Effect, Group, GroupState, JoinResponse, SyncResponse};
+use super::{ClassicGroup, Effect, GroupState, JoinResponse, SyncResponse};
 
-impl<T> Group<T> {
+impl<T> ClassicGroup<T> {
     /// Handles a Heartbeat request.
     pub(crate) fn heartbeat(
         &mut self,

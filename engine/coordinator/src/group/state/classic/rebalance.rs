@@ -12,7 +12,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::effects::PersistTicket;
 use super::members::{Member, timeout_from_millis};
 use super::requests::Sanitized;
-use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, SyncResponse};
+use super::{ClassicGroup, Effect, GroupState, MemberId, StoredGroup, StoredMember, SyncResponse};
 
 /// Minimum extension of a join phase that no member has joined.
 const JOIN_EXTENSION_MIN: Micros = Micros::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) struct InitialDelay {
     pub(super) has_grown: bool,
 }
 
-impl<T> Group<T> {
+impl<T> ClassicGroup<T> {
     /// Starts the initial rebalance delay when an Empty group gets a member.
     pub(super) fn begin_first_rebalance(&mut self, now: Now, delay_ms: i32, out: &mut Vec<Effect<T>>) {
         let delay = timeout_from_millis(delay_ms);

@@ -8,9 +8,9 @@ use corelog_base::types::Now;
 use corelog_wire::error_code::ErrorCode;
 
 use super::requests::SyncParams;
-use super::{Effect, Group, GroupState, SyncResponse};
+use super::{ClassicGroup, Effect, GroupState, SyncResponse};
 
-impl<T> Group<T> {
+impl<T> ClassicGroup<T> {
     /// Handles a SyncGroup request and renews the session. The response is an [`Effect::Sync`], now or later.
     pub(crate) fn sync(&mut self, now: Now, params: SyncParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
         if let Err(error) = self.check_sync(&params) {

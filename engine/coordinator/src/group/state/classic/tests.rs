@@ -31,7 +31,7 @@ const OK: ErrorCode = ErrorCode::NONE;
 
 /// A group and its recorded effects.
 struct Fixture {
-    group: Group<u32>,
+    group: ClassicGroup<u32>,
     settings: GroupSettings,
     now: Now,
     waiters: u32,
@@ -109,10 +109,10 @@ fn subscription(topics: &[&str]) -> Vec<u8> {
 impl Fixture {
     fn new() -> Self {
         let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
-        Self::with_group(now, Group::new(now, "g".into()))
+        Self::with_group(now, ClassicGroup::new(now, "g".into()))
     }
 
-    fn with_group(now: Now, group: Group<u32>) -> Self {
+    fn with_group(now: Now, group: ClassicGroup<u32>) -> Self {
         Self {
             group,
             settings: SETTINGS,

@@ -15,7 +15,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::classic_members::resolve;
 use super::{ClassicDetails, Consumer, ConsumerDetails, ConsumerGroup};
 use crate::context::Context;
-use crate::group::state::classic::{self, GroupState, MemberId, StoredGroup, StoredMember};
+use crate::group::state::classic::{ClassicGroup, GroupState, MemberId, StoredGroup, StoredMember};
 use crate::group::state::heartbeat_protocol::partitions::sorted;
 use crate::group::state::heartbeat_protocol::subscriptions::Subscription;
 use crate::group::state::heartbeat_protocol::{Current, GroupContext, Member, Profile, Rejection};
@@ -28,7 +28,7 @@ impl ConsumerGroup {
     pub(crate) fn from_classic<T>(
         gx: &GroupContext<'_>,
         id: &Arc<str>,
-        classic: &classic::Group<T>,
+        classic: &ClassicGroup<T>,
     ) -> Result<Self, Rejection> {
         let refused = |reason: &str| {
             let message = format!("Cannot upgrade classic group {id} to a consumer group: {reason}.");

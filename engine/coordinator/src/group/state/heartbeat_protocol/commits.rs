@@ -2,10 +2,10 @@
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::{Group, Protocol};
+use super::{HeartbeatGroup, Protocol};
 use crate::group::requests::Committer;
 
-impl<P: Protocol> Group<P> {
+impl<P: Protocol> HeartbeatGroup<P> {
     /// Validates the sender of an offset commit. `units` has the unit of each partition, if there is one. An earlier
     /// epoch is accepted for units that the member has held since then (KIP-1251).
     pub(crate) fn check_commit(

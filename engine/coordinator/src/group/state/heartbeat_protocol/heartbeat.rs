@@ -8,7 +8,7 @@ use corelog_wire::api::consumer_group_heartbeat::{JOIN_EPOCH, LEAVE_EPOCH, STATI
 use corelog_wire::error_code::ErrorCode;
 
 use super::records::RecordKey;
-use super::{Group, GroupContext, Member, MemberId, MemberState, Profile, Protocol, Rejection, epoch_of};
+use super::{GroupContext, HeartbeatGroup, Member, MemberId, MemberState, Profile, Protocol, Rejection, epoch_of};
 
 /// Upper bound on the heartbeat interval of a member that waits for an assignment, so that it gets it sooner.
 const WAITING_HEARTBEAT_INTERVAL_MS: i32 = 1_000;
@@ -83,7 +83,7 @@ impl<U> HeartbeatResult<U> {
     }
 }
 
-impl<P: Protocol> Group<P> {
+impl<P: Protocol> HeartbeatGroup<P> {
     /// Handles a validated heartbeat. `update` applies the protocol's own request fields.
     ///
     /// # Errors

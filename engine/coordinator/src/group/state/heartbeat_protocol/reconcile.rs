@@ -9,14 +9,14 @@ use alloc::vec::Vec;
 use corelog_base::types::Micros;
 
 use super::records::RecordKey;
-use super::{Current, Group, GroupContext, Member, MemberId, MemberState, Protocol, epoch_of};
+use super::{Current, GroupContext, HeartbeatGroup, Member, MemberId, MemberState, Protocol, epoch_of};
 
 /// An assignment that costs more than this many budget units is followed by a pause of [`PAUSE_PER_UNIT`] for each,
 /// even if the assignment interval is shorter.
 const UNPACED_COST_MAX: usize = 2_000;
 const PAUSE_PER_UNIT: Micros = Micros(4);
 
-impl<P: Protocol> Group<P> {
+impl<P: Protocol> HeartbeatGroup<P> {
     /// Computes the target assignment if it is out of date, the assignment interval has passed and the event loop
     /// iteration has time for it.
     pub(super) fn assign_if_due(&mut self, gx: &mut GroupContext<'_>) {

@@ -10,7 +10,7 @@ use corelog_wire::consumer_offsets::heartbeat_protocol::{
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
 
-use super::{Current, Group, GroupContext, MemberId, MemberState, Protocol};
+use super::{Current, GroupContext, HeartbeatGroup, MemberId, MemberState, Protocol};
 use crate::runtime::NewRecord;
 
 /// The last value of each of a group's records, by encoded key.
@@ -53,7 +53,7 @@ impl<K> RecordKey<K> {
     }
 }
 
-impl<P: Protocol> Group<P> {
+impl<P: Protocol> HeartbeatGroup<P> {
     fn encode_key(&self, key: &RecordKey<P::Key>) -> Result<Vec<u8>, EncodeError> {
         let types = P::RECORD_TYPES;
         let (record_type, name) = match key {

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::sorted;
-use corelog_coordinator::group::state::heartbeat_protocol::{AnyGroup, Profile, Protocol, Rejection};
+use corelog_coordinator::group::state::heartbeat_protocol::{AnyHeartbeatGroup, Profile, Protocol, Rejection};
 use corelog_coordinator::group::state::streams::tasks::ByRole;
 use corelog_coordinator::group::state::streams::topology::Topology;
 use corelog_coordinator::group::state::streams::{Streams, StreamsDetails, StreamsGroup};

@@ -223,8 +223,8 @@ impl Model {
     fn kill(&mut self) {
         let fixture = &mut self.fixture;
         fixture.group = match fixture.log.last() {
-            Some(stored) => Group::restore(fixture.now, &fixture.settings, "g".into(), stored.clone()),
-            None => Group::new(fixture.now, "g".into()),
+            Some(stored) => ClassicGroup::restore(fixture.now, &fixture.settings, "g".into(), stored.clone()),
+            None => ClassicGroup::new(fixture.now, "g".into()),
         };
         fixture.persists.clear();
         self.lost = fixture.waiters - u32::try_from(fixture.joined.len() + fixture.synced.len()).unwrap();

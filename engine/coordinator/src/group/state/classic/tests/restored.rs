@@ -6,7 +6,7 @@ use super::*;
 
 fn restored(fixture: &Fixture, settings: &GroupSettings) -> Fixture {
     let stored = fixture.log.last().unwrap().clone();
-    Fixture::with_group(fixture.now, Group::restore(fixture.now, settings, "g".into(), stored))
+    Fixture::with_group(fixture.now, ClassicGroup::restore(fixture.now, settings, "g".into(), stored))
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn tolerates_inconsistent_record() {
         members: vec![member("a", Some("i")), member("b", Some("i")), member("c", None), member("c", Some("j"))],
     };
     let now = Now { monotonic: Instant::ZERO, wall_ms: 0 };
-    let mut fixture = Fixture::with_group(now, Group::restore(now, &SETTINGS, "g".into(), stored));
+    let mut fixture = Fixture::with_group(now, ClassicGroup::restore(now, &SETTINGS, "g".into(), stored));
     assert_eq!(fixture.ids(), ["b", "c"]);
     assert_eq!(fixture.group.leader.as_deref(), Some("b"));
     assert_eq!(fixture.group.protocol_type(), None);
