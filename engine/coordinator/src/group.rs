@@ -35,9 +35,9 @@ use alloc::vec::Vec;
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, RequestId};
+use corelog_base::types::{Instant, Micros, Now, RequestId};
 use corelog_metadata::TopicImage;
-use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
+use corelog_partition::ReadOwner;
 use corelog_wire::error_code::ErrorCode;
 
 use self::changes::{Change, ChangeSet};
@@ -53,7 +53,7 @@ use self::table::GroupTable;
 use self::timers::GroupTimers;
 use self::writer::Held;
 use crate::context::Context;
-use crate::runtime::{Event, Runtime, Waiter, Write};
+use crate::runtime::{Coordinator, Records, Runtime, StateMachine, Waiter, Write};
 
 /// The group coordinator of one shard.
 #[derive(Debug)]
@@ -98,56 +98,6 @@ impl GroupCoordinator {
         }
     }
 
-    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
-    pub fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
-        if self.runtime.handle_leadership_change(cx, id) {
-            self.refresh(cx);
-        }
-    }
-
-    /// Loads and unloads partitions to match the replicas' roles.
-    fn refresh(&mut self, cx: &mut Context<'_>) {
-        if self.runtime.refresh(cx) {
-            // Empty partitions finish loading immediately.
-            self.load(cx);
-        }
-    }
-
-    /// Does a bounded amount of loading: replays records, and rebuilds the groups of the replayed partitions.
-    fn load(&mut self, cx: &mut Context<'_>) {
-        self.runtime.load(cx);
-        self.handle_events(cx);
-        self.restore(cx);
-    }
-
-    /// Handles a completed read. Ignores reads that the coordinator did not start.
-    pub fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
-        self.runtime.handle_read(cx, read, result);
-        self.handle_events(cx);
-    }
-
-    fn handle_events(&mut self, cx: &mut Context<'_>) {
-        while let Some(event) = self.runtime.poll_event() {
-            match event {
-                Event::Assigned(index) => self.table.assign(index),
-                Event::Replay(index, records) => replay::replay(&mut self.table, cx, index, &records),
-                Event::Replayed(index) => self.restoring.push_back(Restoration::new(index)),
-                Event::Committed(Write { partition, changes, waiters }) => {
-                    for change in changes {
-                        self.apply(cx, partition, change);
-                    }
-                    self.replies.push_written(&waiters, Ok(()));
-                }
-                Event::Failed(write, error) => self.handle_write_error(cx, write, error),
-                Event::Unassigned(index, waiters) => {
-                    self.replies.push_written(&waiters, Err(ErrorCode::NOT_COORDINATOR));
-                    self.unload(cx, index);
-                    self.cancel_share_tasks(index);
-                }
-            }
-        }
-    }
-
     /// Lets groups match their regular expressions again.
     pub fn topic_created(&mut self) {
         self.topic_changes += 1;
@@ -157,20 +107,6 @@ impl GroupCoordinator {
     pub fn topic_deleted(&mut self, topic: &Arc<TopicImage>) {
         self.topic_changes += 1;
         self.expiration.topic_deleted(topic.name().into(), topic.id());
-    }
-
-    /// Unloads a partition, failing its delayed requests with `NOT_COORDINATOR`.
-    fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
-        let Some(mut partition) = self.table.take_partition(index) else { return };
-        self.restoring.retain(|restoration| restoration.index != index);
-        self.verifications.handle_unload(index);
-        for ticket in &partition.marker_tickets {
-            cx.calls.respond(*ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        }
-        self.fail_requests(cx, index, &mut partition, ErrorCode::NOT_COORDINATOR);
-
-        self.table.discard(partition);
-        self.timers.cancel_partition(index);
     }
 
     /// Fails the requests that wait for the groups of a partition, which the caller has taken out of the coordinator.
@@ -238,12 +174,6 @@ impl GroupCoordinator {
         self.replies.pop()
     }
 
-    /// Applies the writes that have been committed and completes their requests.
-    pub fn apply_committed(&mut self, cx: &mut Context<'_>) {
-        self.runtime.poll_committed(cx);
-        self.handle_events(cx);
-    }
-
     /// Fails the rebalances whose metadata is not committed in time. Other requests have their own timeouts.
     fn expire_writes(&mut self, cx: &mut Context<'_>) {
         while let Some(write) = self.runtime.poll_overdue(cx.now.monotonic) {
@@ -288,6 +218,14 @@ impl GroupCoordinator {
         let mut effects = Vec::new();
         group.persisted(cx.now, ticket, result, &mut effects);
         self.apply_effects(cx, index, name, effects);
+    }
+
+    /// Applies a committed write and completes its requests.
+    fn handle_committed(&mut self, cx: &mut Context<'_>, write: Write<Change>) {
+        for change in write.changes {
+            self.apply(cx, write.partition, change);
+        }
+        self.replies.push_written(&write.waiters, Ok(()));
     }
 
     /// Applies a committed change.
@@ -474,6 +412,55 @@ impl GroupCoordinator {
         if !entry.is_stored && entry.pending == 0 && !entry.is_writing() && entry.group.is_empty_and_idle() {
             self.remove_group(index, name);
         }
+    }
+}
+
+impl StateMachine for GroupCoordinator {
+    type Change = Change;
+
+    #[inline]
+    fn runtime(&mut self) -> &mut Runtime<Change> {
+        &mut self.runtime
+    }
+
+    fn assign(&mut self, index: i32) {
+        self.table.assign(index);
+    }
+
+    fn replay(&mut self, now: Now, index: i32, records: &Records) -> usize {
+        replay::replay(&mut self.table, now, index, records)
+    }
+
+    fn handle_replayed(&mut self, index: i32) {
+        self.restoring.push_back(Restoration::new(index));
+    }
+
+    fn restore(&mut self, cx: &mut Context<'_>) {
+        self.restore_groups(cx);
+    }
+
+    fn handle_written(&mut self, cx: &mut Context<'_>, write: Write<Change>, result: Result<(), ErrorCode>) {
+        match result {
+            Ok(()) => self.handle_committed(cx, write),
+            Err(error) => self.handle_write_error(cx, write, error),
+        }
+    }
+
+    /// Fails the partition's delayed requests with `NOT_COORDINATOR`.
+    fn unload(&mut self, cx: &mut Context<'_>, index: i32, waiters: &[Waiter]) {
+        self.replies.push_written(waiters, Err(ErrorCode::NOT_COORDINATOR));
+        if let Some(mut partition) = self.table.take_partition(index) {
+            self.restoring.retain(|restoration| restoration.index != index);
+            self.verifications.handle_unload(index);
+            for ticket in &partition.marker_tickets {
+                cx.calls.respond(*ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+            self.fail_requests(cx, index, &mut partition, ErrorCode::NOT_COORDINATOR);
+
+            self.table.discard(partition);
+            self.timers.cancel_partition(index);
+        }
+        self.cancel_share_tasks(index);
     }
 }
 

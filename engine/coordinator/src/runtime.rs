@@ -1,7 +1,7 @@
 //! Coordinator runtime: keeps a replicated state machine in step with the partitions of an internal topic.
 //!
-//! The runtime knows neither the record format nor the state. Its owner queues [`ChangeSet`]s and applies the
-//! [`Event`]s that [`Runtime::poll_event`] returns, in order. [`routing`] maps a key to its partition.
+//! The runtime knows neither the record format nor the state. Its owner queues [`ChangeSet`]s and implements
+//! `StateMachine`, through which it gets the resulting events in order. [`routing`] maps a key to its partition.
 //!
 //! Invariants:
 //! - A partition is assigned for one leader epoch, and its state is discarded before its log is truncated.
@@ -10,6 +10,7 @@
 //! - Each queued change is reported exactly once as committed or failed. A partition's changes commit in order.
 //! - Partitions are independent: a lagging follower delays only the writes to its own partition.
 
+mod event_loop;
 mod loading;
 pub mod routing;
 mod writes;
@@ -23,6 +24,8 @@ use corelog_base::types::{Instant, LeaderEpoch};
 use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
+pub use self::event_loop::Coordinator;
+pub(crate) use self::event_loop::StateMachine;
 use self::loading::Loader;
 pub(crate) use self::loading::{Records, Replayed};
 pub use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write, validated};
@@ -31,7 +34,7 @@ use crate::context::Context;
 
 /// An input for the owner's state machine. The integers are partition indexes.
 #[derive(Debug)]
-pub(crate) enum Event<C> {
+enum Event<C> {
     /// This shard became the leader. The partition's state is empty.
     Assigned(i32),
     /// The next records of a loading partition.
@@ -79,18 +82,13 @@ impl<C> Runtime<C> {
         }
     }
 
-    /// Returns the next input for the owner's state machine.
-    pub(crate) fn poll_event(&mut self) -> Option<Event<C>> {
-        self.events.pop_front()
-    }
-
     /// Returns the deadline for [`Self::load`] and [`Self::poll_overdue`].
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         Instant::earliest([self.loader.next_deadline(), self.writes.next_deadline()])
     }
 
     /// Handles the gain or loss of leadership of a log of any topic. Returns whether it may concern this runtime.
-    pub(crate) fn handle_leadership_change(&mut self, cx: &Context<'_>, id: PartitionId) -> bool {
+    fn handle_leadership_change(&mut self, cx: &Context<'_>, id: PartitionId) -> bool {
         let is_relevant = if cx.partitions.exists(id) {
             cx.partitions.replica(id).topic() == self.topic
         } else {
@@ -103,7 +101,7 @@ impl<C> Runtime<C> {
     }
 
     /// Assigns and unassigns partitions to match the replicas' roles. Returns false if nothing can have changed.
-    pub(crate) fn refresh(&mut self, cx: &Context<'_>) -> bool {
+    fn refresh(&mut self, cx: &Context<'_>) -> bool {
         let offset = cx.metadata.image().offset().0;
         if self.metadata_offset == Some(offset) {
             return false;
@@ -146,7 +144,7 @@ impl<C> Runtime<C> {
     }
 
     /// Handles a completed read. Ignores it if its partition was unassigned meanwhile.
-    pub(crate) fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+    fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         self.loader.handle_read(cx, read, result, &mut self.events);
     }
 
@@ -177,7 +175,7 @@ impl<C> Runtime<C> {
     }
 
     /// Completes the writes that the high watermarks have passed.
-    pub(crate) fn poll_committed(&mut self, cx: &Context<'_>) {
+    fn poll_committed(&mut self, cx: &Context<'_>) {
         self.writes.poll_committed(cx, &mut self.events);
     }
 

@@ -19,10 +19,10 @@ use alloc::vec::Vec;
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, RequestId};
+use corelog_base::types::{Instant, Micros, Now, RequestId};
 use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::ReadOwner;
 use corelog_partition::rpc::{AddPartitions, CallId, CallTicket};
-use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::transaction_state::TransactionLogKey;
 
@@ -31,7 +31,7 @@ use self::entry::{Entry, Key, Scope, Shared};
 use self::state::{Operation, Producer, Transaction};
 use crate::context::Context;
 use crate::runtime::routing::{LocateError, Route, route};
-use crate::runtime::{Event, Records, Replayed, Runtime, Write};
+use crate::runtime::{Coordinator, Records, Replayed, Runtime, StateMachine, Waiter, Write};
 
 /// The time after which an uncommitted write fails its operations.
 pub const WRITE_TIMEOUT: Micros = Micros::from_secs(5);
@@ -48,6 +48,9 @@ pub enum Requester {
     Call(CallTicket),
 }
 
+/// A transactional id with the number of its write.
+type EntryWrite = (Arc<str>, u64);
+
 /// The transactional ids that hash to one partition.
 #[derive(Debug, Default)]
 struct Partition {
@@ -58,8 +61,7 @@ struct Partition {
 /// The transaction coordinator of one shard.
 #[derive(Debug)]
 pub struct TransactionCoordinator {
-    /// A change is a transactional id with the number of its write.
-    runtime: Runtime<(Arc<str>, u64)>,
+    runtime: Runtime<EntryWrite>,
     partitions: BTreeMap<i32, Partition>,
     shared: Shared,
     is_requesting_ids: bool,
@@ -232,19 +234,6 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
-    pub fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
-        if self.runtime.handle_leadership_change(cx, id) {
-            self.refresh(cx);
-        }
-    }
-
-    /// Handles a completed read. Ignores reads that the coordinator did not start.
-    pub fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
-        self.runtime.handle_read(cx, read, result);
-        self.handle_events(cx);
-    }
-
     /// Begins shutdown: fails held operations and starts nothing new. The next leader finishes prepared transactions.
     pub fn stop(&mut self, cx: &mut Context<'_>) {
         self.shared.is_stopping = true;
@@ -270,8 +259,7 @@ impl TransactionCoordinator {
     fn poll_partitions(&mut self, cx: &mut Context<'_>) {
         let now = cx.now.monotonic;
         self.runtime.load(cx);
-        self.runtime.poll_committed(cx);
-        self.handle_events(cx);
+        self.apply_committed(cx);
 
         while let Some(write) = self.runtime.poll_overdue(now) {
             let index = write.partition;
@@ -309,8 +297,7 @@ impl TransactionCoordinator {
         }
 
         self.runtime.flush(cx, cx.now.monotonic + WRITE_TIMEOUT);
-        self.runtime.poll_committed(cx);
-        self.handle_events(cx);
+        self.apply_committed(cx);
     }
 
     /// Returns the next outcome for a delayed request.
@@ -350,74 +337,6 @@ impl TransactionCoordinator {
         }
     }
 
-    #[inline]
-    fn refresh(&mut self, cx: &mut Context<'_>) {
-        if self.runtime.refresh(cx) {
-            // Empty partitions finish loading immediately.
-            self.runtime.load(cx);
-            self.handle_events(cx);
-        }
-    }
-
-    fn handle_events(&mut self, cx: &mut Context<'_>) {
-        while let Some(event) = self.runtime.poll_event() {
-            match event {
-                Event::Assigned(index) => drop(self.partitions.insert(index, Partition::default())),
-                Event::Replay(index, records) => self.replay(cx, index, &records),
-                Event::Replayed(index) => self.activate(index),
-                Event::Committed(write) => self.handle_written(cx, write, Ok(())),
-                Event::Failed(write, error) => self.handle_written(cx, write, Err(error)),
-                Event::Unassigned(index, _) => self.unload(cx, index),
-            }
-        }
-    }
-
-    fn handle_written(&mut self, cx: &mut Context<'_>, write: Write<(Arc<str>, u64)>, result: Result<(), ErrorCode>) {
-        for (id, number) in write.changes {
-            self.update(cx, &(write.partition, id), |entry, scope| entry.handle_written(scope, number, result));
-        }
-    }
-
-    fn replay(&mut self, cx: &mut Context<'_>, index: i32, records: &Records) {
-        let entries = &mut self.partitions.get_mut(&index).expect("partition is loading").entries;
-        let malformed = records.replay(|replayed| {
-            let Replayed::Record { key, value, .. } = replayed else { return false };
-            let Ok(TransactionLogKey { transactional_id: id }) = TransactionLogKey::from_bytes(key) else {
-                return false;
-            };
-            // `Some(None)` is a malformed value, and `None` a tombstone.
-            match value.map(Transaction::from_bytes) {
-                Some(None) => return false,
-                Some(state) => entries.entry(id.into()).or_default().committed = state,
-                None => drop(entries.remove(id)),
-            }
-            true
-        });
-
-        if malformed > 0 {
-            let message =
-                format!("skipped {malformed} malformed records or batches in {TRANSACTION_STATE_TOPIC}-{index}");
-            cx.log(LogLevel::Error, message);
-        }
-    }
-
-    /// Starts serving a loaded partition. The immediate timers resume its markers and timeouts.
-    fn activate(&mut self, index: i32) {
-        let partition = self.partitions.get_mut(&index).expect("partition is loading");
-        partition.is_loaded = true;
-        for (id, entry) in &mut partition.entries {
-            entry.set_timer(&mut self.shared, &(index, Arc::clone(id)), Instant::ZERO);
-        }
-    }
-
-    fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
-        for (id, entry) in self.partitions.remove(&index).unwrap_or_default().entries {
-            entry.discard(cx, &mut self.shared, &(index, id));
-        }
-        self.shared.calls.retain(|_, (key, _)| key.0 != index);
-        self.shared.staged.retain(|key| key.0 != index);
-    }
-
     /// Logs a rate-limited warning, since the error that clients see does not reveal the cause.
     fn warn_memory_full(&mut self, cx: &mut Context<'_>) {
         if cx.now.monotonic >= self.next_warning {
@@ -429,5 +348,58 @@ impl TransactionCoordinator {
             );
             cx.log(LogLevel::Warn, message);
         }
+    }
+}
+
+impl StateMachine for TransactionCoordinator {
+    type Change = EntryWrite;
+
+    #[inline]
+    fn runtime(&mut self) -> &mut Runtime<EntryWrite> {
+        &mut self.runtime
+    }
+
+    fn assign(&mut self, index: i32) {
+        self.partitions.insert(index, Partition::default());
+    }
+
+    fn replay(&mut self, _now: Now, index: i32, records: &Records) -> usize {
+        let entries = &mut self.partitions.get_mut(&index).expect("partition is loading").entries;
+        records.replay(|replayed| {
+            let Replayed::Record { key, value, .. } = replayed else { return false };
+            let Ok(TransactionLogKey { transactional_id: id }) = TransactionLogKey::from_bytes(key) else {
+                return false;
+            };
+            // `Some(None)` is a malformed value, and `None` a tombstone.
+            match value.map(Transaction::from_bytes) {
+                Some(None) => return false,
+                Some(state) => entries.entry(id.into()).or_default().committed = state,
+                None => drop(entries.remove(id)),
+            }
+            true
+        })
+    }
+
+    /// Starts serving a loaded partition. The immediate timers resume its markers and timeouts.
+    fn handle_replayed(&mut self, index: i32) {
+        let partition = self.partitions.get_mut(&index).expect("partition is loading");
+        partition.is_loaded = true;
+        for (id, entry) in &mut partition.entries {
+            entry.set_timer(&mut self.shared, &(index, Arc::clone(id)), Instant::ZERO);
+        }
+    }
+
+    fn handle_written(&mut self, cx: &mut Context<'_>, write: Write<EntryWrite>, result: Result<(), ErrorCode>) {
+        for (id, number) in write.changes {
+            self.update(cx, &(write.partition, id), |entry, scope| entry.handle_written(scope, number, result));
+        }
+    }
+
+    fn unload(&mut self, cx: &mut Context<'_>, index: i32, _: &[Waiter]) {
+        for (id, entry) in self.partitions.remove(&index).unwrap_or_default().entries {
+            entry.discard(cx, &mut self.shared, &(index, id));
+        }
+        self.shared.calls.retain(|_, (key, _)| key.0 != index);
+        self.shared.staged.retain(|key| key.0 != index);
     }
 }

@@ -23,6 +23,7 @@ use corelog_base::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId
 use corelog_control::message::ControlMessage;
 use corelog_control::metadata::{Applied, Metadata};
 pub use corelog_coordinator::group::stats::{CommittedOffset, GroupStats};
+use corelog_coordinator::runtime::Coordinator;
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{ProposalId, ProposeError};

@@ -18,24 +18,19 @@ use crate::context::Context;
 use crate::runtime::{Records, Replayed};
 
 /// Applies records to a loading partition. Offsets take effect at once; of a group's other records, only the last
-/// values are kept for [`GroupCoordinator::restore`].
-pub(super) fn replay(table: &mut GroupTable, cx: &mut Context<'_>, index: i32, records: &Records) {
-    let malformed = records.replay(|replayed| match replayed {
+/// values are kept for [`GroupCoordinator::restore_groups`]. Returns the number of malformed records and batches.
+pub(super) fn replay(table: &mut GroupTable, now: Now, index: i32, records: &Records) -> usize {
+    records.replay(|replayed| match replayed {
         Replayed::Record { key, value, producer_id } => {
             let Ok(record) = records::decode(key, value) else { return false };
-            replay_record(table, cx.now, index, record, producer_id);
+            replay_record(table, now, index, record, producer_id);
             true
         }
         Replayed::Marker { producer_id, is_commit } => {
             table.apply_marker(index, producer_id, is_commit);
             true
         }
-    });
-
-    if malformed > 0 {
-        let message = format!("skipped {malformed} malformed records or batches in {OFFSETS_TOPIC}-{index}");
-        cx.log(LogLevel::Error, message);
-    }
+    })
 }
 
 /// `producer_id` is set for a record in a transaction.
@@ -102,7 +97,7 @@ impl Restoration {
 
 impl GroupCoordinator {
     /// Rebuilds a bounded number of replayed groups. A partition is loaded once all of its groups are rebuilt.
-    pub(super) fn restore(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn restore_groups(&mut self, cx: &mut Context<'_>) {
         let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
         while budget > 0 {
             let Some(restoration) = self.restoring.front_mut() else { return };

@@ -21,8 +21,8 @@ use super::state::{AnyGroup, GroupType};
 use super::writer::Held;
 use super::{GroupCoordinator, Reply, settings};
 use crate::context::Context;
-use crate::runtime::Waiter;
 use crate::runtime::routing::{LocateError, Route, route};
+use crate::runtime::{StateMachine, Waiter};
 use crate::transaction::state::Producer;
 
 /// The sender of an OffsetCommit or TxnOffsetCommit request.

@@ -11,25 +11,23 @@
 mod records;
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
-use corelog_base::io::LogLevel;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, Offset};
+use corelog_base::types::{Instant, Micros, Now, Offset};
 use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::ReadOwner;
 use corelog_partition::rpc::{CallOutput, CallTicket};
 use corelog_partition::share_state::{ShareState, StateBatch, StateKey, StateOperation, UNSET};
-use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use self::records::Stored;
 use crate::context::Context;
-use crate::runtime::{ChangeSet, Event, NewRecord, Records, Replayed, Runtime};
+use crate::runtime::{ChangeSet, Coordinator, NewRecord, Records, Replayed, Runtime, StateMachine, Waiter, Write};
 
 /// Operations that may wait for the write of one share partition.
 const QUEUED_MAX: usize = 64;
@@ -151,19 +149,6 @@ impl ShareCoordinator {
         Ok(())
     }
 
-    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
-    pub fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
-        if self.runtime.handle_leadership_change(cx, id) {
-            self.refresh(cx);
-        }
-    }
-
-    /// Handles a completed read. Ignores reads that the coordinator did not start.
-    pub fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
-        self.runtime.handle_read(cx, read, result);
-        self.handle_events(cx);
-    }
-
     /// Schedules the removal of a deleted topic's state.
     pub fn handle_topic_deleted(&mut self) {
         for partition in self.partitions.values_mut() {
@@ -188,8 +173,7 @@ impl ShareCoordinator {
 
     fn poll_partitions(&mut self, cx: &mut Context<'_>) {
         self.runtime.load(cx);
-        self.runtime.poll_committed(cx);
-        self.handle_events(cx);
+        self.apply_committed(cx);
 
         let is_pruning = self.next_pruning.is_some_and(|at| at <= cx.now.monotonic);
         if is_pruning || self.next_pruning.is_none() {
@@ -205,8 +189,7 @@ impl ShareCoordinator {
 
         // Callers have their own timeouts.
         self.runtime.flush(cx, Instant::MAX);
-        self.runtime.poll_committed(cx);
-        self.handle_events(cx);
+        self.apply_committed(cx);
     }
 
     /// Returns the deadline for [`Self::poll`].
@@ -305,50 +288,23 @@ impl ShareCoordinator {
             partition.entries.remove(key);
         }
     }
+}
+
+impl StateMachine for ShareCoordinator {
+    type Change = StateChange;
 
     #[inline]
-    fn refresh(&mut self, cx: &mut Context<'_>) {
-        if self.runtime.refresh(cx) {
-            // Empty partitions finish loading immediately.
-            self.runtime.load(cx);
-            self.handle_events(cx);
-        }
+    fn runtime(&mut self) -> &mut Runtime<StateChange> {
+        &mut self.runtime
     }
 
-    fn handle_events(&mut self, cx: &mut Context<'_>) {
-        while let Some(event) = self.runtime.poll_event() {
-            match event {
-                Event::Assigned(index) => drop(self.partitions.insert(index, Partition::default())),
-                Event::Replay(index, records) => self.replay(cx, index, &records),
-                Event::Replayed(index) => {
-                    let partition = self.partitions.get_mut(&index).expect("partition is loading");
-                    for (key, entry) in &mut partition.entries {
-                        entry.account(key, &mut self.memory);
-                    }
-                    partition.is_loaded = true;
-
-                    // Topics may have been deleted while the partition had no leader.
-                    partition.needs_sweep = true;
-                    self.is_sweeping = true;
-                }
-                Event::Committed(write) => {
-                    for (key, stored) in write.changes {
-                        self.advance(cx, write.partition, &key, Some(Ok(stored)));
-                    }
-                }
-                Event::Failed(write, error) => {
-                    for (key, _) in write.changes {
-                        self.advance(cx, write.partition, &key, Some(Err(error)));
-                    }
-                }
-                Event::Unassigned(index, _) => self.unload(cx, index),
-            }
-        }
+    fn assign(&mut self, index: i32) {
+        self.partitions.insert(index, Partition::default());
     }
 
-    fn replay(&mut self, cx: &mut Context<'_>, index: i32, records: &Records) {
+    fn replay(&mut self, _now: Now, index: i32, records: &Records) -> usize {
         let entries = &mut self.partitions.get_mut(&index).expect("partition is loading").entries;
-        let malformed = records.replay(|replayed| {
+        records.replay(|replayed| {
             let Replayed::Record { key, value, .. } = replayed else { return false };
             let Some((record_type, key)) = records::decode_key(key) else { return false };
             let mut entry = entries.remove(&key).unwrap_or_default();
@@ -357,15 +313,28 @@ impl ShareCoordinator {
                 entries.insert(Arc::new(key), entry);
             }
             is_valid
-        });
+        })
+    }
 
-        if malformed > 0 {
-            let message = format!("skipped {malformed} malformed records or batches in {SHARE_STATE_TOPIC}-{index}");
-            cx.log(LogLevel::Error, message);
+    fn handle_replayed(&mut self, index: i32) {
+        let partition = self.partitions.get_mut(&index).expect("partition is loading");
+        for (key, entry) in &mut partition.entries {
+            entry.account(key, &mut self.memory);
+        }
+        partition.is_loaded = true;
+
+        // Topics may have been deleted while the partition had no leader.
+        partition.needs_sweep = true;
+        self.is_sweeping = true;
+    }
+
+    fn handle_written(&mut self, cx: &mut Context<'_>, write: Write<StateChange>, result: Result<(), ErrorCode>) {
+        for (key, stored) in write.changes {
+            self.advance(cx, write.partition, &key, Some(result.map(|()| stored)));
         }
     }
 
-    fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
+    fn unload(&mut self, cx: &mut Context<'_>, index: i32, _: &[Waiter]) {
         for entry in self.partitions.remove(&index).unwrap_or_default().entries.into_values() {
             self.memory -= entry.memory;
             for task in entry.tasks {

@@ -23,7 +23,7 @@ use crate::group::changes::{Change, ChangeSet};
 use crate::group::offsets::OffsetAndMetadata;
 use crate::group::requests::{Committer, WriteStatus};
 use crate::runtime::routing::LocateError;
-use crate::runtime::{BatchKind, Waiter};
+use crate::runtime::{BatchKind, StateMachine, Waiter};
 use crate::transaction::state::Producer;
 
 /// The error for a failed verification that may succeed later. Clients retry it without a new coordinator lookup.

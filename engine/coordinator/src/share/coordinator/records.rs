@@ -15,7 +15,7 @@ use crate::runtime::NewRecord;
 
 /// The state of a share partition, with its position in the sequence of snapshots.
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
+pub(crate) struct Stored {
     pub(super) state: ShareState,
     pub(super) snapshot_epoch: i32,
     /// Update records since the snapshot.

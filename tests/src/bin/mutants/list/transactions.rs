@@ -59,7 +59,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: "engine/coordinator/src/transaction.rs",
         original: "Some(state) => entries.entry(id.into()).or_default().committed = state,",
         mutated: "Some(Some(state)) if MUTANT && matches!(state.status, state::Status::Prepare { .. }) => {
-                entries.entry(id.into()).or_default().committed = Some(state.completed(cx.now.wall_ms))
+                entries.entry(id.into()).or_default().committed = Some(state.completed(_now.wall_ms))
             }
             Some(state) => entries.entry(id.into()).or_default().committed = state,",
     },
