@@ -2,6 +2,7 @@
 //!
 //! Clients get `COORDINATOR_LOAD_IN_PROGRESS` meanwhile. Malformed records are logged and skipped.
 
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::sync::Arc;
 
@@ -11,14 +12,15 @@ use corelog_base::limits;
 use corelog_base::types::Now;
 
 use super::records::{self, CoordinatorRecord};
+use super::settings;
 use super::state::AnyGroup;
+use super::store::GroupStore;
 use super::table::GroupTable;
-use super::{GroupCoordinator, settings};
 use crate::context::Context;
 use crate::runtime::{Records, Replayed};
 
 /// Applies records to a loading partition. Offsets take effect at once; of a group's other records, only the last
-/// values are kept for [`GroupCoordinator::restore_groups`]. Returns the number of malformed records and batches.
+/// values are kept for [`Restorations::poll`]. Returns the number of malformed records and batches.
 pub(super) fn replay(table: &mut GroupTable, now: Now, index: i32, records: &Records) -> usize {
     records.replay(|replayed| match replayed {
         Replayed::Record { key, value, producer_id } => {
@@ -83,62 +85,73 @@ fn remove_if_deleted(table: &mut GroupTable, index: i32, group: &str) {
 
 /// A replayed partition whose groups are being rebuilt, in the order of their ids.
 #[derive(Debug)]
-pub(super) struct Restoration {
-    pub(super) index: i32,
+struct Restoration {
+    index: i32,
     /// The last group that was rebuilt.
     after: Option<Arc<str>>,
 }
 
-impl Restoration {
-    pub(super) fn new(index: i32) -> Self {
-        Self { index, after: None }
-    }
-}
+/// The replayed partitions that are not loaded yet, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Restorations(VecDeque<Restoration>);
 
-impl GroupCoordinator {
+impl Restorations {
+    pub(super) fn push(&mut self, index: i32) {
+        self.0.push_back(Restoration { index, after: None });
+    }
+
+    pub(super) fn cancel(&mut self, index: i32) {
+        self.0.retain(|restoration| restoration.index != index);
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Rebuilds a bounded number of replayed groups. A partition is loaded once all of its groups are rebuilt.
-    pub(super) fn restore_groups(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, store: &mut GroupStore) {
         let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
         while budget > 0 {
-            let Some(restoration) = self.restoring.front_mut() else { return };
+            let Some(restoration) = self.0.front_mut() else { return };
             let index = restoration.index;
-            let partition = self.table.partitions.get_mut(&index).expect("partition is loading");
+            let partition = store.table.partitions.get_mut(&index).expect("partition is loading");
 
             restoration.after = partition.next_after(restoration.after.as_deref());
             if let Some(name) = restoration.after.clone() {
-                let cost = self.restore_group(cx, index, &name);
+                let cost = restore_group(cx, store, index, &name);
                 budget = budget.saturating_sub(cost);
             } else {
                 partition.is_loaded = true;
-                self.restoring.pop_front();
+                self.0.pop_front();
             }
         }
     }
+}
 
-    /// Rebuilds a group from its last metadata records and starts its members' sessions. Returns the cost in units of
-    /// the budget.
-    fn restore_group(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>) -> usize {
-        let entry = self.table.entry_mut(index, name).expect("found by the caller");
-        let records = core::mem::take(&mut entry.loaded);
+/// Rebuilds a group from its last metadata records and starts its members' sessions. Returns the cost in units of
+/// the budget.
+fn restore_group(cx: &mut Context<'_>, store: &mut GroupStore, index: i32, name: &Arc<str>) -> usize {
+    let entry = store.table.entry_mut(index, name).expect("found by the caller");
+    let records = core::mem::take(&mut entry.loaded);
 
-        let mut malformed = 0;
-        if entry.stored.is_some() {
-            entry.group = entry.restore_group(cx.now, &settings(cx.config), name);
-            // Only an empty group can be deleted, so only its record is needed to undo a deletion.
-            entry.stored.take_if(|stored| !stored.members.is_empty());
-        } else if !records.is_empty() {
-            self.with_group(cx, index, name, |group, gx| {
-                if let Some(restored) = AnyGroup::restore(gx, name, &records, &mut malformed) {
-                    *group = restored;
-                }
-            });
-            remove_if_deleted(&mut self.table, index, name);
-        }
-        if malformed > 0 {
-            cx.log(LogLevel::Error, format!("skipped {malformed} malformed records in {OFFSETS_TOPIC}-{index}"));
-        }
-
-        self.handle_group_change(cx, index, name);
-        1 + records.len() / 4
+    let mut malformed = 0;
+    if entry.stored.is_some() {
+        entry.group = entry.restore_group(cx.now, &settings(cx.config), name);
+        // Only an empty group can be deleted, so only its record is needed to undo a deletion.
+        entry.stored.take_if(|stored| !stored.members.is_empty());
+    } else if !records.is_empty() {
+        store.with_group(cx, index, name, |group, gx| {
+            if let Some(restored) = AnyGroup::restore(gx, name, &records, &mut malformed) {
+                *group = restored;
+            }
+        });
+        remove_if_deleted(&mut store.table, index, name);
     }
+    if malformed > 0 {
+        cx.log(LogLevel::Error, format!("skipped {malformed} malformed records in {OFFSETS_TOPIC}-{index}"));
+    }
+
+    store.handle_group_change(cx, index, name);
+    1 + records.len() / 4
 }

@@ -1,5 +1,6 @@
 //! Coordinator operations for the group API handlers. `index` is the partition returned by [`GroupCoordinator::locate`].
 
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -8,16 +9,19 @@ use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
 use corelog_base::types::RequestId;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
 
 use super::changes::ChangeSet;
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::state::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 use super::state::consumer::{Consumer, ConsumerGroup};
-use super::state::heartbeat_protocol::GroupContext;
 use super::state::heartbeat_protocol::partitions::TopicPartition;
+use super::state::heartbeat_protocol::{GroupContext, Rejection};
 use super::state::share::Share;
+use super::state::share::state_partitions::StatePartitions;
 use super::state::{AnyGroup, GroupType};
+use super::store::Deletion;
 use super::writer::Held;
 use super::{GroupCoordinator, Reply, settings};
 use crate::context::Context;
@@ -79,10 +83,10 @@ impl GroupCoordinator {
             Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
         };
 
-        if self.is_stopping {
+        if self.store.is_stopping {
             return Err(LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE));
         }
-        match self.table.partitions.get(&index) {
+        match self.store.table.partitions.get(&index) {
             Some(partition) if partition.is_loaded => Ok(index),
             Some(_) => Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)),
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
@@ -103,14 +107,14 @@ impl GroupCoordinator {
         params: JoinParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
-        let is_new = self.table.entry(index, group).is_none();
+        let is_new = self.store.table.entry(index, group).is_none();
         if is_new && !params.member_id.is_empty() {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
         self.check_admission(cx, index, group, &params)?;
 
-        let name = self.table.get_or_create_group(cx, index, group)?;
-        let entry = self.table.entry(index, &name).expect("created above");
+        let name = self.store.table.get_or_create_group(cx, index, group)?;
+        let entry = self.store.table.entry(index, &name).expect("created above");
         if let Some(group) = entry.group.heartbeat_group() {
             if let Some(error) = entry.writer.failure() {
                 return Err(error);
@@ -119,26 +123,26 @@ impl GroupCoordinator {
             match group.size() {
                 0 if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
                 0 if !params.member_id.is_empty() => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
-                0 => self.downgrade(cx, index, &name, None),
+                0 => self.store.downgrade(cx, index, &name, None),
                 _ => return self.join_consumer_group(cx, index, &name, &params, waiter),
             }
         }
 
-        let classic = self.table.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
+        let classic = self.store.table.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
         let classic = classic.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
         let mut effects = Vec::new();
         classic.join(cx.now, &settings(cx.config), params, waiter, &mut effects);
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
-        self.apply_effects(cx, index, &name, effects);
+        self.store.apply_effects(cx, index, &name, effects);
 
         if is_new && !is_stored {
             // As in Kafka, a group becomes visible once it is in the log. If this write fails, the next rebalance
             // persists it.
             let mut set = ChangeSet::default();
             if set.created(&name, cx.now.wall_ms).is_ok() {
-                let _ = self.write(cx, index, set, None);
+                let _ = self.store.write(cx, index, set, None);
             }
-            self.remove_if_unused(index, &name);
+            self.store.remove_if_unused(index, &name);
         }
         Ok(())
     }
@@ -152,12 +156,12 @@ impl GroupCoordinator {
         params: &JoinParams<'_>,
     ) -> Result<(), ErrorCode> {
         let sizes = params.protocols.iter().map(|(_, metadata)| metadata.len());
-        if sizes.clone().any(|bytes| bytes > self.runtime.batch_bytes_max(cx, index)) {
+        if sizes.clone().any(|bytes| bytes > self.store.runtime.batch_bytes_max(cx, index)) {
             // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
 
-        let existing = self.table.entry(index, group).map(|entry| &entry.group);
+        let existing = self.store.table.entry(index, group).map(|entry| &entry.group);
         let before = match existing {
             Some(AnyGroup::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
             Some(AnyGroup::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
@@ -166,9 +170,9 @@ impl GroupCoordinator {
             None => 0,
         };
 
-        let has_room_for_group = existing.is_some() || !self.table.usage.is_offset_memory_full(cx);
-        if !has_room_for_group || !self.table.usage.has_memory_for_member(cx, before, sizes.sum()) {
-            self.table.usage.warn_memory_full(cx);
+        let has_room_for_group = existing.is_some() || !self.store.table.usage.is_offset_memory_full(cx);
+        if !has_room_for_group || !self.store.table.usage.has_memory_for_member(cx, before, sizes.sum()) {
+            self.store.table.usage.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         Ok(())
@@ -183,8 +187,8 @@ impl GroupCoordinator {
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         match self.update_group::<Consumer, _>(cx, index, name, None, |group, gx| Ok(group.classic_join(gx, params)))? {
-            Ok(response) => self.hold(cx, index, name, Held::Join(waiter, response)),
-            Err(response) => self.replies.push(Reply::Join(waiter, response)),
+            Ok(response) => self.store.hold(cx, index, name, Held::Join(waiter, response)),
+            Err(response) => self.store.replies.push(Reply::Join(waiter, response)),
         }
         Ok(())
     }
@@ -197,8 +201,9 @@ impl GroupCoordinator {
         name: &Arc<str>,
         change: impl FnOnce(&mut ConsumerGroup, &mut GroupContext<'_>) -> Result<R, ErrorCode>,
     ) -> Result<R, ErrorCode> {
-        let result = self.with_group(cx, index, name, |group, gx| Consumer::of_mut(group).map(|it| change(it, gx)));
-        self.handle_group_change(cx, index, name);
+        let result =
+            self.store.with_group(cx, index, name, |group, gx| Consumer::of_mut(group).map(|it| change(it, gx)));
+        self.store.handle_group_change(cx, index, name);
         result.flatten().unwrap_or(Err(ErrorCode::UNKNOWN_MEMBER_ID))
     }
 
@@ -211,16 +216,16 @@ impl GroupCoordinator {
         params: SyncParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
-        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        let (name, entry) = self.store.table.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let Some(group) = entry.group.classic_mut() else {
             let response = self.update_classic_member(cx, index, &name, |group, gx| group.classic_sync(gx, &params))?;
-            self.hold(cx, index, &name, Held::Sync(waiter, response));
+            self.store.hold(cx, index, &name, Held::Sync(waiter, response));
             return Ok(());
         };
 
         let mut effects = Vec::new();
         group.sync(cx.now, params, waiter, &mut effects);
-        self.apply_effects(cx, index, &name, effects);
+        self.store.apply_effects(cx, index, &name, effects);
         Ok(())
     }
 
@@ -234,7 +239,9 @@ impl GroupCoordinator {
         instance_id: Option<&str>,
         generation: i32,
     ) -> ErrorCode {
-        let Some((name, entry)) = self.table.named_entry(index, group) else { return ErrorCode::UNKNOWN_MEMBER_ID };
+        let Some((name, entry)) = self.store.table.named_entry(index, group) else {
+            return ErrorCode::UNKNOWN_MEMBER_ID;
+        };
         let Some(group) = entry.group.classic_mut() else {
             let result = self.update_classic_member(cx, index, &name, |it, gx| {
                 it.classic_heartbeat(gx, member_id, instance_id, generation)
@@ -243,7 +250,7 @@ impl GroupCoordinator {
         };
 
         let error = group.heartbeat(cx.now, member_id, instance_id, generation);
-        self.set_timer(index, &name);
+        self.store.set_timer(index, &name);
         error
     }
 
@@ -256,7 +263,7 @@ impl GroupCoordinator {
         members: &[LeavingMember<'_>],
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
         let unknown = || Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
-        let Some((name, entry)) = self.table.named_entry(index, group) else { return unknown() };
+        let Some((name, entry)) = self.store.table.named_entry(index, group) else { return unknown() };
         let Some(group) = entry.group.classic_mut() else {
             let result = self.update_classic_member(cx, index, &name, |group, _| Ok(group.classic_leave(members)));
             return result.or_else(|_| unknown());
@@ -264,7 +271,7 @@ impl GroupCoordinator {
 
         let mut effects = Vec::new();
         let result = group.leave(cx.now, members, &mut effects);
-        self.apply_effects(cx, index, &name, effects);
+        self.store.apply_effects(cx, index, &name, effects);
         result
     }
 
@@ -278,14 +285,14 @@ impl GroupCoordinator {
         offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
-        if self.table.entry(index, group).is_none() && committer.generation >= 0 {
+        if self.store.table.entry(index, group).is_none() && committer.generation >= 0 {
             return Err(committer.unknown_group_error);
         }
 
-        let name = self.table.get_or_create_group(cx, index, group)?;
+        let name = self.store.table.get_or_create_group(cx, index, group)?;
         let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
-        self.set_timer(index, &name);
-        self.remove_if_unused(index, &name);
+        self.store.set_timer(index, &name);
+        self.store.remove_if_unused(index, &name);
         result
     }
 
@@ -298,8 +305,8 @@ impl GroupCoordinator {
         offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
-        let is_full = self.table.usage.is_offset_memory_full(cx);
-        let entry = self.table.entry_mut(index, name).expect("created by the caller");
+        let is_full = self.store.table.usage.is_offset_memory_full(cx);
+        let entry = self.store.table.entry_mut(index, name).expect("created by the caller");
         check_committer(&mut entry.group, cx, &committer, &offsets)?;
         if offsets.is_empty() {
             return Ok(WriteStatus::NotNeeded);
@@ -311,7 +318,7 @@ impl GroupCoordinator {
             |(topic, partition, _): &(&str, i32, OffsetAndMetadata)| entry.offsets.get(topic, *partition).is_some();
         if !may_grow && !offsets.iter().all(is_known) {
             if is_full {
-                self.table.usage.warn_memory_full(cx);
+                self.store.table.usage.warn_memory_full(cx);
             }
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
@@ -337,13 +344,13 @@ impl GroupCoordinator {
             }
         }
 
-        self.write(cx, index, set, Some(waiter))?;
+        self.store.write(cx, index, set, Some(waiter))?;
         Ok(WriteStatus::Pending)
     }
 
     /// Validates the member fields of an OffsetFetch request, which classic groups ignore.
     pub fn check_fetch(&self, index: i32, group: &str, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
-        match self.table.entry(index, group).map(|entry| &entry.group) {
+        match self.store.table.entry(index, group).map(|entry| &entry.group) {
             Some(AnyGroup::Consumer(group)) => group.check_fetch(member_id, epoch),
             Some(AnyGroup::Streams(group)) => group.check_fetch(member_id, epoch),
             Some(AnyGroup::Classic(_) | AnyGroup::Share(_)) | None => Ok(()),
@@ -352,12 +359,12 @@ impl GroupCoordinator {
 
     /// Returns a group's durable offsets, if it exists.
     pub fn offsets(&self, index: i32, group: &str) -> Option<&Offsets> {
-        self.table.entry(index, group).map(|entry| &entry.offsets)
+        self.store.table.entry(index, group).map(|entry| &entry.offsets)
     }
 
     /// Registers `waiter` for the partition's pending writes. Returns false if there are none.
     pub fn wait_for_commits(&mut self, index: i32, waiter: Waiter) -> bool {
-        self.runtime.wait_for_all(index, waiter)
+        self.store.runtime.wait_for_all(index, waiter)
     }
 
     /// Handles OffsetDelete, deleting all eligible offsets atomically. Returns an error code per partition, or a
@@ -370,7 +377,7 @@ impl GroupCoordinator {
         partitions: &[(&str, i32)],
         waiter: Waiter,
     ) -> Result<(Vec<ErrorCode>, WriteStatus), ErrorCode> {
-        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        let (name, entry) = self.store.table.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         entry.group.check_offset_delete()?;
 
         let mut set = ChangeSet::default();
@@ -395,11 +402,11 @@ impl GroupCoordinator {
         if set.is_empty() {
             return Ok((errors, WriteStatus::NotNeeded));
         }
-        self.write(cx, index, set, Some(waiter))?;
+        self.store.write(cx, index, set, Some(waiter))?;
         Ok((errors, WriteStatus::Pending))
     }
 
-    /// Deletes an empty group by writing tombstones for it and its offsets.
+    /// Deletes an empty group. On `Ok`, a [`Reply::Written`] follows.
     pub fn delete_group(
         &mut self,
         cx: &mut Context<'_>,
@@ -407,47 +414,49 @@ impl GroupCoordinator {
         group: &str,
         waiter: Waiter,
     ) -> Result<(), ErrorCode> {
-        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
-        entry.group.check_delete()?;
-        if Share::of(&entry.group).is_some_and(|it| !it.protocol.state.topics.is_empty()) {
-            // This function is called again when the state is gone.
-            return self.delete_share_state(cx, index, group, None, waiter).map_err(|rejection| rejection.code);
-        }
-        if entry.is_writing() {
-            // The tombstones must follow the group's records. Clients retry this error.
-            return Err(entry.writer.failure().unwrap_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
-        }
-
-        let mut keys: Vec<(Arc<str>, i32)> =
-            entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
-        keys.extend(entry.offsets.pending_partitions().map(|(topic, partition)| (Arc::clone(topic), partition)));
-        // Uncommitted commits precede the tombstones in the log, so they need tombstones too.
-        if entry.pending > 0 {
-            let pending_keys = self.runtime.pending(index).filter_map(|change| change.offset_of(&name));
-            keys.extend(pending_keys.map(|(topic, partition)| (Arc::clone(topic), partition)));
-        }
-        keys.sort_unstable();
-        keys.dedup();
-
-        let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
-        let mut set = ChangeSet::default();
-        for (topic, partition) in keys {
-            // Split large deletions into several batches. The group's tombstone comes last.
-            if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
-                self.write(cx, index, core::mem::take(&mut set), None)?;
+        match self.store.delete_group(cx, index, group, waiter)? {
+            Deletion::Queued => Ok(()),
+            Deletion::HasShareState => {
+                // The task deletes the group when the state is gone.
+                self.delete_share_state(cx, index, group, None, waiter).map_err(|rejection| rejection.code)
             }
-            set.offset(&name, topic, partition, None).map_err(failed)?;
         }
+    }
 
-        set.removed(&name, &self.table.entry(index, group).expect("checked above").group).map_err(failed)?;
-        self.write(cx, index, set, Some(waiter))?;
-        self.table.entry_mut(index, group).expect("checked above").group.mark_deleted();
-        Ok(())
+    /// Returns the partitions for which a share group has state.
+    pub fn share_state(&self, index: i32, group: &str) -> Option<&StatePartitions> {
+        Some(&Share::of(&self.store.table.entry(index, group)?.group)?.protocol.state)
+    }
+
+    /// Sets start offsets of an empty share group, creating it if needed. Each of `positions` is a topic id, a partition
+    /// and its start offset. On `Ok`, a [`Reply::Written`] follows.
+    pub fn reset_share_offsets(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        positions: Vec<(TopicId, i32, i64)>,
+        waiter: Waiter,
+    ) -> Result<(), Rejection> {
+        self.share_tasks.reset_offsets(cx, &mut self.store, (index, group.into()), positions, waiter)
+    }
+
+    /// Deletes an empty share group's state for `topics`, or else all of it and the group. On `Ok`, a [`Reply::Written`]
+    /// follows.
+    pub fn delete_share_state(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        topics: Option<&BTreeSet<TopicId>>,
+        waiter: Waiter,
+    ) -> Result<(), Rejection> {
+        self.share_tasks.delete_state(cx, &mut self.store, (index, group.into()), topics, waiter)
     }
 
     /// Describes a classic group that durably exists, or says why there is none.
     pub fn describe(&self, index: i32, group: &str) -> Result<GroupSummary<'_>, &'static str> {
-        let entry = self.table.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
+        let entry = self.store.table.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
         let summary = entry.group.classic().ok_or("is not a classic group")?.describe();
         // A group is Empty until its deletion is committed.
         Ok(if entry.group.is_deleted() { GroupSummary { state: GroupState::Empty, ..summary } } else { summary })
@@ -456,14 +465,14 @@ impl GroupCoordinator {
     /// Lists this shard's groups. Fails during loading and shutdown.
     pub fn list(&mut self, cx: &mut Context<'_>) -> Result<Vec<GroupListing>, ErrorCode> {
         self.refresh(cx);
-        if self.is_stopping {
+        if self.store.is_stopping {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        if self.table.is_loading() {
+        if self.store.table.is_loading() {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
 
-        let groups = self.table.partitions.values().flat_map(|partition| partition.groups());
+        let groups = self.store.table.partitions.values().flat_map(|partition| partition.groups());
         let listed = |(name, entry): (&Arc<str>, &GroupEntry)| GroupListing {
             group: Arc::clone(name),
             protocol_type: entry.group.protocol_type().into(),

@@ -1,14 +1,13 @@
 //! The group coordinator's changes to the state of share partitions: initialization, reset and deletion (KIP-932).
 //!
-//! A task stores its intent in the group's [`StatePartitions`], calls the share coordinator for each partition, makes the
+//! A task stores its intent in the group's `StatePartitions`, calls the share coordinator for each partition, makes the
 //! partition's leader drop what it has loaded, and then stores the outcome.
 //!
 //! Invariants:
 //! - A group has at most one task, and a task's waiter gets exactly one result.
 //! - A task that fails can be repeated. The next heartbeat repeats an initialization.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::sync::Arc;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_base::types::{Instant, Micros};
@@ -18,14 +17,12 @@ use corelog_partition::share_state::{StateKey, StateOperation, UNSET};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::membership::Convert;
-use super::state::GroupType;
+use super::Reply;
 use super::state::heartbeat_protocol::Rejection;
 use super::state::heartbeat_protocol::records::RecordKey;
-use super::state::share::state_partitions::StatePartitions;
 use super::state::share::{Share, ShareGroup, ShareKey};
+use super::store::{Convert, Deletion, GroupKey, GroupStore, ShareEvents};
 use super::writer::Held;
-use super::{GroupCoordinator, Reply};
 use crate::context::Context;
 use crate::runtime::Waiter;
 
@@ -35,9 +32,6 @@ const CALLS_MAX: usize = 256;
 const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// A task fails if none of its calls has succeeded for this long.
 const PROGRESS_TIMEOUT: Micros = Micros::from_secs(10);
-
-/// A partition of `__consumer_offsets` and a group id.
-type Key = (i32, Arc<str>);
 
 /// A partition with its new start offset, which is -1 if the group's reset policy decides.
 #[derive(Clone, Copy, Debug)]
@@ -110,38 +104,31 @@ enum TaskProgress {
     Called(TaskKind, Vec<Position>),
 }
 
-/// The running tasks and their calls. The coordinator stores their intents and outcomes.
+/// The running tasks and their calls. Their intents and outcomes are stored in the groups.
 #[derive(Debug, Default)]
 pub(super) struct ShareTasks {
-    tasks: BTreeMap<Key, Task>,
-    calls: BTreeMap<CallId, (Key, Step)>,
-    /// Groups with subscribed partitions that have no state.
-    uninitialized: BTreeSet<Key>,
-    /// The results of the group writes that tasks wait for.
-    written: VecDeque<(Key, Result<(), ErrorCode>)>,
+    tasks: BTreeMap<GroupKey, Task>,
+    calls: BTreeMap<CallId, (GroupKey, Step)>,
     needs_state_topic: bool,
 }
 
 impl ShareTasks {
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        if !self.uninitialized.is_empty() || !self.written.is_empty() || self.needs_state_topic {
+    pub(super) fn next_deadline(&self, events: &ShareEvents) -> Option<Instant> {
+        if !events.uninitialized.is_empty() || !events.written.is_empty() || self.needs_state_topic {
             return Some(Instant::ZERO);
         }
         self.tasks.values().filter_map(|task| task.retry_at).min()
     }
 
-    /// Notes that a group has subscribed partitions without state.
-    pub(super) fn request_initialization(&mut self, index: i32, group: &Arc<str>) {
-        self.uninitialized.insert((index, Arc::clone(group)));
-    }
-
-    /// Queues the result of storing a task's intent or outcome, for the next poll.
-    pub(super) fn handle_written(&mut self, index: i32, group: &Arc<str>, result: Result<(), ErrorCode>) {
-        self.written.push_back(((index, Arc::clone(group)), result));
-    }
-
     /// Adds a task whose intent is being stored.
-    fn begin(&mut self, now: Instant, key: Key, kind: TaskKind, waiter: Option<Waiter>, positions: Vec<Position>) {
+    fn insert(
+        &mut self,
+        now: Instant,
+        key: GroupKey,
+        kind: TaskKind,
+        waiter: Option<Waiter>,
+        positions: Vec<Position>,
+    ) {
         let task = Task {
             kind,
             stage: TaskStage::StoringIntent,
@@ -158,13 +145,13 @@ impl ShareTasks {
     }
 
     /// Returns the groups whose tasks' back-offs are over.
-    fn due_retries(&self, now: Instant) -> Vec<Key> {
+    fn due_retries(&self, now: Instant) -> Vec<GroupKey> {
         let due = self.tasks.iter().filter(|(_, task)| task.retry_at.is_some_and(|at| at <= now));
         due.map(|(key, _)| key.clone()).collect()
     }
 
     /// Queues the step that follows a call. Returns the call's group, unless its task has ended.
-    fn handle_call_result(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode) -> Option<Key> {
+    fn queue_next_step(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode) -> Option<GroupKey> {
         let (key, step) = self.calls.remove(&call)?;
         let task = self.tasks.get_mut(&key).expect("calls are removed with their task");
         task.in_flight -= 1;
@@ -187,7 +174,7 @@ impl ShareTasks {
     }
 
     /// Sends a task's next calls, unless it is backing off.
-    fn send_calls(&mut self, cx: &mut Context<'_>, key: &Key) -> TaskProgress {
+    fn send_calls(&mut self, cx: &mut Context<'_>, key: &GroupKey) -> TaskProgress {
         let task = self.tasks.get_mut(key).expect("task exists");
         let is_retrying = task.retry_at.take_if(|at| *at <= cx.now.monotonic).is_some();
         if is_retrying && task.deadline <= cx.now.monotonic {
@@ -218,7 +205,7 @@ impl ShareTasks {
     }
 
     /// Removes a task. The results of its calls in flight will be ignored.
-    fn remove(&mut self, key: &Key) -> Task {
+    fn remove(&mut self, key: &GroupKey) -> Task {
         let task = self.tasks.remove(key).expect("task exists");
         if task.in_flight > 0 {
             self.calls.retain(|_, (owner, _)| owner != key);
@@ -226,33 +213,12 @@ impl ShareTasks {
         task
     }
 
-    /// Removes all work of a partition, and returns the waiters of its tasks.
-    fn cancel_partition(&mut self, index: i32) -> Vec<Waiter> {
-        self.written.retain(|(key, _)| key.0 != index);
-        self.uninitialized.retain(|key| key.0 != index);
-
-        let keys: Vec<_> = self.tasks.keys().filter(|key| key.0 == index).cloned().collect();
-        let mut waiters = Vec::new();
-        for key in &keys {
-            waiters.extend(self.remove(key).waiter);
-        }
-        waiters
-    }
-}
-
-impl GroupCoordinator {
-    /// Returns the partitions for which a share group has state.
-    pub fn share_state(&self, index: i32, group: &str) -> Option<&StatePartitions> {
-        Some(&Share::of(&self.table.entry(index, group)?.group)?.protocol.state)
-    }
-
-    /// Sets start offsets of an empty share group, creating it if needed. Each of `positions` is a topic id, a partition
-    /// and its start offset. On `Ok`, a [`Reply::Written`] follows.
-    pub fn reset_share_offsets(
+    /// See [`super::GroupCoordinator::reset_share_offsets`].
+    pub(super) fn reset_offsets(
         &mut self,
         cx: &mut Context<'_>,
-        index: i32,
-        group: &str,
+        store: &mut GroupStore,
+        key: GroupKey,
         positions: Vec<(TopicId, i32, i64)>,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
@@ -261,30 +227,28 @@ impl GroupCoordinator {
             partition,
             start_offset,
         });
-        self.begin_share_task(cx, (index, group.into()), TaskKind::Reset, Some(waiter), |_, _| positions.collect())
+        self.begin(cx, store, key, TaskKind::Reset, Some(waiter), |_, _| positions.collect())
     }
 
-    /// Deletes an empty share group's state for `topics`, or else all of it and the group. On `Ok`, a [`Reply::Written`]
-    /// follows.
-    pub fn delete_share_state(
+    /// See [`super::GroupCoordinator::delete_share_state`].
+    pub(super) fn delete_state(
         &mut self,
         cx: &mut Context<'_>,
-        index: i32,
-        group: &str,
+        store: &mut GroupStore,
+        key: GroupKey,
         topics: Option<&BTreeSet<TopicId>>,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
         let kind = if topics.is_some() { TaskKind::DeleteTopics } else { TaskKind::DeleteGroup };
-        self.begin_share_task(cx, (index, group.into()), kind, Some(waiter), |group, image| {
-            stored_partitions(group, image, topics)
-        })
+        self.begin(cx, store, key, kind, Some(waiter), |group, image| stored_partitions(group, image, topics))
     }
 
     /// Stores the intent of a task for the partitions that `select` returns.
-    fn begin_share_task(
+    fn begin(
         &mut self,
         cx: &mut Context<'_>,
-        key: Key,
+        store: &mut GroupStore,
+        key: GroupKey,
         kind: TaskKind,
         waiter: Option<Waiter>,
         select: impl FnOnce(&ShareGroup, &MetadataImage) -> Vec<Position>,
@@ -293,8 +257,8 @@ impl GroupCoordinator {
         let never_convert: Convert<Share> = |_, _, _| None;
         let create = if kind == TaskKind::Reset { Some(never_convert) } else { None };
 
-        let is_busy = self.share_tasks.tasks.contains_key(&key);
-        let positions = self.update_group(cx, key.0, &key.1, create, |group: &mut ShareGroup, gx| {
+        let is_busy = self.tasks.contains_key(&key);
+        let positions = store.update_group(cx, key.0, &key.1, create, |group: &mut ShareGroup, gx| {
             if kind != TaskKind::Initialize && !group.members().is_empty() {
                 return Err(ErrorCode::NON_EMPTY_GROUP.into());
             }
@@ -311,83 +275,103 @@ impl GroupCoordinator {
             Ok(positions)
         })?;
 
-        self.hold(cx, key.0, &key.1, Held::ShareTask);
-        self.share_tasks.begin(cx.now.monotonic, key, kind, waiter, positions);
+        store.hold(cx, key.0, &key.1, Held::ShareTask);
+        self.insert(cx.now.monotonic, key, kind, waiter, positions);
         Ok(())
+    }
+
+    /// Starts initializations, and continues the tasks whose writes or back-offs are over.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, store: &mut GroupStore) {
+        while let Some(key) = store.share_events.uninitialized.pop_first() {
+            // After a failure, the next heartbeat asks again.
+            let _ = self.begin(cx, store, key, TaskKind::Initialize, None, uninitialized);
+        }
+
+        while let Some((key, result)) = store.share_events.written.pop_front() {
+            let Some(task) = self.tasks.get_mut(&key) else { continue };
+            if result.is_ok() && task.stage == TaskStage::StoringIntent {
+                task.stage = TaskStage::Calling;
+                self.advance(cx, store, &key);
+            } else {
+                self.finish(cx, store, &key, result);
+            }
+        }
+
+        for key in self.due_retries(cx.now.monotonic) {
+            self.advance(cx, store, &key);
+        }
     }
 
     /// Returns true if `__share_group_state` must be created, unless it exists.
     #[inline]
-    pub fn poll_state_topic_request(&mut self) -> bool {
-        core::mem::take(&mut self.share_tasks.needs_state_topic)
-    }
-
-    /// Starts initializations, and continues the tasks whose writes or back-offs are over.
-    pub(super) fn poll_share_tasks(&mut self, cx: &mut Context<'_>) {
-        while let Some(key) = self.share_tasks.uninitialized.pop_first() {
-            // After a failure, the next heartbeat asks again.
-            let _ = self.begin_share_task(cx, key, TaskKind::Initialize, None, uninitialized);
-        }
-
-        while let Some((key, result)) = self.share_tasks.written.pop_front() {
-            let Some(task) = self.share_tasks.tasks.get_mut(&key) else { continue };
-            if result.is_ok() && task.stage == TaskStage::StoringIntent {
-                task.stage = TaskStage::Calling;
-                self.advance_share_task(cx, &key);
-            } else {
-                self.finish_share_task(cx, &key, result);
-            }
-        }
-
-        for key in self.share_tasks.due_retries(cx.now.monotonic) {
-            self.advance_share_task(cx, &key);
-        }
+    pub(super) fn poll_state_topic_request(&mut self) -> bool {
+        core::mem::take(&mut self.needs_state_topic)
     }
 
     /// Handles the result of a call to the share coordinator or to the leader of a share partition.
-    pub fn handle_share_state_result(&mut self, cx: &mut Context<'_>, call: CallId, code: ErrorCode) {
-        if let Some(key) = self.share_tasks.handle_call_result(cx, call, code) {
-            self.advance_share_task(cx, &key);
+    pub(super) fn handle_call_result(
+        &mut self,
+        cx: &mut Context<'_>,
+        store: &mut GroupStore,
+        call: CallId,
+        code: ErrorCode,
+    ) {
+        if let Some(key) = self.queue_next_step(cx, call, code) {
+            self.advance(cx, store, &key);
         }
     }
 
     /// Sends a task's next calls or, after the last one, stores its outcome.
-    fn advance_share_task(&mut self, cx: &mut Context<'_>, key: &Key) {
-        match self.share_tasks.send_calls(cx, key) {
+    fn advance(&mut self, cx: &mut Context<'_>, store: &mut GroupStore, key: &GroupKey) {
+        match self.send_calls(cx, key) {
             TaskProgress::Waiting => {}
-            TaskProgress::TimedOut => self.finish_share_task(cx, key, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
+            TaskProgress::TimedOut => self.finish(cx, store, key, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
             TaskProgress::Called(kind, positions) => {
-                let stored = self.update_group(cx, key.0, &key.1, None, |group: &mut ShareGroup, _| {
+                let stored = store.update_group(cx, key.0, &key.1, None, |group: &mut ShareGroup, _| {
                     record_outcome(group, kind, &positions);
                     Ok(())
                 });
                 match stored {
-                    Ok(()) => self.hold(cx, key.0, &key.1, Held::ShareTask),
-                    Err(rejection) => self.finish_share_task(cx, key, Err(rejection.code)),
+                    Ok(()) => store.hold(cx, key.0, &key.1, Held::ShareTask),
+                    Err(rejection) => self.finish(cx, store, key, Err(rejection.code)),
                 }
             }
         }
     }
 
-    fn finish_share_task(&mut self, cx: &mut Context<'_>, key: &Key, result: Result<(), ErrorCode>) {
-        let task = self.share_tasks.remove(key);
+    fn finish(&mut self, cx: &mut Context<'_>, store: &mut GroupStore, key: &GroupKey, result: Result<(), ErrorCode>) {
+        let task = self.remove(key);
         let Some(waiter) = task.waiter else { return };
 
         if task.kind != TaskKind::DeleteGroup || result.is_err() {
-            self.replies.push(Reply::Written(waiter, result));
+            store.replies.push(Reply::Written(waiter, result));
             return;
         }
 
         // The state is gone. The waiter now waits for the group's tombstones.
-        if let Err(error) = self.delete_group(cx, key.0, &key.1, waiter) {
-            self.replies.push(Reply::Written(waiter, Err(error)));
+        let deleted = match store.delete_group(cx, key.0, &key.1, waiter) {
+            Ok(Deletion::Queued) => Ok(()),
+            Ok(Deletion::HasShareState) => {
+                self.delete_state(cx, store, key.clone(), None, waiter).map_err(|rejection| rejection.code)
+            }
+            Err(error) => Err(error),
+        };
+        if deleted.is_err() {
+            store.replies.push(Reply::Written(waiter, deleted));
         }
     }
 
     /// Fails the tasks of a partition that was unloaded. Call this after releasing what its groups hold.
-    pub(super) fn cancel_share_tasks(&mut self, index: i32) {
-        let waiters = self.share_tasks.cancel_partition(index);
-        self.replies.push_written(&waiters, Err(ErrorCode::NOT_COORDINATOR));
+    pub(super) fn cancel_partition(&mut self, store: &mut GroupStore, index: i32) {
+        store.share_events.written.retain(|(key, _)| key.0 != index);
+        store.share_events.uninitialized.retain(|key| key.0 != index);
+
+        let keys: Vec<_> = self.tasks.keys().filter(|key| key.0 == index).cloned().collect();
+        for key in &keys {
+            if let Some(waiter) = self.remove(key).waiter {
+                store.replies.push(Reply::Written(waiter, Err(ErrorCode::NOT_COORDINATOR)));
+            }
+        }
     }
 }
 

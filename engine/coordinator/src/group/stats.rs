@@ -2,8 +2,8 @@
 
 use corelog_base::types::Offset;
 
-use super::GroupCoordinator;
 use super::partition::GroupEntry;
+use super::table::GroupTable;
 
 /// Read-only statistics of one group.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +24,13 @@ pub struct CommittedOffset<'a> {
 }
 
 impl<'a> GroupStats<'a> {
+    /// Returns the groups of all loaded partitions.
+    pub(super) fn all(table: &'a GroupTable) -> impl Iterator<Item = Self> {
+        let loaded = table.partitions.values().filter(|partition| partition.is_loaded);
+        let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);
+        groups.map(|(group, entry)| Self { group, entry })
+    }
+
     /// The group's id.
     pub fn group(&self) -> &'a str {
         self.group
@@ -56,14 +63,5 @@ impl<'a> GroupStats<'a> {
             partition,
             offset: committed.offset,
         })
-    }
-}
-
-impl GroupCoordinator {
-    /// Returns the groups of all loaded partitions.
-    pub fn stats(&self) -> impl Iterator<Item = GroupStats<'_>> {
-        let loaded = self.table.partitions.values().filter(|partition| partition.is_loaded);
-        let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);
-        groups.map(|(group, entry)| GroupStats { group, entry })
     }
 }

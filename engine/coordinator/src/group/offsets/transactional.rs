@@ -133,7 +133,7 @@ impl GroupCoordinator {
     ) -> Result<WriteStatus, ErrorCode> {
         let (topic_id, partition) =
             transaction_partition(cx.metadata.image(), &commit.transactional_id).ok_or(RETRY)?;
-        let is_deposed = self.runtime.log(cx, index).is_some_and(|log| {
+        let is_deposed = self.store.runtime.log(cx, index).is_some_and(|log| {
             is_coordinator_deposed(
                 cx.metadata.image(),
                 (topic_id, partition),
@@ -143,7 +143,7 @@ impl GroupCoordinator {
         });
         // A queued marker is not in the log yet, and may be from such a later coordinator.
         let is_own_marker = |change: &Change| matches!(change, Change::Marker { marker, .. } if marker.producer_id == commit.producer.id);
-        let is_ending = commit.verify_only && self.runtime.pending(index).any(is_own_marker);
+        let is_ending = commit.verify_only && self.store.runtime.pending(index).any(is_own_marker);
         if is_deposed || is_ending || self.verifications.is_full() {
             return Err(RETRY);
         }
@@ -182,7 +182,7 @@ impl GroupCoordinator {
         };
 
         if result != Ok(WriteStatus::Pending) {
-            self.replies.push_written(&[waiter], result.map(drop));
+            self.store.replies.push_written(&[waiter], result.map(drop));
         }
     }
 
@@ -207,31 +207,21 @@ impl GroupCoordinator {
     pub fn write_marker(&mut self, cx: &mut Context<'_>, log: PartitionId, marker: Marker, ticket: CallTicket) {
         self.refresh(cx);
         let index = cx.partitions.replica(log).index();
-        let Some(partition) =
-            self.table.partitions.get_mut(&index).filter(|partition| partition.is_loaded && !self.is_stopping)
+        let Some(partition) = self
+            .store
+            .table
+            .partitions
+            .get_mut(&index)
+            .filter(|partition| partition.is_loaded && !self.store.is_stopping)
         else {
             return cx.calls.respond(ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
         let set = ChangeSet::marker(marker, Change::Marker { marker, ticket });
-        if let Err(error) = self.runtime.write(cx, index, set, None) {
+        if let Err(error) = self.store.runtime.write(cx, index, set, None) {
             return cx.calls.respond(ticket, error);
         }
         partition.marker_tickets.push(ticket);
         self.verifications.handle_marker(index, marker.producer_id);
-    }
-
-    /// Responds to the call of a marker that was committed or failed.
-    pub(in crate::group) fn finish_marker(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: i32,
-        ticket: CallTicket,
-        code: ErrorCode,
-    ) {
-        if let Some(partition) = self.table.partitions.get_mut(&index) {
-            partition.marker_tickets.retain(|pending| *pending != ticket);
-            cx.calls.respond(ticket, code);
-        }
     }
 }
 
