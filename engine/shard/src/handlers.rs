@@ -2,7 +2,8 @@
 //!
 //! A [`Handler`] decodes its request, does the work that needs no waiting, and returns a [`HandlerResult`]. The rest
 //! continues as a [delayed operation](delayed). Connections and response order are the server's responsibility.
-//! A handler that changes metadata waits through [`proposals`], and one that spans shards through [`subrequest`].
+//! A handler that changes metadata waits through [`proposals`], and one that spans shards through [`subrequest`] and
+//! [`gather`].
 //!
 //! # Adding an API
 //!
@@ -17,6 +18,7 @@
 pub(crate) mod access;
 mod client_info;
 pub(crate) mod delayed;
+mod gather;
 pub(crate) mod messages;
 mod proposals;
 mod request;
@@ -136,7 +138,6 @@ use alloc::vec::Vec;
 use access::{Access, access};
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, ShardId};
-use corelog_coordinator::group::requests::GroupListing;
 use corelog_wire::acl::{AclOperation, ResourceType};
 use corelog_wire::api;
 use corelog_wire::api_key::ApiKey;
@@ -145,10 +146,12 @@ use delayed::{
     DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
     delayed_operations,
 };
+use gather::DelayedGather;
 pub(crate) use request::{Attempt, Request, RequestContext, RequestError};
 use response::Frame;
 pub(crate) use response::ReplyTo;
 pub(crate) use services::{Env, Identity, Services};
+use subrequest::{PerPartition, PerShard, ShardResults};
 
 use crate::context::Context;
 
@@ -343,24 +346,28 @@ delayed_operations! {
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     Proposals(proposals::DelayedProposals): [ProposalResult, Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
-    DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
+    DescribeLogDirs(DelayedGather<PerShard<cluster::describe_log_dirs::PartitionsByTopic>>): []
+        gathers cluster::describe_log_dirs::PartitionsByTopic;
     TlsCheck(configs::config_changes::tls_check::DelayedTlsCheck): [TlsChecked];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;
-    DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
+    DescribeGroups(DelayedGather<ShardResults<groups::describe_groups::GroupDescription>>): []
         gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
-    GroupDescribe(groups::group_describe::DelayedGroupDescribe): [] gathers Vec<(usize, groups::group_describe::Described)>;
+    GroupDescribe(DelayedGather<ShardResults<groups::group_describe::Described>>): []
+        gathers Vec<(usize, groups::group_describe::Described)>;
     GroupHeartbeat(groups::group_heartbeat::DelayedGroupHeartbeat): [Expired, GroupWritten];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
-    ListGroups(groups::list_groups::DelayedListGroups): [] gathers Result<Vec<GroupListing>, ErrorCode>;
+    ListGroups(DelayedGather<PerShard<groups::list_groups::Listing>>): []
+        gathers groups::list_groups::Listing;
     OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
     OffsetDelete(groups::offset_delete::DelayedOffsetDelete): [Expired, GroupWritten];
-    OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] gathers Vec<(usize, groups::offset_fetch::GroupOffsets)>;
+    OffsetFetch(DelayedGather<ShardResults<groups::offset_fetch::GroupOffsets>>): []
+        gathers Vec<(usize, groups::offset_fetch::GroupOffsets)>;
     StreamsHeartbeat(groups::streams_group_heartbeat::DelayedStreamsHeartbeat): [Expired, GroupWritten];
     SyncGroup(groups::sync_group::DelayedSyncGroup): [GroupSynced];
     DeleteRecords(records::delete_records::DelayedDeleteRecords): [Expired, Interrupted, NewRecords]
         gathers Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
-    DescribeProducers(records::describe_producers::DelayedDescribeProducers): []
+    DescribeProducers(DelayedGather<PerPartition<records::describe_producers::PartitionProducers>>): []
         gathers Vec<(usize, records::describe_producers::PartitionProducers)>;
     Fetch(records::fetch::DelayedFetch):
         [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
@@ -368,7 +375,7 @@ delayed_operations! {
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
     ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone]
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
-    OffsetForLeaderEpoch(records::offset_for_leader_epoch::DelayedOffsetForLeaderEpoch): []
+    OffsetForLeaderEpoch(DelayedGather<PerPartition<api::offset_for_leader_epoch::EpochEndOffset>>): []
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
@@ -378,9 +385,9 @@ delayed_operations! {
     ShareOffsetChange(share::change_offsets::DelayedShareOffsetChange): [GroupWritten];
     ShareState(share::state::DelayedShareState): [CallReturned];
     AddPartitions(transactions::add_partitions_to_txn::DelayedAddPartitions): [CallCompleted];
-    DescribeTransactions(transactions::describe_transactions::DelayedDescribeTransactions): []
+    DescribeTransactions(DelayedGather<ShardResults<transactions::describe_transactions::Description>>): []
         gathers Vec<(usize, transactions::describe_transactions::Description)>;
-    ListTransactions(transactions::list_transactions::DelayedListTransactions): []
+    ListTransactions(DelayedGather<PerShard<transactions::list_transactions::Listing>>): []
         gathers transactions::list_transactions::Listing;
     TransactionOperation(transactions::operation::DelayedTransactionOperation): [Expired, TransactionChanged];
     WriteTxnMarkers(transactions::write_txn_markers::DelayedWriteTxnMarkers): [CallCompleted];

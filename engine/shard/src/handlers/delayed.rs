@@ -56,6 +56,9 @@ pub(crate) trait Routed<E> {}
 /// An operation that merges results from other shards. Implemented only by the table.
 pub(crate) trait Gather {
     type Results;
+
+    /// Wraps the results of a sub-request for its origin.
+    fn sub_response(results: Self::Results) -> SubResponse;
 }
 
 /// The state of an operation after an event.
@@ -325,6 +328,10 @@ macro_rules! delayed_operations {
                 impl Routed<Gathered<Self>> for $type {}
                 impl Gather for $type {
                     type Results = $results;
+
+                    fn sub_response(results: $results) -> SubResponse {
+                        SubResponse::$name(results)
+                    }
                 }
             )?
         )*

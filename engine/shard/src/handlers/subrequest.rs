@@ -4,6 +4,7 @@
 //! for the owners of the others. In a sub-request it returns its results with their indices in the request.
 
 use alloc::string::{String, ToString};
+use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -14,6 +15,7 @@ use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_partition::PartitionId;
 use corelog_wire::error_code::ErrorCode;
 
+use super::gather::Collector;
 use crate::context::Context;
 
 /// The location of a partition relative to this shard.
@@ -120,17 +122,21 @@ impl<R> ShardResults<R> {
         self.results.len()
     }
 
-    /// Returns the shards that have not responded.
-    pub(crate) fn pending_shards(&self) -> &[ShardId] {
-        &self.pending_shards
-    }
-
     pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
         &mut self.results[entry]
     }
+}
 
-    /// Merges the results of another shard. Returns whether all shards have responded.
-    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
+impl<R> Collector for ShardResults<R> {
+    /// Each result with the index of its entry.
+    type Part = Vec<(usize, R)>;
+    type Whole = Vec<R>;
+
+    fn pending_shards(&self) -> &[ShardId] {
+        &self.pending_shards
+    }
+
+    fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) {
         self.pending_shards.retain(|shard| *shard != from);
         for (entry, result) in results {
             // After a metadata change, a shard may report on an entry that was not routed to it.
@@ -138,11 +144,9 @@ impl<R> ShardResults<R> {
                 self.results[entry] = result;
             }
         }
-        self.pending_shards.is_empty()
     }
 
-    /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
-    pub(crate) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
+    fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
         if !self.is_subrequest {
             return Ok(self.results);
         }
@@ -163,12 +167,15 @@ pub(crate) struct PerPartition<R> {
     /// The name and the entries of each topic.
     topics: Vec<(String, Range<usize>)>,
     partitions: ShardResults<R>,
+    mark_missing: fn(&mut R),
 }
 
 impl<R> PerPartition<R> {
-    /// Creates an empty collection with the given capacities.
-    pub(crate) fn new(is_subrequest: bool, topics: usize, partitions: usize) -> Self {
-        Self { topics: Vec::with_capacity(topics), partitions: ShardResults::new(is_subrequest, partitions) }
+    /// Creates an empty collection with the given capacities. `mark_missing` sets the result of a partition that its
+    /// shard omitted because the topic was deleted.
+    pub(crate) fn new(is_subrequest: bool, topics: usize, partitions: usize, mark_missing: fn(&mut R)) -> Self {
+        let partitions = ShardResults::new(is_subrequest, partitions);
+        Self { topics: Vec::with_capacity(topics), partitions, mark_missing }
     }
 
     /// Appends a partition. `location` is `None` if it does not exist. For a remote one, `result` is a placeholder.
@@ -190,11 +197,6 @@ impl<R> PerPartition<R> {
         self.topics.push((name.to_string(), first..self.len()));
     }
 
-    /// Returns the shards that have not responded.
-    pub(crate) fn pending_shards(&self) -> &[ShardId] {
-        self.partitions.pending_shards()
-    }
-
     pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
         self.partitions.result_mut(entry)
     }
@@ -202,20 +204,27 @@ impl<R> PerPartition<R> {
     pub(crate) fn results_mut(&mut self) -> &mut [R] {
         &mut self.partitions.results
     }
+}
 
-    /// Merges the results of another shard. `mark_missing` sets the result of partitions that it omitted because their
-    /// topic was deleted.
-    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>, mark_missing: impl Fn(&mut R)) {
+impl<R> Collector for PerPartition<R> {
+    /// Each result with the index of its entry.
+    type Part = Vec<(usize, R)>;
+    type Whole = ByTopic<R>;
+
+    fn pending_shards(&self) -> &[ShardId] {
+        self.partitions.pending_shards()
+    }
+
+    fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) {
         for (owner, result) in self.partitions.owners.iter().zip(&mut self.partitions.results) {
             if *owner == Some(from) {
-                mark_missing(result);
+                (self.mark_missing)(result);
             }
         }
         self.partitions.merge(from, results);
     }
 
-    /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
-    pub(crate) fn finish(self) -> Result<ByTopic<R>, Vec<(usize, R)>> {
+    fn finish(self) -> Result<ByTopic<R>, Vec<(usize, R)>> {
         Ok(ByTopic { topics: self.topics, results: self.partitions.finish()? })
     }
 }
@@ -232,4 +241,49 @@ impl<R> ByTopic<R> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &[R])> {
         self.topics.iter().map(|(name, range)| (name.as_str(), &self.results[range.clone()]))
     }
+}
+
+/// One result of every shard, for a request that names no owners.
+#[derive(Debug)]
+pub(crate) struct PerShard<R> {
+    is_subrequest: bool,
+    /// The local result, and then the others in their order of arrival.
+    results: Vec<R>,
+    pending_shards: Vec<ShardId>,
+}
+
+impl<R> PerShard<R> {
+    /// Starts with the result of this shard.
+    pub(crate) fn new(cx: &Context<'_>, is_subrequest: bool, local: R) -> Self {
+        // Only the origin sends sub-requests.
+        let pending_shards = if is_subrequest { Vec::new() } else { cx.topology.others().collect() };
+        Self { is_subrequest, results: vec![local], pending_shards }
+    }
+}
+
+impl<R> Collector for PerShard<R> {
+    type Part = R;
+    type Whole = Vec<R>;
+
+    fn pending_shards(&self) -> &[ShardId] {
+        &self.pending_shards
+    }
+
+    fn merge(&mut self, from: ShardId, result: R) {
+        self.pending_shards.retain(|shard| *shard != from);
+        self.results.push(result);
+    }
+
+    fn finish(mut self) -> Result<Vec<R>, R> {
+        if self.is_subrequest { Err(self.results.swap_remove(0)) } else { Ok(self.results) }
+    }
+}
+
+/// Joins the lists of all shards, or returns the first error among them.
+pub(crate) fn join_lists<T>(lists: Vec<Result<Vec<T>, ErrorCode>>) -> Result<Vec<T>, ErrorCode> {
+    let mut joined = Vec::new();
+    for list in lists {
+        joined.extend(list?);
+    }
+    Ok(joined)
 }

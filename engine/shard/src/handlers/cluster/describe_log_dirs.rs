@@ -8,7 +8,6 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_base::types::ShardId;
 use corelog_partition::Volume;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
@@ -18,25 +17,18 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::gather::Collector;
+use crate::handlers::subrequest::PerShard;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Partition descriptions by log directory number and topic name.
 pub(crate) type PartitionsByTopic = BTreeMap<(u8, String), Vec<DescribeLogDirsPartition>>;
-
-/// A DescribeLogDirs request waiting for sub-responses from other shards.
-#[derive(Debug)]
-pub(crate) struct DelayedDescribeLogDirs {
-    to: ReplyTo,
-    found: PartitionsByTopic,
-    pending_shards: Vec<ShardId>,
-}
 
 deny_with!(DescribeLogDirsResponse);
 
 /// Describes the local partitions and gathers the rest from the other shards.
 pub(crate) fn handle(
-    services: &mut Services,
+    _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -44,19 +36,10 @@ pub(crate) fn handle(
     let entries = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
     request_cx.check_entries(entries)?;
 
-    let found = describe_local(cx, &request);
-    if request_cx.is_subrequest {
-        return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
-    }
-
-    let pending_shards: Vec<ShardId> = cx.topology.others().collect();
-    let pending = DelayedDescribeLogDirs { to: request_cx.to, found, pending_shards: pending_shards.clone() };
-    if pending_shards.is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-
+    let to = request_cx.to;
     let weight = request_cx.body.remaining() * 2;
-    Ok(Wait::new(weight).shards(pending_shards).delay(pending))
+    let shards = PerShard::new(cx, request_cx.is_subrequest, describe_local(cx, &request));
+    Ok(shards.respond_when_done(cx, weight, move |cx, shards| respond(cx, to, shards)))
 }
 
 fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> PartitionsByTopic {
@@ -80,41 +63,33 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
     found
 }
 
-impl DelayedOperation for DelayedDescribeLogDirs {
-    fn on_complete(mut self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        for partitions in self.found.values_mut() {
-            partitions.sort_unstable_by_key(|partition| partition.partition_index);
-        }
-
-        let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
-        for ((log_dir, name), partitions) in &self.found {
-            topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
-        }
-
-        let describe = |(number, log_dir): (usize, _)| {
-            let volume = cx.partitions.volume(number, topics.len());
-            DescribeLogDirsResult {
-                error_code: ErrorCode::NONE,
-                log_dir,
-                topics: (&topics[number]).into(),
-                total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
-                usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
-                is_cordoned: cx.config.is_cordoned(log_dir),
-            }
-        };
-        let results: Vec<_> = cx.config.log_dirs().enumerate().map(describe).collect();
-        self.to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
+fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> HandlerResult {
+    let mut found = PartitionsByTopic::new();
+    for (topic, partitions) in shards.into_iter().flatten() {
+        found.entry(topic).or_default().extend(partitions);
     }
-}
-
-impl TryComplete<Gathered<Self>> for DelayedDescribeLogDirs {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, found): Gathered<Self>) -> Status {
-        self.pending_shards.retain(|shard| *shard != from);
-        for (topic, partitions) in found {
-            self.found.entry(topic).or_default().extend(partitions);
-        }
-        Status::complete_if(self.pending_shards.is_empty())
+    for partitions in found.values_mut() {
+        partitions.sort_unstable_by_key(|partition| partition.partition_index);
     }
+
+    let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
+    for ((log_dir, name), partitions) in &found {
+        topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
+    }
+
+    let describe = |(number, log_dir): (usize, _)| {
+        let volume = cx.partitions.volume(number, topics.len());
+        DescribeLogDirsResult {
+            error_code: ErrorCode::NONE,
+            log_dir,
+            topics: (&topics[number]).into(),
+            total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
+            usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
+            is_cordoned: cx.config.is_cordoned(log_dir),
+        }
+    };
+    let results: Vec<_> = cx.config.log_dirs().enumerate().map(describe).collect();
+    to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
 }
 
 fn bytes(bytes: u64) -> i64 {

@@ -11,6 +11,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::security::audit::Quoted;

@@ -17,22 +17,13 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::authorize;
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
-
-/// A request waiting for sub-responses.
-#[derive(Debug)]
-pub(crate) struct DelayedDescribeGroups {
-    to: ReplyTo,
-    /// The client, if it asked for its authorized operations.
-    session: Option<Session>,
-    groups: ShardResults<GroupDescription>,
-}
 
 #[derive(Debug)]
 pub(crate) struct GroupDescription {
@@ -65,27 +56,20 @@ pub(crate) fn handle(
     request_cx.check_entries(request.groups.len())?;
 
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
-    let mut pending = DelayedDescribeGroups {
-        to: request_cx.to,
-        session: request.include_authorized_operations.then(|| request_cx.session().clone()),
-        groups: ShardResults::new(request_cx.is_subrequest, request.groups.len()),
-    };
+    let mut groups = ShardResults::new(request_cx.is_subrequest, request.groups.len());
     for group in request.groups {
         let found =
             authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
-        pending.groups.push(found, |location| match location {
+        groups.push(found, |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
             Ok(index) => describe(coordinator, index, group, request_cx.to.version, &mut remaining),
         });
     }
 
-    let shards = pending.groups.pending_shards().to_vec();
-    if shards.is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-
-    let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
-    Ok(wait.delay(pending))
+    let session = request.include_authorized_operations.then(|| request_cx.session().clone());
+    let to = request_cx.to;
+    let weight = request_cx.body.remaining() * 2;
+    Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, session.as_ref(), &groups)))
 }
 
 /// Describes a group and charges its estimated size to `remaining`.
@@ -199,22 +183,11 @@ impl Member {
     }
 }
 
-impl DelayedOperation for DelayedDescribeGroups {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        let groups = match self.groups.finish() {
-            Ok(groups) => groups,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeGroups(local)),
-        };
-        let members: Vec<Vec<_>> = groups.iter().map(|it| it.members.iter().map(Member::response).collect()).collect();
-        let described = groups.iter().zip(&members);
-        let operations = |group| Some(cx.authorized_operations(self.session.as_ref()?, Resource::Group(group)));
-        let groups: Vec<_> = described.map(|(it, members)| it.response(members, operations(&it.group))).collect();
-        self.to.respond(&DescribeGroupsResponse { groups: (&groups).into(), ..DescribeGroupsResponse::default() })
-    }
-}
-
-impl TryComplete<Gathered<Self>> for DelayedDescribeGroups {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
-        Status::complete_if(self.groups.merge(from, groups))
-    }
+/// `session` is the client, if it asked for its authorized operations.
+fn respond(cx: &Context<'_>, to: ReplyTo, session: Option<&Session>, groups: &[GroupDescription]) -> HandlerResult {
+    let members: Vec<Vec<_>> = groups.iter().map(|it| it.members.iter().map(Member::response).collect()).collect();
+    let described = groups.iter().zip(&members);
+    let operations = |group| Some(cx.authorized_operations(session?, Resource::Group(group)));
+    let groups: Vec<_> = described.map(|(it, members)| it.response(members, operations(&it.group))).collect();
+    to.respond(&DescribeGroupsResponse { groups: (&groups).into(), ..DescribeGroupsResponse::default() })
 }

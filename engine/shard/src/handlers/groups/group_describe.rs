@@ -31,18 +31,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::authorize;
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
-
-/// A request waiting for sub-responses.
-#[derive(Debug)]
-pub(crate) struct DelayedGroupDescribe {
-    to: ReplyTo,
-    groups: ShardResults<Described>,
-    wants_topology_description: bool,
-}
 
 /// A group id with its description.
 pub(crate) type Described = (String, Result<Description, Rejection>);
@@ -123,12 +115,9 @@ pub(crate) fn handle(
         });
     }
 
-    let shards = groups.pending_shards().to_vec();
-    let pending = DelayedGroupDescribe { to: request_cx.to, groups, wants_topology_description };
-    if shards.is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-    Ok(Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(pending))
+    let to = request_cx.to;
+    let weight = request_cx.body.remaining() * 2;
+    Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, &groups, wants_topology_description)))
 }
 
 /// Describes a group and charges its estimated size to `remaining`.
@@ -231,75 +220,62 @@ fn with_names<'a>(image: &'a MetadataImage, assignment: &'a ByTopic) -> Vec<Topi
     topics.collect()
 }
 
-impl DelayedOperation for DelayedGroupDescribe {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        let groups = match self.groups.finish() {
-            Ok(groups) => groups,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::GroupDescribe(local)),
-        };
-
-        let image = cx.metadata.image();
-        let none = Description::default();
-        if self.to.api == ApiKey::StreamsGroupDescribe {
-            return streams::respond(self.to, image, &groups, self.wants_topology_description);
-        }
-
-        let all = groups.iter().flat_map(|(_, described)| described).flat_map(|it| &it.members);
-        let lists = all.map(|member| MemberLists {
-            member,
-            subscribed: member.profile.details.subscription.name_refs(),
-            assignment: with_names(image, &member.assignment),
-            target: with_names(image, &member.target),
-        });
-        let lists: Vec<_> = lists.collect();
-
-        // The two responses differ only in their members.
-        macro_rules! respond {
-            ($api:ident, $response:ident, |$it:ident, $target:ident| { $($fields:tt)* }) => {{
-                let members = lists.iter().map(|MemberLists { member: $it, subscribed, assignment, target: $target }| $api::Member {
-                    member_id: &$it.id,
-                    rack_id: $it.profile.rack_id.as_deref(),
-                    member_epoch: $it.epoch,
-                    client_id: &$it.profile.client_id,
-                    client_host: &$it.profile.client_host,
-                    subscribed_topic_names: subscribed.into(),
-                    assignment: Assignment { topic_partitions: assignment.into() },
-                    $($fields)*
-                });
-                let members: Vec<_> = members.collect();
-                let mut rest = &members[..];
-                let rows = groups.iter().map(|(group_id, described)| {
-                    let it = described.as_ref().unwrap_or(&none);
-                    let rejection = described.as_ref().err();
-                    $api::DescribedGroup {
-                        error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
-                        error_message: rejection.and_then(|it| it.message.as_deref()),
-                        group_id,
-                        group_state: it.state,
-                        group_epoch: it.epoch,
-                        assignment_epoch: it.assignment_epoch,
-                        assignor_name: it.assignor,
-                        members: rest.split_off(..it.members.len()).unwrap_or_default().into(),
-                        authorized_operations: it.authorized_operations.unwrap_or(AUTHORIZED_OPERATIONS_OMITTED),
-                    }
-                });
-                self.to.respond(&$response { throttle_time_ms: 0, groups: (&rows.collect::<Vec<_>>()).into() })
-            }};
-        }
-        match self.to.api {
-            ApiKey::ShareGroupDescribe => respond!(share, ShareGroupDescribeResponse, |it, _target| {}),
-            _ => respond!(consumer, ConsumerGroupDescribeResponse, |it, target| {
-                instance_id: it.profile.instance_id.as_deref(),
-                subscribed_topic_regex: Some(it.profile.details.subscription.regex.as_deref().unwrap_or_default()),
-                target_assignment: Assignment { topic_partitions: target.into() },
-                member_type: if it.profile.details.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
-            }),
-        }
+fn respond(cx: &Context<'_>, to: ReplyTo, groups: &[Described], wants_topology_description: bool) -> HandlerResult {
+    let image = cx.metadata.image();
+    let none = Description::default();
+    if to.api == ApiKey::StreamsGroupDescribe {
+        return streams::respond(to, image, groups, wants_topology_description);
     }
-}
 
-impl TryComplete<Gathered<Self>> for DelayedGroupDescribe {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
-        Status::complete_if(self.groups.merge(from, groups))
+    let all = groups.iter().flat_map(|(_, described)| described).flat_map(|it| &it.members);
+    let lists = all.map(|member| MemberLists {
+        member,
+        subscribed: member.profile.details.subscription.name_refs(),
+        assignment: with_names(image, &member.assignment),
+        target: with_names(image, &member.target),
+    });
+    let lists: Vec<_> = lists.collect();
+
+    // The two responses differ only in their members.
+    macro_rules! respond {
+        ($api:ident, $response:ident, |$it:ident, $target:ident| { $($fields:tt)* }) => {{
+            let members = lists.iter().map(|MemberLists { member: $it, subscribed, assignment, target: $target }| $api::Member {
+                member_id: &$it.id,
+                rack_id: $it.profile.rack_id.as_deref(),
+                member_epoch: $it.epoch,
+                client_id: &$it.profile.client_id,
+                client_host: &$it.profile.client_host,
+                subscribed_topic_names: subscribed.into(),
+                assignment: Assignment { topic_partitions: assignment.into() },
+                $($fields)*
+            });
+            let members: Vec<_> = members.collect();
+            let mut rest = &members[..];
+            let rows = groups.iter().map(|(group_id, described)| {
+                let it = described.as_ref().unwrap_or(&none);
+                let rejection = described.as_ref().err();
+                $api::DescribedGroup {
+                    error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
+                    error_message: rejection.and_then(|it| it.message.as_deref()),
+                    group_id,
+                    group_state: it.state,
+                    group_epoch: it.epoch,
+                    assignment_epoch: it.assignment_epoch,
+                    assignor_name: it.assignor,
+                    members: rest.split_off(..it.members.len()).unwrap_or_default().into(),
+                    authorized_operations: it.authorized_operations.unwrap_or(AUTHORIZED_OPERATIONS_OMITTED),
+                }
+            });
+            to.respond(&$response { throttle_time_ms: 0, groups: (&rows.collect::<Vec<_>>()).into() })
+        }};
+    }
+    match to.api {
+        ApiKey::ShareGroupDescribe => respond!(share, ShareGroupDescribeResponse, |it, _target| {}),
+        _ => respond!(consumer, ConsumerGroupDescribeResponse, |it, target| {
+            instance_id: it.profile.instance_id.as_deref(),
+            subscribed_topic_regex: Some(it.profile.details.subscription.regex.as_deref().unwrap_or_default()),
+            target_assignment: Assignment { topic_partitions: target.into() },
+            member_type: if it.profile.details.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
+        }),
     }
 }

@@ -22,10 +22,11 @@ use corelog_wire::ids::TopicId;
 
 use super::routing::authorize;
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{
-    Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline,
+    Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, deadline,
 };
 use crate::security::Resource;
 
@@ -37,10 +38,9 @@ const FIRST_WITH_GROUPS: i16 = 8;
 const FIRST_WITH_TOPIC_IDS: i16 = 10;
 const NO_OFFSET: i64 = -1;
 
-/// A request waiting for sub-responses.
-#[derive(Debug)]
-pub(crate) struct DelayedOffsetFetch {
-    to: ReplyTo,
+/// The groups of a request that have been looked up so far.
+struct Lookup {
+    version: i16,
     require_stable: bool,
     groups: ShardResults<GroupOffsets>,
 }
@@ -136,8 +136,8 @@ fn fetch_offsets(
     request_cx.check_entries(single + batched.sum::<usize>())?;
 
     let mut remaining = limits::FETCHED_OFFSETS_BYTES_MAX;
-    let mut pending = DelayedOffsetFetch {
-        to: request_cx.to,
+    let mut lookup = Lookup {
+        version,
         require_stable: request.require_stable,
         groups: ShardResults::new(request_cx.is_subrequest, request.groups.len().max(1)),
     };
@@ -150,7 +150,7 @@ fn fetch_offsets(
             })
         });
         let requested = RequestedGroup { group: request.group_id, member_id: None, epoch: -1 };
-        pending.look_up(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
+        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
     }
 
     for group in request.groups {
@@ -158,21 +158,17 @@ fn fetch_offsets(
             topics.iter().map(|it| RequestedTopic { name: it.name, id: it.topic_id, partitions: it.partition_indexes })
         });
         let requested = RequestedGroup { group: group.group_id, member_id: group.member_id, epoch: group.member_epoch };
-        pending.look_up(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
+        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
     }
 
-    let shards = pending.groups.pending_shards().to_vec();
-    if shards.is_empty() {
-        return Ok(pending.respond());
-    }
-
-    let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
-    Ok(wait.delay(pending))
+    let to = request_cx.to;
+    let weight = request_cx.body.remaining() * 2;
+    Ok(lookup.groups.respond_when_done(cx, weight, move |_, groups| respond(&to, &groups)))
 }
 
-impl DelayedOffsetFetch {
+impl Lookup {
     /// Adds a group's offsets for `topics`, or for all topics if `None`.
-    fn look_up<'a, P>(
+    fn add_group<'a, P>(
         &mut self,
         coordinator: &mut Option<&mut GroupCoordinator>,
         cx: &mut Context<'_>,
@@ -183,8 +179,8 @@ impl DelayedOffsetFetch {
     ) where
         P: IntoIterator<Item = i32>,
     {
-        let by_id = self.to.version >= FIRST_WITH_TOPIC_IDS;
-        let partition_errors_only = self.to.version < FIRST_WITH_ERROR;
+        let by_id = self.version >= FIRST_WITH_TOPIC_IDS;
+        let partition_errors_only = self.version < FIRST_WITH_ERROR;
         let found = authorize(cx, request_cx, group).and_then(|()| match coordinator {
             // During shutdown, return NOT_COORDINATOR, on which Java consumers before 3.9 also rediscover the
             // coordinator.
@@ -235,18 +231,13 @@ impl DelayedOffsetFetch {
             result
         });
     }
+}
 
-    /// Responds to the client, or to the origin shard of a sub-request.
-    pub(crate) fn respond(self) -> HandlerResult {
-        let groups = match self.groups.finish() {
-            Ok(groups) => groups,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::OffsetFetch(local)),
-        };
-        if self.to.version < FIRST_WITH_GROUPS {
-            respond_single_group(&self.to, groups.first().expect("requests before v8 have one group"))
-        } else {
-            respond_batched(&self.to, &groups)
-        }
+fn respond(to: &ReplyTo, groups: &[GroupOffsets]) -> HandlerResult {
+    if to.version < FIRST_WITH_GROUPS {
+        respond_single_group(to, groups.first().expect("requests before v8 have one group"))
+    } else {
+        respond_batched(to, groups)
     }
 }
 
@@ -285,18 +276,6 @@ fn respond_batched(to: &ReplyTo, groups: &[GroupOffsets]) -> HandlerResult {
         })
         .collect();
     to.respond(&OffsetFetchResponse { groups: (&groups).into(), ..OffsetFetchResponse::default() })
-}
-
-impl DelayedOperation for DelayedOffsetFetch {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        self.respond()
-    }
-}
-
-impl TryComplete<Gathered<Self>> for DelayedOffsetFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
-        Status::complete_if(self.groups.merge(from, groups))
-    }
 }
 
 impl DelayedOperation for DelayedStableOffsets {

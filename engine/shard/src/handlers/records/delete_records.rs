@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::handlers::delayed::{
     DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
 };
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
@@ -52,7 +53,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
 
-    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
     let mut watched = Vec::new();
     for topic in request.topics {
         let access = request_cx.authorize(cx, AclOperation::Delete, Resource::Topic(topic.name));
@@ -174,14 +175,16 @@ impl TryComplete<Interrupted> for DelayedDeleteRecords {
     }
 }
 
+fn mark_missing(deletion: &mut Deletion) {
+    if let Deletion::Done(result) = deletion {
+        result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+    }
+}
+
 impl TryComplete<Gathered<Self>> for DelayedDeleteRecords {
     fn try_complete(&mut self, env: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Done(result))).collect();
-        self.partitions.merge(from, results, |missing| {
-            if let Deletion::Done(result) = missing {
-                result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            }
-        });
+        self.partitions.merge(from, results);
         self.poll(&env.cx)
     }
 }

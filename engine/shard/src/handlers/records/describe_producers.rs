@@ -14,9 +14,9 @@ use corelog_wire::api::describe_producers::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, locate_any_replica};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::gather::Collector;
+use crate::handlers::subrequest::{ByTopic, Location, PerPartition, locate_any_replica};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// Sentinel for an absent sequence, epoch or offset.
@@ -29,15 +29,8 @@ pub(crate) struct PartitionProducers {
     outcome: Result<Vec<ProducerState>, ErrorCode>,
 }
 
-/// A request that waits for other shards.
-#[derive(Debug)]
-pub(crate) struct DelayedDescribeProducers {
-    to: ReplyTo,
-    partitions: PerPartition<PartitionProducers>,
-}
-
 pub(crate) fn handle(
-    services: &mut Services,
+    _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -45,7 +38,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
 
-    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
     let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
         let access = match topic_name::validate(topic.name) {
@@ -65,13 +58,9 @@ pub(crate) fn handle(
         partitions.end_topic(topic.name);
     }
 
-    let pending = DelayedDescribeProducers { to: request_cx.to, partitions };
-    if pending.partitions.pending_shards().is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-    let shards = pending.partitions.pending_shards().to_vec();
+    let to = request_cx.to;
     let weight = size_of::<PartitionProducers>() * count;
-    Ok(Wait::new(weight).shards(shards).delay(pending))
+    Ok(partitions.respond_when_done(cx, weight, move |_, results| respond(to, &results)))
 }
 
 fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
@@ -109,28 +98,18 @@ impl PartitionProducers {
     }
 }
 
-impl DelayedOperation for DelayedDescribeProducers {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let results = match self.partitions.finish() {
-            Ok(results) => results,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeProducers(local)),
-        };
-
-        let rows: Vec<(&str, Vec<PartitionResponse<'_>>)> = results
-            .iter()
-            .map(|(name, partitions)| (name, partitions.iter().map(PartitionProducers::response).collect()))
-            .collect();
-        let topics: Vec<_> =
-            rows.iter().map(|(name, partitions)| TopicResponse { name, partitions: partitions.into() }).collect();
-        self.to.respond(&DescribeProducersResponse { topics: (&topics).into(), ..Default::default() })
-    }
+fn mark_missing(result: &mut PartitionProducers) {
+    result.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }
 
-impl TryComplete<Gathered<Self>> for DelayedDescribeProducers {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |missing| missing.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-        Status::complete_if(self.partitions.pending_shards().is_empty())
-    }
+fn respond(to: ReplyTo, results: &ByTopic<PartitionProducers>) -> HandlerResult {
+    let rows: Vec<(&str, Vec<PartitionResponse<'_>>)> = results
+        .iter()
+        .map(|(name, partitions)| (name, partitions.iter().map(PartitionProducers::response).collect()))
+        .collect();
+    let topics: Vec<_> =
+        rows.iter().map(|(name, partitions)| TopicResponse { name, partitions: partitions.into() }).collect();
+    to.respond(&DescribeProducersResponse { topics: (&topics).into(), ..Default::default() })
 }
 
 #[cfg(test)]

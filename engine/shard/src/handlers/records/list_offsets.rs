@@ -18,6 +18,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::records::fetch::READ_COMMITTED;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
@@ -55,7 +56,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
 
-    let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
     let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new() };
     let version = request_cx.to.version;
     let is_read_committed = request.isolation_level == READ_COMMITTED;
@@ -242,9 +243,13 @@ impl TryComplete<LookupDone> for DelayedListOffsets {
     }
 }
 
+fn mark_missing(result: &mut ListOffsetsPartitionResponse) {
+    result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+}
+
 impl TryComplete<Gathered<Self>> for DelayedListOffsets {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |missing| missing.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        self.partitions.merge(from, results);
         Status::complete_if(self.is_complete())
     }
 }

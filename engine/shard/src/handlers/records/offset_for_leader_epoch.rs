@@ -15,20 +15,13 @@ use corelog_wire::api::offset_for_leader_epoch::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::gather::Collector;
+use crate::handlers::subrequest::{ByTopic, Location, PerPartition, locate_partition};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
-/// A request that waits for other shards.
-#[derive(Debug)]
-pub(crate) struct DelayedOffsetForLeaderEpoch {
-    to: ReplyTo,
-    partitions: PerPartition<EpochEndOffset>,
-}
-
 pub(crate) fn handle(
-    services: &mut Services,
+    _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -36,7 +29,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
 
-    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
     let is_broker = request_cx.is_allowed(cx, AclOperation::ClusterAction, Resource::Cluster);
     for topic in request.topics {
         let access = if is_broker {
@@ -51,34 +44,21 @@ pub(crate) fn handle(
         partitions.end_topic(topic.topic);
     }
 
-    let pending = DelayedOffsetForLeaderEpoch { to: request_cx.to, partitions };
-    if pending.partitions.pending_shards().is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-    let shards = pending.partitions.pending_shards().to_vec();
-    let weight = core::mem::size_of::<EpochEndOffset>() * count;
-    Ok(Wait::new(weight).shards(shards).delay(pending))
+    let to = request_cx.to;
+    let weight = size_of::<EpochEndOffset>() * count;
+    Ok(partitions.respond_when_done(cx, weight, move |_, results| respond(to, &results)))
 }
 
-impl DelayedOperation for DelayedOffsetForLeaderEpoch {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let results = match self.partitions.finish() {
-            Ok(results) => results,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::OffsetForLeaderEpoch(local)),
-        };
-        let topics: Vec<_> = results
-            .iter()
-            .map(|(topic, partitions)| OffsetForLeaderTopicResult { topic, partitions: partitions.into() })
-            .collect();
-        self.to.respond(&OffsetForLeaderEpochResponse { topics: (&topics).into(), ..Default::default() })
-    }
+fn mark_missing(result: &mut EpochEndOffset) {
+    result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
 }
 
-impl TryComplete<Gathered<Self>> for DelayedOffsetForLeaderEpoch {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |missing| missing.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        Status::complete_if(self.partitions.pending_shards().is_empty())
-    }
+fn respond(to: ReplyTo, results: &ByTopic<EpochEndOffset>) -> HandlerResult {
+    let topics: Vec<_> = results
+        .iter()
+        .map(|(topic, partitions)| OffsetForLeaderTopicResult { topic, partitions: partitions.into() })
+        .collect();
+    to.respond(&OffsetForLeaderEpochResponse { topics: (&topics).into(), ..Default::default() })
 }
 
 /// Returns the result for one partition, or a placeholder if another shard owns it.

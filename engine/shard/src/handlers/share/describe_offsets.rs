@@ -19,6 +19,7 @@ use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::handlers::delayed::{CallReturned, DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::groups::routing::authorize;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};

@@ -14,21 +14,13 @@ use corelog_wire::api::describe_transactions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// A transactional id with its state.
 pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
-
-/// A request waiting for sub-responses.
-#[derive(Debug)]
-pub(crate) struct DelayedDescribeTransactions {
-    to: ReplyTo,
-    session: Session,
-    ids: ShardResults<Description>,
-}
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -59,56 +51,40 @@ pub(crate) fn handle(
         );
     }
 
-    let shards = ids.pending_shards().to_vec();
-    let operation = DelayedDescribeTransactions { to: request_cx.to, session: request_cx.session().clone(), ids };
-    Ok(if shards.is_empty() {
-        operation.on_complete(services, cx)
-    } else {
-        Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation)
-    })
+    let session = request_cx.session().clone();
+    let to = request_cx.to;
+    let weight = request_cx.body.remaining() * 2;
+    Ok(ids.respond_when_done(cx, weight, move |cx, described| respond(cx, to, &session, &described)))
 }
 
-impl DelayedOperation for DelayedDescribeTransactions {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        let described = match self.ids.finish() {
-            Ok(described) => described,
-            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeTransactions(local)),
-        };
-
-        let mut topics = Vec::with_capacity(described.len());
-        for (_, state) in &described {
-            let mut visible = Vec::new();
-            for (topic, indexes) in state.iter().flat_map(|state| state.partitions.topics()) {
-                if cx.is_allowed(&self.session, AclOperation::Describe, Resource::Topic(topic)) {
-                    visible.push(TopicData { topic, partitions: indexes.into() });
-                }
+fn respond(cx: &Context<'_>, to: ReplyTo, session: &Session, described: &[Description]) -> HandlerResult {
+    let mut topics = Vec::with_capacity(described.len());
+    for (_, state) in described {
+        let mut visible = Vec::new();
+        for (topic, indexes) in state.iter().flat_map(|state| state.partitions.topics()) {
+            if cx.is_allowed(session, AclOperation::Describe, Resource::Topic(topic)) {
+                visible.push(TopicData { topic, partitions: indexes.into() });
             }
-            topics.push(visible);
         }
-
-        let states: Vec<_> = described
-            .iter()
-            .zip(&topics)
-            .map(|((id, state), topics)| match state {
-                Ok(state) => TransactionState {
-                    error_code: ErrorCode::NONE,
-                    transactional_id: id,
-                    transaction_state: state.status.name(),
-                    transaction_timeout_ms: state.timeout_ms,
-                    transaction_start_time_ms: state.start_ms,
-                    producer_id: state.producer.id,
-                    producer_epoch: state.producer.epoch.0,
-                    topics: topics.into(),
-                },
-                Err(error) => TransactionState { error_code: *error, transactional_id: id, ..Default::default() },
-            })
-            .collect();
-        self.to.respond(&DescribeTransactionsResponse { transaction_states: (&states).into(), ..Default::default() })
+        topics.push(visible);
     }
-}
 
-impl TryComplete<Gathered<Self>> for DelayedDescribeTransactions {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, described): Gathered<Self>) -> Status {
-        Status::complete_if(self.ids.merge(from, described))
-    }
+    let states: Vec<_> = described
+        .iter()
+        .zip(&topics)
+        .map(|((id, state), topics)| match state {
+            Ok(state) => TransactionState {
+                error_code: ErrorCode::NONE,
+                transactional_id: id,
+                transaction_state: state.status.name(),
+                transaction_timeout_ms: state.timeout_ms,
+                transaction_start_time_ms: state.start_ms,
+                producer_id: state.producer.id,
+                producer_epoch: state.producer.epoch.0,
+                topics: topics.into(),
+            },
+            Err(error) => TransactionState { error_code: *error, transactional_id: id, ..Default::default() },
+        })
+        .collect();
+    to.respond(&DescribeTransactionsResponse { transaction_states: (&states).into(), ..Default::default() })
 }

@@ -12,8 +12,9 @@ use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransact
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::gather::Collector;
+use crate::handlers::subrequest::{PerShard, join_lists};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// Kafka's states that are never stored.
@@ -27,15 +28,6 @@ pub(crate) struct ListedTransaction {
     id: Arc<str>,
     producer_id: i64,
     status: state::Status,
-}
-
-/// A request waiting for sub-responses.
-#[derive(Debug)]
-pub(crate) struct DelayedListTransactions {
-    to: ReplyTo,
-    unknown_states: Vec<String>,
-    pending_shards: usize,
-    found: Listing,
 }
 
 pub(crate) fn handle(
@@ -65,54 +57,34 @@ pub(crate) fn handle(
         });
         Ok(listed.collect())
     });
-    if request_cx.is_subrequest {
-        return Ok(HandlerResult::SubResponse(SubResponse::ListTransactions(found)));
-    }
 
     let is_known =
         |name: &str| TRANSIENT_STATES.contains(&name) || state::Status::ALL.iter().any(|(_, it)| *it == name);
-    let unknown_states = states.into_iter().filter(|name| !is_known(name)).map(String::from).collect();
-    let shards: Vec<_> = cx.topology.others().collect();
-    let operation = DelayedListTransactions { to: request_cx.to, unknown_states, pending_shards: shards.len(), found };
-    Ok(if shards.is_empty() {
-        operation.on_complete(services, cx)
-    } else {
-        Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation)
-    })
+    let unknown_states: Vec<_> = states.into_iter().filter(|name| !is_known(name)).map(String::from).collect();
+
+    let to = request_cx.to;
+    let weight = request_cx.body.remaining() * 2;
+    let listings = PerShard::new(cx, request_cx.is_subrequest, found);
+    Ok(listings.respond_when_done(cx, weight, move |_, listings| respond(to, &unknown_states, &join_lists(listings))))
 }
 
-impl DelayedOperation for DelayedListTransactions {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let states: Vec<_> = self
-            .found
-            .iter()
-            .flatten()
-            .map(|ListedTransaction { id, producer_id, status }| TransactionState {
-                transactional_id: id,
-                producer_id: *producer_id,
-                transaction_state: status.name(),
-            })
-            .collect();
-        let unknown: Vec<&str> = self.unknown_states.iter().map(String::as_str).collect();
-        self.to.respond(&ListTransactionsResponse {
-            error_code: *self.found.as_ref().err().unwrap_or(&ErrorCode::NONE),
-            unknown_state_filters: (&unknown).into(),
-            transaction_states: (&states).into(),
-            ..Default::default()
+fn respond(to: ReplyTo, unknown_states: &[String], found: &Listing) -> HandlerResult {
+    let states: Vec<_> = found
+        .iter()
+        .flatten()
+        .map(|ListedTransaction { id, producer_id, status }| TransactionState {
+            transactional_id: id,
+            producer_id: *producer_id,
+            transaction_state: status.name(),
         })
-    }
-}
-
-impl TryComplete<Gathered<Self>> for DelayedListTransactions {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(_, found): Gathered<Self>) -> Status {
-        match (&mut self.found, found) {
-            (Ok(listed), Ok(more)) => listed.extend(more),
-            (found @ Ok(_), Err(error)) => *found = Err(error),
-            (Err(_), _) => {}
-        }
-        self.pending_shards -= 1;
-        Status::complete_if(self.pending_shards == 0)
-    }
+        .collect();
+    let unknown: Vec<&str> = unknown_states.iter().map(String::as_str).collect();
+    to.respond(&ListTransactionsResponse {
+        error_code: *found.as_ref().err().unwrap_or(&ErrorCode::NONE),
+        unknown_state_filters: (&unknown).into(),
+        transaction_states: (&states).into(),
+        ..Default::default()
+    })
 }
 
 #[cfg(test)]
