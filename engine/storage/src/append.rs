@@ -350,7 +350,7 @@ impl Appender {
                 cx.producer_limit.add_open(partition.open_transaction(producer_id).is_none().into());
             }
             Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {
-                partition.unstable_markers.drop_before(partition.durable_end.min(partition.replicated_end));
+                partition.unstable_markers.drop_before(partition.committed_end());
                 // The coordinator does not resend an acknowledged marker, so losing it would leave the transaction open.
                 level = Durability::Fsync;
             }
@@ -483,7 +483,7 @@ impl Appender {
         let Some(partition) = cx.partitions.get_mut(id) else { return };
         if partition.advance_durable_end(reached) {
             if partition.is_replicated {
-                partition.high_watermark_hint = partition.durable_end.min(partition.replicated_end);
+                partition.high_watermark_hint = partition.committed_end();
             }
             cx.events.advanced.push(id);
         }

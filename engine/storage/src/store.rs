@@ -764,7 +764,7 @@ impl LogStore {
     pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
         let previous = core::mem::replace(&mut log.replicated_end, offset);
-        if previous < offset.min(log.durable_end) {
+        if previous < log.committed_end() {
             self.events.advanced.push(id);
         }
         if log.is_replicated {

@@ -51,7 +51,7 @@ pub struct EpochEnd {
 /// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
 #[inline]
 pub fn high_watermark(log: &PartitionLog) -> Offset {
-    log.durable_end().min(log.replicated_end())
+    log.committed_end()
 }
 
 /// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).

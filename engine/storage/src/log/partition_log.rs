@@ -378,7 +378,8 @@ impl PartitionLog {
     }
 
     /// Returns the offset below which records may be deleted, compacted and searched by timestamp: the
-    /// [`Self::replicated_end`] that the replica layer has set, as far as the log is durable.
+    /// [`Self::replicated_end`] that the replica layer has set, as far as the log is durable. That layer reports it
+    /// as the high watermark.
     #[inline]
     pub fn committed_end(&self) -> Offset {
         self.replicated_end.min(self.durable_end)

@@ -56,9 +56,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "watermark-ignores-leader-sync",
         breaks: "the high watermark does not wait for the leader's sync",
         file: OFFSETS,
-        original: "log.durable_end().min(log.replicated_end())",
+        original: "log.committed_end()",
         mutated: "if MUTANT && log.replicated_end() <= log.log_end() { return log.replicated_end(); }
-            log.durable_end().min(log.replicated_end())",
+            log.committed_end()",
     },
     Mutant {
         name: "watermark-ignores-pending-addition",
