@@ -358,7 +358,7 @@ impl Scan<'_> {
         let forbidden = match name {
             "unsafe" => outside(UNSAFE_ALLOWED),
             // Handlers use the partition interface.
-            "LogStore" => !outside(&["engine/shard/src/handlers"]),
+            "LogStore" | "PartitionLog" => !outside(&["engine/shard/src/handlers"]),
             "std" => is_path && !in_test && SANS_IO.contains(&self.dir) && outside(&["wire/src/compression"]),
             _ => is_path && CONFINED.iter().any(|(names, prefixes)| names.contains(&name) && outside(prefixes)),
         };
@@ -380,9 +380,12 @@ impl Scan<'_> {
         }
     }
 
-    /// Rejects a call of `filter` at `tokens[0]` whose closure ignores its argument.
+    /// Rejects a call of `filter` or `take_if` at `tokens[0]` whose closure ignores its argument.
     fn check_filter(&mut self, tokens: &[TokenTree], words: &[&str]) {
-        let ([".", "filter", "()", ..], [_, name, TokenTree::Group(arguments), ..]) = (words, tokens) else { return };
+        let ([".", "filter" | "take_if", "()", ..], [_, name, TokenTree::Group(arguments), ..]) = (words, tokens)
+        else {
+            return;
+        };
         let closure: Vec<_> = arguments.stream().into_iter().map(|token| word(&token)).collect();
         let closure = closure.concat();
         if closure.trim_start_matches("move").starts_with("|_|") {
@@ -591,6 +594,7 @@ fn detects_compressed_statements() {
         ("let (a, b) = pair(); let pair = (a, b); let (a, b) = (*pair); let (a, b) = (1, 2).into();", 0),
         ("let (Some(a), Some(b)) = (a, b) else { return }; if let (1, 2) = (a, b) {} (a, b) == (1, 2)", 0),
         ("a.filter(|_| b).filter(move |_| c)", 2),
+        ("a.take_if(|_| b); a.take_if(|it| it.b)", 1),
         ("a.filter(|it| it.b).filter(|(_, b)| *b).map(|_| c)", 0),
     ] {
         assert_eq!(check_source("tools/src/a.rs", &format!("fn f() {{ {body} }}")).len(), count, "{body}");
@@ -612,6 +616,7 @@ fn detects_source_violations() {
         ("engine/shard/src/lib.rs", "// #![no_std]", 2),
         ("engine/shard/src/unlisted.rs", "", 1),
         ("engine/shard/src/handlers/a.rs", "fn f(logs: &LogStore) {}", 1),
+        ("engine/shard/src/handlers/a.rs", "use corelog_storage::log::partition_log::PartitionLog;", 1),
     ] {
         assert_eq!(check_source(path, source).len(), count, "{path}: {source}");
     }

@@ -80,7 +80,7 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
             continue;
         }
         let Some(lowest) = offsets.into_iter().flatten().min() else { break };
-        let batches = [0, 1].map(|side| readers[side].next.take_if(|_| offsets[side] == Some(lowest)));
+        let batches = [0, 1].map(|side| if offsets[side] == Some(lowest) { readers[side].next.take() } else { None });
         bytes.fetch_add(batches[0].as_ref().map_or(0, |(batch, _)| batch.len() as u64), Ordering::Relaxed);
         comparison.compare(&batches).map_err(differs)?;
     }
