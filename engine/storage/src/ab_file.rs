@@ -86,7 +86,7 @@ pub struct Slot {
     pub generation: u64,
     /// First journal file to replay on top of this slot.
     pub first_ordinal: u64,
-    /// The incarnation that wrote it.
+    /// The run of the broker that wrote it. Each start increments this number in the superblock.
     pub incarnation: u64,
     /// Serialized checkpoint or snapshot.
     pub content: Bytes,

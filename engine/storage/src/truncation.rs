@@ -270,6 +270,8 @@ impl Truncations {
             partition: log.index,
             leader_epoch: log.leader_epoch,
             base_offset: state.flushed_offset,
+            // The entry has no batch, so the format uses this field for the replica's identity. Recovery reads the copy
+            // in the payload.
             last_offset: Offset(state.assigned_at as i64),
             segment_base_offset: state.flushed_segment,
             payload_crc: crc32c::crc32c(&payload),
@@ -295,33 +297,26 @@ impl Truncations {
             cx.io.close(opened);
         }
 
-        // Without an outcome, the job continues with the next poll.
-        let mut outcome = None;
-        match (job.stage, result, cx.partitions.get(job.id).zip(job.prefix.as_mut())) {
-            (_, Err(error), _) if is_transient(&error) => {
-                cx.io.log(LogLevel::Error, format!("{error}; retrying the truncation"));
-                self.retry_at = Some(now.monotonic + RETRY_DELAY);
-            }
-            (TruncationStage::Journaled(_), Err(error), _) => return Err(StorageError::Io(error)),
-            (TruncationStage::Journaled(_), Ok(_), _) => outcome = Some(Ok(())),
-            (_, _, None) => outcome = Some(Err(TruncateError::Cancelled)),
-            (TruncationStage::LoadingAborted, result, Some((log, prefix))) => {
-                outcome = prefix.load_aborted(log, &result.unwrap_or_default().concat()).err().map(Err);
-                job.stage = TruncationStage::LoadingIndex;
-            }
-            (TruncationStage::LoadingIndex, result, Some((_, prefix))) => {
-                prefix.load_index(&result.unwrap_or_default());
-                job.stage = TruncationStage::Ready;
-            }
-            (_, result, Some((log, prefix))) => {
-                let data = result.unwrap_or_default().pop().unwrap_or_default();
-                outcome = prefix.handle_read(log, &data, cx.io.block).err().map(Err);
-            }
+        if let Err(error) = &result
+            && is_transient(error)
+        {
+            cx.io.log(LogLevel::Error, format!("{error}; retrying the truncation"));
+            self.retry_at = Some(now.monotonic + RETRY_DELAY);
+            self.waiting.push(job);
+            return Ok(());
         }
 
-        match outcome {
-            Some(outcome) => self.finish(job, outcome, cx),
-            None => self.waiting.push(job),
+        if let TruncationStage::Journaled(_) = job.stage {
+            // The change is in the journal and cannot be abandoned. After an error, recovery completes it.
+            result.map_err(StorageError::Io)?;
+            self.finish(job, Ok(()), cx);
+            return Ok(());
+        }
+
+        match job.handle_read(result, cx) {
+            // The job continues with the next poll.
+            Ok(()) => self.waiting.push(job),
+            Err(error) => self.finish(job, Err(error), cx),
         }
         Ok(())
     }
@@ -392,6 +387,36 @@ impl TruncationJob {
         }
         cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
         Progress::Next(TruncationStage::Sealing(segment))
+    }
+
+    /// Adds the result of a read to the prefix. A failed read counts as an empty file, with the effect given below.
+    fn handle_read(&mut self, result: IoResult, cx: &TruncationContext<'_>) -> Result<(), TruncateError> {
+        let (Some(log), Some(prefix)) = (cx.partitions.get(self.id), &mut self.prefix) else {
+            return Err(TruncateError::Cancelled);
+        };
+        let mut data = result.unwrap_or_default();
+
+        match self.stage {
+            TruncationStage::Scanning => {
+                // Without a producer snapshot, the scan starts a segment earlier. Without batches, the log is unreadable.
+                prefix.handle_read(log, &data.pop().unwrap_or_default(), cx.io.block)?;
+            }
+            TruncationStage::LoadingAborted => {
+                // The segment is known to have aborted transactions, so without them the log is unreadable.
+                prefix.load_aborted(log, &data.concat())?;
+                self.stage = TruncationStage::LoadingIndex;
+            }
+            TruncationStage::LoadingIndex => {
+                // Missing index entries only make reads scan more of the segment.
+                prefix.load_index(&data);
+                self.stage = TruncationStage::Ready;
+            }
+            TruncationStage::Draining
+            | TruncationStage::Sealing(_)
+            | TruncationStage::Ready
+            | TruncationStage::Journaled(_) => unreachable!("these stages read nothing"),
+        }
+        Ok(())
     }
 
     /// Returns the kind of the job's journal entry, and the state of `log` after the change.

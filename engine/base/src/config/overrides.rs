@@ -37,8 +37,12 @@ impl TopicConfig {
         let mut config = self.clone();
         let mut ignored = Vec::new();
         for (name, text) in overrides {
+            // Only the broker's minimum segment size can reject a stored value. The compaction lags are not compared,
+            // because dropping one could let compaction remove records earlier than the topic's owner allowed.
+            let is_checked = |key: &str| key == "segment.bytes" && name == "segment.bytes";
+
             let mut changed = config.clone();
-            match changed.set(name, text).and_then(|()| changed.check(|key| key == name && key == "segment.bytes")) {
+            match changed.set(name, text).and_then(|()| changed.check(is_checked)) {
                 Ok(()) => config = changed,
                 Err(error) => ignored.push(error),
             }
@@ -73,6 +77,8 @@ impl GroupConfig {
                 let (min, max) = bounds(broker, name);
                 *number = (*number).max(min.unwrap_or(i64::MIN)).min(max.unwrap_or(i64::MAX));
             }
+
+            // `check_group` has reported any error to the client that set the value. Here, the default stays in effect.
             let _ = config.set(row, &value);
         }
         config

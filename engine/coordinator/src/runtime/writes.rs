@@ -16,6 +16,9 @@ use corelog_wire::record_batch::{self, BatchBuilder, NO_SEQUENCE, RecordBatch, V
 use super::Event;
 use crate::context::Context;
 
+/// The queued bytes at which background work pauses. The rest of the queue is left for requests, which fail if it is full.
+const BACKGROUND_BYTES_MAX: usize = limits::UNWRITTEN_GROUP_BYTES_MAX / 4;
+
 /// An encoded record. A missing value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewRecord {
@@ -328,6 +331,8 @@ impl<C> WriteQueue<C> {
         appended.chain(unwritten).flat_map(|write| &write.changes)
     }
 
+    /// Makes `waiter` wait for all pending writes of a partition. Returns false, and never reports it, if there are none.
+    #[must_use]
     pub(super) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
         // Batches commit in order, so it is enough to wait for the newest.
         if let Some(batch) = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut) {
@@ -340,8 +345,9 @@ impl<C> WriteQueue<C> {
         true
     }
 
+    /// Returns whether background work must pause.
     pub(super) fn is_busy(&self) -> bool {
-        self.unwritten_bytes >= limits::UNWRITTEN_GROUP_BYTES_MAX / 4
+        self.unwritten_bytes >= BACKGROUND_BYTES_MAX
     }
 }
 

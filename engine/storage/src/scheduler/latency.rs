@@ -9,7 +9,8 @@ use corelog_base::types::{Instant, Micros};
 
 use crate::JournalWatermarks;
 
-/// A device is busy for one to two times this long after a commit.
+/// A device counts as busy for at least this long after a commit. A shard reports its commits only once per such period, so
+/// each report covers two periods.
 pub(super) const BUSY_TIME: Micros = Micros::from_millis(20);
 /// The minimum latency covers one to two windows of this length.
 const WINDOW: Micros = Micros::from_secs(10);
@@ -42,9 +43,12 @@ impl Device {
         self.shards
     }
 
+    /// Adds the time from `from` to `to` to the total delay. The commits of several shards overlap, so the part that is
+    /// already counted is left out.
     fn record_delay(&self, from: Instant, to: Instant) {
         let counted_until = self.delayed_until.fetch_max(to.0, Relaxed);
-        self.delay.fetch_add(to.0.saturating_sub(from.0.max(counted_until)), Relaxed);
+        let uncounted_from = from.0.max(counted_until);
+        self.delay.fetch_add(to.0.saturating_sub(uncounted_from), Relaxed);
     }
 }
 
@@ -84,8 +88,10 @@ pub(crate) struct CommitLatency {
     device: Arc<Device>,
     in_flight: VecDeque<Submission>,
     submitted: u64,
-    /// For commits without and with a sync.
-    minimum: [RecentMinimum; 2],
+    /// The latency of commits with a sync, in microseconds.
+    synced_minimum: RecentMinimum,
+    /// The latency of commits without one, which can be much lower.
+    unsynced_minimum: RecentMinimum,
     /// Earliest next update of [`Device::busy_until`]. One per commit would contend for its cache line.
     publish_at: Instant,
     /// A commit took no time. Such a clock cannot pace I/O, and in a test it may never advance.
@@ -101,7 +107,8 @@ impl CommitLatency {
             device,
             in_flight: VecDeque::new(),
             submitted: sequence,
-            minimum: [RecentMinimum::EMPTY; 2],
+            synced_minimum: RecentMinimum::EMPTY,
+            unsynced_minimum: RecentMinimum::EMPTY,
             publish_at: Instant::ZERO,
             is_clock_coarse: false,
             stalled: Micros::ZERO,
@@ -137,7 +144,8 @@ impl CommitLatency {
             self.device.busy_until.fetch_max((self.publish_at + BUSY_TIME).0, Relaxed);
         }
 
-        let minimum = self.minimum[usize::from(is_synced)].update(now, now.0 - commit.at.0);
+        let recent = if is_synced { &mut self.synced_minimum } else { &mut self.unsynced_minimum };
+        let minimum = recent.update(now, now.0 - commit.at.0);
         let transferred_at = commit.at + Micros(commit.unwritten_bytes / BYTES_PER_MICROSECOND);
         let delayed_from = transferred_at + Micros(2 * minimum) + DELAY_MARGIN;
         if now <= delayed_from {

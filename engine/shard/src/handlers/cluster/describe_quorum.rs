@@ -43,8 +43,12 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    let Some(log) = cx.metadata.log() else { return Ok(ask_controller(cx, to)) };
+    let Some(log) = cx.metadata.log() else {
+        // In a cluster, the metadata log belongs to the control plane and not to a shard.
+        return Ok(ask_controller(cx, to));
+    };
 
+    // A standalone node is the leader and the only voter.
     let image = log.image();
     let node = cx.config.node_id;
 

@@ -75,22 +75,10 @@ impl ConsumerGroup {
         let mut protocols = first.profile.details.classic.as_ref()?.protocols.iter().map(|(name, _)| name);
         let protocol = protocols.find(|name| self.protocol.is_common_protocol(name))?;
 
-        let stored = |(id, Member { profile, current, .. }): (&MemberId, &Member<Consumer>)| {
-            let classic = profile.details.classic.as_ref()?;
-            let (_, subscription) = classic.protocols.iter().find(|(name, _)| name == protocol)?;
-            // The member may still be using the partitions that it is asked to revoke.
-            let claimed = sorted(current.assigned.iter().chain(&current.revoking).copied());
-            Some(StoredMember {
-                member_id: Arc::clone(id),
-                instance_id: profile.instance_id.clone(),
-                client_id: Arc::clone(&profile.client_id),
-                client_host: Arc::clone(&profile.client_host),
-                rebalance_timeout_ms: profile.rebalance_timeout_ms,
-                session_timeout_ms: classic.session_timeout_ms,
-                subscription: subscription.clone(),
-                assignment: classic.encode_assignment(cx.metadata.image(), &claimed),
-            })
-        };
+        let mut members = Vec::with_capacity(size);
+        for (id, member) in self.members() {
+            members.push(to_classic_member(cx.metadata.image(), id, member, protocol)?);
+        }
 
         Some(StoredGroup {
             protocol_type: Some(PROTOCOL_TYPE.into()),
@@ -98,9 +86,34 @@ impl ConsumerGroup {
             protocol_name: Some(Arc::clone(protocol)),
             leader: Some(Arc::clone(leader)),
             current_state_timestamp_ms: Some(cx.now.wall_ms),
-            members: self.members().iter().map(stored).collect::<Option<_>>()?,
+            members,
         })
     }
+}
+
+/// Converts a member to one of a classic group that uses `protocol`. Returns `None` if it does not support that.
+fn to_classic_member(
+    image: &MetadataImage,
+    id: &MemberId,
+    member: &Member<Consumer>,
+    protocol: &str,
+) -> Option<StoredMember> {
+    let Member { profile, current, .. } = member;
+    let classic = profile.details.classic.as_ref()?;
+    let (_, subscription) = classic.protocols.iter().find(|(name, _)| **name == *protocol)?;
+
+    // The member may still be using the partitions that it is asked to revoke.
+    let claimed = sorted(current.assigned.iter().chain(&current.revoking).copied());
+    Some(StoredMember {
+        member_id: Arc::clone(id),
+        instance_id: profile.instance_id.clone(),
+        client_id: Arc::clone(&profile.client_id),
+        client_host: Arc::clone(&profile.client_host),
+        rebalance_timeout_ms: profile.rebalance_timeout_ms,
+        session_timeout_ms: classic.session_timeout_ms,
+        subscription: subscription.clone(),
+        assignment: classic.encode_assignment(image, &claimed),
+    })
 }
 
 /// Converts a member of a classic group in generation `epoch`. The error is the reason why that is not possible.

@@ -152,7 +152,8 @@ fn append_batch(
             return result.with_error_message(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message);
         };
         if let Err((code, message)) = verification::check(cx, params.version, verdicts, target.id, validated) {
-            // The sequence may be out of order only because the batch before it was refused.
+            // The gap in the sequence may be an earlier batch that this broker refused with a retriable error. The
+            // producer then gets a retriable error for this batch too, and sends both again in order.
             if code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
                 && let Err(error) = target.leader(cx).check_refusals(now, batch)
             {
