@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the base commit is built, too
-      - run: perf/regression/run compare HEAD^1 # HEAD is a merge commit whose first parent is the base branch
+      - run: cargo xtask compare HEAD^1 # HEAD is a merge commit whose first parent is the base branch
       - uses: actions/upload-artifact@v4
         if: always()
         with:

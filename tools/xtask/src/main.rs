@@ -16,6 +16,8 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
 
   test       run a test tier; the same as tests/run
   versus     compare Corelog with Apache Kafka and an earlier build
+  cluster    compare three nodes of Corelog and of Kafka
+  compare    benchmark the working tree against another commit
   scale      measure costs with many shards and many partitions
   curves     plot the CPU cost per record of Corelog and Kafka
   migration  compare `corelog migrate` with MirrorMaker 2
@@ -38,6 +40,8 @@ fn run(arguments: &[String]) -> Result<()> {
     let (task, usage): (Task, &str) = match name.as_str() {
         "test" => (test::run, test::USAGE),
         "versus" => (perf::versus::run, perf::versus::USAGE),
+        "cluster" => (perf::cluster::run, perf::cluster::USAGE),
+        "compare" => (perf::compare::run, perf::compare::USAGE),
         "scale" => (perf::scale::run, perf::scale::USAGE),
         "curves" => (perf::curves::run, perf::curves::USAGE),
         "migration" => (perf::migration::run, perf::migration::USAGE),

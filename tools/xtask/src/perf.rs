@@ -1,5 +1,7 @@
 //! Benchmarks that need several brokers or builds. `corelog bench` does the measuring; see `perf/README.md`.
 
+pub(crate) mod cluster;
+pub(crate) mod compare;
 pub(crate) mod curves;
 mod device;
 mod keyed;
