@@ -14,7 +14,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, ShardId};
 use corelog_coordinator::group::state::classic::{JoinResponse, SyncResponse};
 use corelog_coordinator::share;
-use corelog_coordinator::transaction::Outcome;
+use corelog_coordinator::transaction::TransactionOutcome;
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::ProposalId;
 use corelog_partition::rpc::CallOutput;
@@ -56,6 +56,9 @@ pub(crate) trait Routed<E> {}
 /// An operation that merges results from other shards. Implemented only by the table.
 pub(crate) trait Gather {
     type Results;
+
+    /// Wraps the results of a sub-request for its origin.
+    fn sub_response(results: Self::Results) -> SubResponse;
 }
 
 /// The state of an operation after an event.
@@ -145,7 +148,7 @@ pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
 /// The transaction coordinator finished the operation.
-pub(crate) struct TransactionChanged(pub(crate) Outcome);
+pub(crate) struct TransactionChanged(pub(crate) TransactionOutcome);
 /// The call for the entry with this index returned.
 pub(crate) struct CallCompleted(pub(crate) usize, pub(crate) ErrorCode);
 /// Like [`CallCompleted`], with the output.
@@ -325,6 +328,10 @@ macro_rules! delayed_operations {
                 impl Routed<Gathered<Self>> for $type {}
                 impl Gather for $type {
                     type Results = $results;
+
+                    fn sub_response(results: $results) -> SubResponse {
+                        SubResponse::$name(results)
+                    }
                 }
             )?
         )*
