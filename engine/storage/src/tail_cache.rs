@@ -18,6 +18,9 @@ use crate::partitions::Partitions;
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
 const SPARE_DIVISOR: usize = 16;
+/// One chunk doubles up to the limit divided by this. While the limit is exceeded, the dirty partitions share that size:
+/// the flushed start and the unused end of their chunks do not count as dirty, and yet cannot be evicted.
+const DOUBLING_DIVISOR: usize = 8;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
 /// Flushed data is limited to the budget divided by this, but to no less than [`CLEAN_BYTES_MIN`], while no reader lags.
@@ -54,6 +57,8 @@ pub(crate) struct TailCache {
 
 impl TailCache {
     pub(crate) fn new(limit: usize, block: usize) -> Self {
+        let mut pool = ChunkPool::default();
+        pool.doubling_max = limit / DOUBLING_DIVISOR;
         Self {
             limit,
             admitted_bytes_max: limit / 2,
@@ -63,7 +68,7 @@ impl TailCache {
             dirty_partitions: 0,
             dirty_partitions_max: limit / 4 * 3 / block,
             appended_bytes: 0,
-            pool: ChunkPool::default(),
+            pool,
             closed_chunks: ClosedChunks::new(),
             shrink_cursor: 0,
             has_missed: false,
@@ -111,6 +116,9 @@ impl TailCache {
     pub(crate) fn update_dirty(&mut self, log: &mut PartitionLog) {
         let is_dirty = log.unflushed().next().is_some();
         self.set_dirty(log, is_dirty);
+
+        // The next eviction shows whether the limit is still exceeded.
+        self.pool.doubling_max = self.limit / DOUBLING_DIVISOR;
     }
 
     /// Returns the memory use above which flushed chunks are evicted.
@@ -140,6 +148,7 @@ impl TailCache {
         }
 
         if self.memory > self.limit {
+            self.pool.doubling_max = self.limit / DOUBLING_DIVISOR / self.dirty_partitions.max(1);
             self.shrink_open_chunks(partitions);
         }
         self.pool.shrink_to(self.limit.saturating_sub(self.memory).max(self.limit / SPARE_DIVISOR));

@@ -68,9 +68,17 @@ impl Batch {
 }
 
 /// Free list of maximum-size chunks. Reuse avoids page faults, which are especially costly in virtual machines.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChunkPool {
     spare: Vec<AppendBuf>,
+    /// The size in bytes up to which chunks double. A larger chunk has only the capacity that its first batch needs.
+    pub(crate) doubling_max: usize,
+}
+
+impl Default for ChunkPool {
+    fn default() -> Self {
+        Self { spare: Vec::new(), doubling_max: CHUNK_BYTES_MAX }
+    }
 }
 
 impl ChunkPool {
@@ -181,7 +189,8 @@ impl Tail {
 
         // Chunks double in size, so that a partition with little traffic holds little memory.
         let previous = self.chunks.back().filter(|c| c.segment == segment).map_or(0, |c| c.buffer.capacity());
-        let capacity = (previous * 2).max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
+        let doubled = (previous * 2).min(pool.doubling_max);
+        let capacity = doubled.max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
 
         let mut buffer = pool.take(capacity, block);
         buffer.skip(skipped);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_base::config::{MemoryBudget, PlacementPolicy};
+use corelog_base::config::PlacementPolicy;
 use corelog_client::producer::ProducerConfig;
 
 use super::super::random::Random;
@@ -13,10 +13,8 @@ use super::{ClientPlan, Plan};
 /// The first run of a segment is journaled, so a segment must have room for several.
 const SEGMENT_BYTES: &str = "98304";
 
-/// The memory budget that holds about as many of these segments as that of other plans holds of theirs.
-const MEMORY_BYTES: u64 = 4 << 20;
-
-/// With slower checkpoints or segments, a follower could not keep up with the bursts.
+/// A follower copies at most one journal, here about 200 kB, per checkpoint, with or without placement. If a checkpoint takes
+/// seconds, that is less than these producers write, and the follower is rightly out of sync for as long as they run.
 const SLOWDOWN_MAX: u64 = 100;
 
 impl Plan {
@@ -72,7 +70,6 @@ impl Plan {
     /// Adds a topic with one partition. Returns a producer whose bursts have up to about 30 kB, and a reader.
     fn add_bulk_topic(&mut self, name: &str, configs: &[(&str, &str)], interval: Duration) -> Vec<ClientPlan> {
         for node in &mut self.nodes {
-            node.config.memory = MemoryBudget::from_total(MEMORY_BYTES);
             node.disk_slowdown.1 = node.disk_slowdown.1.min(SLOWDOWN_MAX);
         }
 

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::config::MemoryBudget;
-use corelog_base::types::Durability;
+use corelog_base::config::{MEMORY_BYTES_MIN, MemoryBudget};
+use corelog_base::types::{Durability, LeaderEpoch};
 use corelog_tests::harness::by_tier;
+use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;
 
 use crate::power_loss::model::{Shutdown, config};
+use crate::power_loss::store::{Store, TOPIC, build, parse};
 use crate::power_loss::world::World;
 
 const JOURNAL_FILE: u64 = 64 << 10;
@@ -82,4 +84,30 @@ fn small_writes_to_many_partitions_stay_within_the_tail_budget() {
         assert!(bytes <= MEMORY / 2 + (16 << 10), "{bytes} bytes after {index} partitions");
     }
     world.model.restart(world.node.disk.restart(1), Shutdown::PowerCut);
+}
+
+/// With the smallest supported budget, and chunks that would all have doubled to half a MiB shortly before the dirty limit.
+#[test]
+fn unused_chunk_capacity_stays_near_the_tail_budget() {
+    const PARTITIONS: i32 = 90;
+    const EMFILE: i32 = 24;
+    let mut store = Store::with_config(config(16 << 20, MEMORY_BYTES_MIN), 0, 1 << 30, false);
+    let topic_config = store.logs.partition(store.id(0)).config().clone();
+    let create = |index| store.logs.create(TOPIC, "t", 10 + index, LeaderEpoch(0), topic_config.clone());
+    let ids: Vec<_> = (0..PARTITIONS).map(create).collect();
+
+    // Time does not advance, so write-back never retries.
+    store.disk.inject(Fault { on: StepKind::Open, path: ".log".to_owned(), skip: 0, times: 1_000, errno: EMFILE });
+    for offset in 0..33 {
+        let batch = build(offset, LeaderEpoch(0), store.now.wall_ms + 1, 8_000, None);
+        for &id in &ids {
+            assert!(store.logs.has_capacity(batch.len()));
+            store.logs.append_as_follower(store.now, id, &parse(&batch)).unwrap();
+            store.run_until_idle();
+        }
+    }
+
+    let stats = store.logs.stats();
+    assert!(stats.dirty_bytes > stats.tail_bytes_max * 2 / 3, "{stats:?}");
+    assert!(stats.tail_bytes < stats.tail_bytes_max * 9 / 8, "{stats:?}");
 }
