@@ -12,6 +12,8 @@ pub(super) struct ReplayEntry {
     pub(super) ordinal: u64,
     /// The first commit that was to sync the batch. For a carried batch, that may be an earlier one than its own.
     pub(super) sync_sequence: Option<u64>,
+    /// Whether the journal has only a reference to the batch.
+    pub(super) is_referenced: bool,
     /// Set if the payload is a batch that was verified in its segment.
     pub(super) placed: Option<PlacedBatch>,
 }
@@ -26,6 +28,6 @@ pub(super) struct PlacedBatch {
 impl ReplayEntry {
     pub(super) fn new(header: &EntryHeader, payload: Bytes, ordinal: u64) -> Self {
         let sync_sequence = (header.level == Durability::Fsync).then_some(header.sequence);
-        Self { header: *header, payload, ordinal, sync_sequence, placed: None }
+        Self { header: *header, payload, ordinal, sync_sequence, is_referenced: false, placed: None }
     }
 }

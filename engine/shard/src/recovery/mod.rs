@@ -21,6 +21,7 @@ mod recovery_point;
 mod relayout;
 mod repair;
 mod replay;
+mod salvage;
 mod shard_files;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub use event::RecoveryEvent;
 use layout::Layout;
 use partition_dirs::UnclaimedDirs;
 use repair::RepairPolicy;
+use salvage::SalvageState;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
 
@@ -221,6 +223,7 @@ fn recover_directory(
         is_metadata_lost: false,
         has_stale_shard: false,
         repair: RepairPolicy::new(&config),
+        salvage: SalvageState::Empty,
     };
 
     // The superblock determines the layout and the sizes of the journal files, whatever the configuration says.
@@ -298,6 +301,7 @@ fn recover_directory(
         .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal().files())
         .map_err(start_error)?;
     recovery.remove_orphaned_files(&mut logs)?;
+    recovery.remove_unused_salvage()?;
     metadata.discard_updates();
     recovery.report.cluster_id = TopicId(contents.cluster_id).to_string();
     Ok((RecoveredNode { logs, metadata, registration, superblock, config }, recovery.report))
@@ -323,6 +327,7 @@ struct Recovery<'a> {
     /// A shard directory restored from an older backup was accepted.
     has_stale_shard: bool,
     repair: RepairPolicy,
+    salvage: SalvageState,
     /// Shared by all shards, since each has partitions in every log directory.
     device: Arc<Device>,
 }
@@ -365,6 +370,7 @@ impl Recovery<'_> {
         self.record_incarnation()?;
 
         self.read_repair_marker()?;
+        self.find_salvage()?;
         if self.remove_other_layouts(layout)? {
             self.report.events.insert(RecoveryEvent::OrphanedLayout);
         }
@@ -449,7 +455,7 @@ impl Recovery<'_> {
             if !logs.write_log_end(*id, log_end) {
                 return Err(start_error("the journal has no space to record the ends of incomplete logs"));
             }
-            // After an accepted loss, some replayed batches are only in memory.
+            // Until a checkpoint, each start finds an accepted loss again.
             logs.request_checkpoint();
         }
 

@@ -92,9 +92,14 @@ impl UnclaimedDirs {
                 return Ok(false);
             }
 
+            let has_placed_batches = p.has_placed_batches();
             p.mark_dir_lost(exists);
             let log_start_moved = skip_lost_segments(recovery, p, &path, exists, self.missing)?;
             if log_start_moved && exists {
+                if has_placed_batches {
+                    recovery.save_salvage(p, p.log_start())?;
+                }
+
                 // Preserve the intact earlier segments for the operator.
                 self.quarantine(recovery, path)?;
                 p.mark_dir_lost(false);

@@ -63,6 +63,7 @@ impl Resolver<'_> {
     ) -> Result<bool, StartError> {
         let runs = self.decode(references)?;
         let synced_end = self.synced_end(&runs);
+        let salvage = recovery.read_salvage(self.partition)?;
 
         let mut is_complete = true;
         for runs in runs.chunk_by(|a, b| a.header.segment_base_offset == b.header.segment_base_offset) {
@@ -72,12 +73,18 @@ impl Resolver<'_> {
             }
 
             let segment = runs[0].header.segment_base_offset;
+            let has_salvaged = self.add_salvaged(runs, &salvage);
             let Some(verified) = self.read(runs, recovery)? else {
                 // A recovery that ends the log at its start offset deletes the segment before the new end is durable.
-                if segment < self.log_start && synced_end.max(self.partition.flushed().offset) <= self.log_start {
+                let durable_end = synced_end.max(self.partition.flushed().offset);
+                if segment < self.log_start && durable_end <= self.log_start && !has_salvaged {
                     self.add_deleted(runs);
                     self.records.retain(|_, entry| entry.header.last_offset < self.log_start);
                     return Ok(false);
+                }
+
+                if has_salvaged && runs.iter().all(|run| self.first_missing(run, Offset(0)).is_none()) {
+                    continue;
                 }
 
                 let message =
@@ -96,7 +103,7 @@ impl Resolver<'_> {
                     continue;
                 }
 
-                // An invalid batch is not lost if it was carried.
+                // An invalid batch is not lost if it was carried or salvaged.
                 let first_unsynced = self.first_missing(run, synced_end);
                 self.add(run, verified);
                 if self.first_missing(run, Offset(0)).is_some_and(|offset| offset < synced_end) {
@@ -178,6 +185,22 @@ impl Resolver<'_> {
         }
     }
 
+    /// Adds the batches of `runs` that an earlier recovery has saved in `salvage`. Returns whether there are any.
+    fn add_salvaged(&mut self, runs: &[Run], salvage: &BTreeMap<Offset, Bytes>) -> bool {
+        let mut has_any = false;
+        for run in runs {
+            for batch in &run.reference.batches {
+                if let Some(payload) = salvage.get(&batch.entry.base_offset)
+                    && batch.entry.matches_payload(payload)
+                {
+                    self.entry_for(batch, payload.clone(), run.ordinal);
+                    has_any = true;
+                }
+            }
+        }
+        has_any
+    }
+
     /// Reads and verifies the `runs` of one segment. Returns `None` if its file is missing.
     fn read(&self, runs: &[Run], recovery: &mut Recovery<'_>) -> Result<Option<Vec<VerifiedRun>>, StartError> {
         let Some(file) = lock_segment(self.partition, runs[0].header.segment_base_offset, recovery)? else {
@@ -218,7 +241,8 @@ impl Resolver<'_> {
 
     /// Returns the entry of a batch. A carried copy takes precedence, since it is in a later journal file.
     fn entry_for(&mut self, batch: &ReferencedBatch, payload: Bytes, ordinal: u64) -> &mut ReplayEntry {
-        self.records.entry(batch.entry.base_offset).or_insert(ReplayEntry::new(&batch.entry, payload, ordinal))
+        let entry = ReplayEntry { is_referenced: true, ..ReplayEntry::new(&batch.entry, payload, ordinal) };
+        self.records.entry(batch.entry.base_offset).or_insert(entry)
     }
 }
 

@@ -212,7 +212,7 @@ impl Replay {
                 Resolver { partition, records: &mut records, log_start, marks: self.marks, block: self.block };
             is_complete = resolver.resolve(references, recovery)?;
         }
-        replay_records(partition, records, log_start, recovery)?;
+        let first_moved = replay_records(partition, records, log_start, recovery)?;
         let replayed_end = partition.log_end();
         placed::check_unlocked(partition, recovery)?;
 
@@ -223,6 +223,9 @@ impl Replay {
         }
 
         partition.finish_replay(log_start);
+        if let Some(offset) = first_moved {
+            recovery.save_salvage(partition, offset)?;
+        }
         if is_complete {
             return Ok(None);
         }
@@ -232,15 +235,18 @@ impl Replay {
 }
 
 /// Appends the journaled batches that follow the partition's log end. A gap below `log_start` is not a loss.
+///
+/// Returns the offset of the first referenced batch that is not intact at its place in the log. Only a loss causes that.
 fn replay_records(
     partition: &mut PartitionLog,
     records: BTreeMap<Offset, ReplayEntry>,
     log_start: Offset,
     recovery: &mut Recovery<'_>,
-) -> Result<(), StartError> {
+) -> Result<Option<Offset>, StartError> {
     let wall_ms = recovery.options.now.wall_ms;
     partition.begin_replay(wall_ms);
 
+    let mut first_moved = None;
     for (base_offset, entry) in records {
         if base_offset < partition.log_end() {
             continue;
@@ -271,13 +277,20 @@ fn replay_records(
             break;
         }
 
+        let segment = entry.header.segment_base_offset;
+        let is_in_place =
+            entry.placed.is_some_and(|placed| partition.mark_placed(segment, placed.position, placed.mode));
+        if entry.is_referenced && !is_in_place && entry.header.last_offset >= log_start {
+            first_moved.get_or_insert(base_offset);
+        }
+
         recovery.report.replayed_bytes += entry.payload.len() as u64;
         recovery.report.events.insert(match entry.header.kind {
             EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
             _ => RecoveryEvent::Records,
         });
     }
-    Ok(())
+    Ok(first_moved)
 }
 
 /// Makes the directory match the state from a truncate, reset, create or drop entry.
@@ -344,8 +357,5 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
     let placement =
         JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch, last_write: LastWrite::Unknown };
     partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());
-    if let Some(placed) = entry.placed {
-        partition.mark_placed(header.segment_base_offset, placed.position, placed.mode);
-    }
     Ok(())
 }

@@ -945,17 +945,23 @@ impl PartitionLog {
     }
 
     /// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
-    pub fn mark_placed(&mut self, segment: Offset, position: u64, mode: PlacementMode) {
+    /// Returns false if that is no longer its place: after an accepted loss, the later batches move.
+    pub fn mark_placed(&mut self, segment: Offset, position: u64, mode: PlacementMode) -> bool {
         let batch = self.tail.batches().back().expect("a batch was replayed");
-        // After an accepted loss, the later batches move to a new segment.
         if batch.segment != segment || batch.position != position {
-            return;
+            return false;
         }
 
         self.placement.ranges.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
         if mode == PlacementMode::Buffered {
             self.mark_buffered();
         }
+        true
+    }
+
+    /// Returns whether the segments have the only copy of some unflushed batches.
+    pub fn has_placed_batches(&self) -> bool {
+        !self.placement.ranges.is_empty()
     }
 
     /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.

@@ -123,6 +123,7 @@ fn without_newer_checkpoint(mut disk: FaultDisk) -> Option<FaultDisk> {
 fn crash(store: &Store, models: &mut Models, seed: u64) -> Store {
     let is_killed = seed % 4 == 3;
     let store = if is_killed { store.reopen(store.disk.kill(seed)).unwrap() } else { store.crash(seed) };
+    assert!(!store.has_salvage_files());
     for (index, model) in models.iter_mut().enumerate() {
         model.recover(&store, index, is_killed);
     }

@@ -13,6 +13,7 @@ use corelog_storage::{
     AbortedTransaction, AckPoint, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner,
     ReadRequest, StorageError, TimestampTarget, TruncateError,
 };
+use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;
@@ -158,6 +159,20 @@ impl Store {
         Self::open(disk, self.config.clone(), &options).unwrap()
     }
 
+    /// Returns `disk` after each possible power cut in a recovery that accepts data loss, with a change to `shards` shards.
+    pub(super) fn interrupt_accepting_loss(&self, disk: &FaultDisk, shards: u32) -> impl Iterator<Item = FaultDisk> {
+        let options = StartOptions { accept_loss: true, ..Self::options(self.now, shards) };
+        let mut recovered = disk.clone();
+        recover(&mut recovered, self.config.clone(), &options).unwrap();
+
+        (0..=recovered.boundaries()).step_by(by_tier(7, 3, 1)).map(move |boundary| {
+            let mut disk = disk.clone();
+            disk.cut_at(boundary);
+            drop(recover(&mut disk, self.config.clone(), &options));
+            disk.restart(boundary)
+        })
+    }
+
     fn open(mut disk: FaultDisk, config: BrokerConfig, options: &StartOptions) -> Result<Self, StartError> {
         let (mut node, report) = recover(&mut disk, config.clone(), options)?;
         let mut logs = node.logs.remove(0).1;
@@ -227,6 +242,11 @@ impl Store {
             }
         }
         models
+    }
+
+    /// Returns whether recovery has saved copies of placed batches, which only data loss requires.
+    pub(super) fn has_salvage_files(&self) -> bool {
+        self.disk.paths().iter().any(|path| path.starts_with("salvage"))
     }
 
     pub(super) fn id(&self, index: usize) -> PartitionId {

@@ -2,10 +2,11 @@
 
 use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
-use corelog_shard::recovery::RecoveryEvent;
+use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartErrorKind;
-use corelog_storage::journal::EntryKind;
+use corelog_storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_storage::journal::inspect::{Part, inspect};
+use corelog_storage::journal::{EntryHeader, EntryKind};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_wire::record_batch::{ProduceRules, batches, validate};
@@ -113,26 +114,27 @@ fn large_appends_are_written_once() {
     }
 }
 
-/// Checks that `disk` opens only with consent, and then has the `expected` offsets, also after another crash.
+/// Checks that `disk` opens only with consent and then has the `expected` offsets, and that no later crash loses more.
 fn check_loss(store: &Store, disk: &FaultDisk, expected: &[i64]) {
     let error = store.reopen(disk.clone()).err().expect("the loss is reported");
-    assert!(error.kind == StartErrorKind::Corrupt && error.message.contains("topics/t-0/"), "{}", error.message);
+    assert!(error.kind == StartErrorKind::Corrupt, "{}", error.message);
+    assert!(error.message.contains("topics/t-0/") || error.message.contains("journal is corrupt"), "{}", error.message);
 
-    // Until the next checkpoint, a crash may lose more, but never silently.
-    let mut accepted = store.reopen_accepting_loss(disk.clone());
-    let mut seed = 0;
-    while (0..by_tier(5, 1, 1)).all(|_| accepted.step()) {
-        seed += 1;
-        match store.reopen(accepted.disk.restart(seed)) {
-            Ok(mut again) => assert_eq!(again.offsets(0), expected),
-            Err(_) => {
-                let mut again = store.reopen_accepting_loss(accepted.disk.restart(seed));
-                let offsets = again.offsets(0);
-                again.stop();
-                assert_eq!(again.crash(seed).offsets(0), offsets);
-            }
+    // A change of the shard count rewrites the segments during recovery.
+    for shards in [1, 2] {
+        for disk in store.interrupt_accepting_loss(disk, shards) {
+            assert_eq!(store.reopen_accepting_loss(disk).offsets(0), expected, "{shards} shards");
         }
     }
+
+    let mut accepted = store.reopen_accepting_loss(disk.clone());
+    accepted.logs.request_checkpoint();
+    let mut seed = 0;
+    while (0..by_tier(3, 1, 1)).all(|_| accepted.step()) {
+        seed += 1;
+        check_crash_after_loss(store, &accepted.disk.restart(seed), expected, seed);
+    }
+    accepted.run_until_idle();
     assert_eq!(accepted.offsets(0), expected);
 
     let end = accepted.logs.log_end_offset(accepted.id(0)).0;
@@ -140,7 +142,29 @@ fn check_loss(store: &Store, disk: &FaultDisk, expected: &[i64]) {
     let expected = [expected, &[end, end + 1, end + 2]].concat();
     assert_eq!(accepted.crash(1).offsets(0), expected);
     accepted.stop();
-    assert_eq!(accepted.crash(2).offsets(0), expected);
+
+    let mut restarted = accepted.crash(2);
+    assert_eq!(restarted.offsets(0), expected);
+    assert!(!restarted.has_salvage_files());
+}
+
+/// Checks a disk that crashed after a loss was accepted. Until the next checkpoint, that loss may need consent again.
+fn check_crash_after_loss(store: &Store, disk: &FaultDisk, expected: &[i64], seed: u64) {
+    let mut again = store.reopen(disk.clone()).unwrap_or_else(|_| store.reopen_accepting_loss(disk.clone()));
+    assert_eq!(again.offsets(0), expected, "second crash at step {seed}");
+
+    // The third crash follows new appends, and comes at a different point of the pass each time.
+    let end = again.logs.log_end_offset(again.id(0));
+    again.logs.request_checkpoint();
+    again.append_next(0);
+    while again.logs.durable_end_offset(again.id(0)) == end {
+        assert!(again.step());
+    }
+    for _ in 0..seed * 7 % 40 {
+        again.step();
+    }
+    let offsets = store.reopen_accepting_loss(again.disk.restart(seed)).offsets(0);
+    assert_eq!(offsets, [expected, &[end.0]].concat(), "third crash at step {seed}");
 }
 
 #[test]
@@ -180,6 +204,34 @@ fn missing_segment_is_data_loss() {
         disk.erase(&format!("topics/t-0/{base:020}.log"));
         check_loss(&store, &disk, &Vec::from_iter(expected));
     }
+}
+
+#[test]
+fn placed_batches_survive_the_loss_of_an_earlier_reference() {
+    let mut store = filled(Durability::Fsync, 1 << 20, 8);
+    store.mark_durable();
+
+    let mut disk = store.disk.restart(0);
+    let mut found = journal_entries(&disk).into_iter();
+    let (path, at, _) =
+        found.find(|(.., entry)| entry.kind == EntryKind::Reference && entry.base_offset.0 == 4).unwrap();
+    disk.corrupt(&path, |bytes| bytes[at as usize + ENTRY_HEADER_LEN] ^= 1);
+    check_loss(&store, &disk, &[0, 1, 2, 3, 5, 6, 7]);
+}
+
+#[test]
+fn accepting_a_loss_needs_space_for_the_batches_that_move() {
+    let mut store = filled(Durability::Fsync, 1 << 20, 6);
+    store.mark_durable();
+    let mut disk = store.disk.restart(0);
+    corrupt(&mut disk, 3);
+
+    let mut full = disk.clone();
+    full.inject(fault(StepKind::Write, "salvage/", ENOSPC));
+    let options = StartOptions { accept_loss: true, ..Store::options(store.now, 1) };
+    let error = recover(&mut full, store.config.clone(), &options).err().expect("the start fails");
+    assert!(error.message.contains("free disk space"), "{}", error.message);
+    assert_eq!(store.reopen_accepting_loss(full.kill(0)).offsets(0), [0, 1, 2, 4, 5]);
 }
 
 #[test]
@@ -266,9 +318,20 @@ fn write_fixture() -> Store {
 }
 
 fn has_log_end(disk: &FaultDisk) -> bool {
-    let journals = disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal"));
-    let mut parts = journals.flat_map(|path| inspect(&disk.bytes(&path).unwrap(), BLOCK));
-    parts.any(|part| matches!(part, Part::Entry(_, header) if header.kind == EntryKind::LogEnd))
+    journal_entries(disk).iter().any(|(.., entry)| entry.kind == EntryKind::LogEnd)
+}
+
+/// Returns the entries of the journal, each with the path of its file and its position there.
+fn journal_entries(disk: &FaultDisk) -> Vec<(String, u64, EntryHeader)> {
+    let mut entries = Vec::new();
+    for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal")) {
+        for part in inspect(&disk.bytes(&path).unwrap(), BLOCK) {
+            if let Part::Entry(at, header) = part {
+                entries.push((path.clone(), at, header));
+            }
+        }
+    }
+    entries
 }
 
 #[test]
