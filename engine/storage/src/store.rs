@@ -321,6 +321,11 @@ impl LogStore {
         self.journal.commit_phase()
     }
 
+    /// Returns whether the placement policy currently lets commits write to segments.
+    pub fn is_placing(&self) -> bool {
+        self.placement.is_active()
+    }
+
     /// Returns the minimum number of journal files.
     pub fn journal_files(&self) -> u32 {
         self.journal.files()

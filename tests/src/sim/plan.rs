@@ -3,6 +3,7 @@
 //! The plan is generated before the run, so a failure can be shrunk by removing clients and faults ([`Plan::without`])
 //! while keeping the rest.
 
+mod auto_placement;
 mod cluster;
 mod compaction;
 mod consumer_groups;

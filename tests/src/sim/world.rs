@@ -5,6 +5,7 @@
 //! Invariant: nothing reads a real clock, uses unseeded randomness or depends on hash map order, so a plan produces the
 //! same events on every machine. [`World::hash`] covers all of them.
 
+mod auto_placement;
 mod broker;
 mod clients;
 mod cluster;
@@ -284,6 +285,9 @@ impl World {
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
         if self.plan.scenario == Some(Scenario::LimitedDisk) {
             self.check_io_scheduling();
+        }
+        if self.plan.scenario == Some(Scenario::AutoPlacement) {
+            self.check_auto_placement();
         }
         self.heal();
     }

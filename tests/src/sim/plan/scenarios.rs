@@ -63,6 +63,8 @@ pub enum Scenario {
     Placement,
     /// Direct placement of large bursts, on one node with random faults
     StandalonePlacement,
+    /// The load and the stalls of a disk rise and fall, so that placement begins and ends, and the node crashes
+    AutoPlacement,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -99,7 +101,8 @@ impl Scenario {
             | Self::StandaloneImport
             | Self::LimitedDisk
             | Self::Placement
-            | Self::StandalonePlacement => return None,
+            | Self::StandalonePlacement
+            | Self::AutoPlacement => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -161,6 +164,7 @@ impl Plan {
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
+                Scenario::AutoPlacement => Self::auto_placement(seed),
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),

@@ -13,7 +13,7 @@ use corelog_storage::log::partition_log::PartitionLog;
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
 use super::super::network::State;
-use super::super::plan::DiskPlan;
+use super::super::plan::{DiskPlan, Scenario};
 use super::super::process::Process;
 use super::super::report::{
     CONNECTION_MOVED, CORRUPTION_FOUND, FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, mark_label, queues,
@@ -306,6 +306,9 @@ impl World {
         let next = this.poll(now, &mut self.actions);
         if self.plan.is_cluster() {
             self.inspect(node, core);
+        }
+        if self.plan.scenario == Some(Scenario::AutoPlacement) {
+            self.observe_placement(node, core);
         }
         let mut actions = std::mem::take(&mut self.actions);
         self.apply_actions(node, incarnation, core, &mut actions);

@@ -15,7 +15,7 @@ use super::{SimEvent, World};
 /// Mean number of iterations between random probes.
 const ITERATIONS_PER_PROBE: usize = 1_500;
 
-/// The same for the placement scenario, whose commits consist of several writes.
+/// The same for the placement scenarios, whose commits consist of several writes.
 const ITERATIONS_PER_PLACEMENT_PROBE: usize = 100;
 
 /// Maximum delay between the start of a rare operation and its probe.
@@ -30,7 +30,7 @@ const KILL_FIRST_PERCENT: u32 = 25;
 impl World {
     /// Probes with a small probability.
     pub(super) fn probe_sometimes(&mut self, node: usize) {
-        let is_placing = self.plan.scenario == Some(Scenario::StandalonePlacement);
+        let is_placing = matches!(self.plan.scenario, Some(Scenario::StandalonePlacement | Scenario::AutoPlacement));
         let iterations = if is_placing { ITERATIONS_PER_PLACEMENT_PROBE } else { ITERATIONS_PER_PROBE };
         if self.random.below(iterations) == 0 {
             self.probe_if_busy(node);
