@@ -71,11 +71,19 @@ impl Batch {
 }
 
 /// Free list of maximum-size chunks. Reuse avoids page faults, which are especially costly in virtual machines.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChunkPool {
     spare: Vec<AppendBuf>,
     /// The total capacity of all chunks that were taken.
     taken_bytes: u64,
+    /// The size in bytes up to which chunks double. A larger chunk has only the capacity that its first batch needs.
+    pub(crate) doubling_max: usize,
+}
+
+impl Default for ChunkPool {
+    fn default() -> Self {
+        Self { spare: Vec::new(), taken_bytes: 0, doubling_max: CHUNK_BYTES_MAX }
+    }
 }
 
 impl ChunkPool {
@@ -205,7 +213,7 @@ impl Tail {
         let skipped = (position % self.block) as usize;
 
         let previous = self.chunks.back().filter(|c| c.segment == segment);
-        let preferred = previous.map_or(0, |chunk| pool.next_capacity(chunk));
+        let preferred = previous.map_or(0, |chunk| pool.next_capacity(chunk).min(pool.doubling_max));
         let capacity = preferred.max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
 
         let taken_bytes_before = pool.taken_bytes;
