@@ -131,12 +131,14 @@ async fn readiness(State(scraper): State<Arc<Mutex<Scraper>>>) -> (StatusCode, S
     let scraper = scrape(&scraper).await;
     let unresponsive: Vec<_> = scraper.unresponsive_shards().map(|shard| shard.to_string()).collect();
     let is_isolated = scraper.snapshots().any(|(reactor, _)| reactor.shard.control.is_some_and(|it| it.is_isolated));
+    let without_keys = scraper.listener_without_keys().map(|name| format!("listener {name} has no keys from its JWKS"));
     let reason = match scraper.phase() {
         Phase::Recovering => "the data directory is being recovered",
         Phase::Discovering => "waiting for the seeds to respond",
         Phase::Joining => "waiting to register with the active controller",
         Phase::Stopping => "the broker is stopping",
         Phase::Serving if is_isolated => "this node is cut off from the cluster, or the metadata quorum is lost",
+        Phase::Serving if let Some(reason) = &without_keys => reason,
         Phase::Serving if unresponsive.is_empty() => return (StatusCode::OK, "ready\n".to_owned()),
         Phase::Serving => &format!("no response from shard {}", unresponsive.join(", ")),
     };

@@ -45,6 +45,7 @@ use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
 use crate::sasl::{Sasl, SaslError};
+use crate::stats::CredentialStats;
 use crate::systemd;
 use crate::tls::{TlsError, TlsService};
 
@@ -185,6 +186,11 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         _ => None,
     };
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
+    if let Some(collector) = &collector {
+        let tls = tls.clone();
+        let sasl = sasl.clone();
+        collector.watch_credentials(move || CredentialStats { tls: tls.stats(), jwks: sasl.jwks_stats() });
+    }
     let enter = |phase| {
         if let Some(collector) = &collector {
             collector.enter(phase);

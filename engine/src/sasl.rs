@@ -1,10 +1,13 @@
-//! The `sasl` thread, which runs the shards' [`Verification`]s: password hashing and token signatures.
+//! The `sasl` thread, which runs the shards' [`Verification`]s: password hashing, token signatures and Kerberos tickets.
 //!
 //! Its queue is bounded. A verification that does not fit fails, and so does the login.
 
 mod jwks;
 mod jwt;
+mod kerberos;
+mod keys;
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,9 +16,12 @@ use std::{io, thread};
 
 use corelog_base::config::{BrokerConfig, ConfigError};
 use corelog_base::io::{Verification, Verified};
-use corelog_base::types::ConnectionId;
-pub use jwt::{KeySet, verify};
+use corelog_base::types::{ConnectionId, ListenerId};
+pub use jwt::verify;
+pub use keys::KeySet;
 use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use crate::stats::JwksStats;
 
 /// Verifications that may wait, for all shards together.
 const QUEUED_MAX: usize = 4096;
@@ -34,6 +40,9 @@ pub enum SaslError {
     /// The JWKS file, or the trust store for its URL, is unusable.
     #[error("sasl.oauthbearer.jwks.endpoint.url: {0}")]
     Jwks(String),
+    /// The Kerberos library, the keytab or the rules of a listener are unusable.
+    #[error("cannot use GSSAPI on listener {0}: {1}")]
+    Kerberos(String, String),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
@@ -66,10 +75,19 @@ pub struct Sasl {
     pub(crate) frame_bytes_max: Vec<Option<usize>>,
     jobs: Option<SyncSender<Job>>,
     queued_bytes: Arc<AtomicUsize>,
+    /// By listener name.
+    providers: BTreeMap<String, jwks::Provider>,
+}
+
+/// The verifiers of one listener, for the mechanisms that it enables.
+#[derive(Default)]
+struct Mechanisms {
+    oauth: Option<jwks::Provider>,
+    kerberos: Option<kerberos::Service>,
 }
 
 impl Sasl {
-    /// Loads the OAuth keys and starts the threads, if a listener uses SASL.
+    /// Loads the OAuth keys, checks the keytabs and starts the threads, if a listener uses SASL.
     ///
     /// # Errors
     /// See [`SaslError`]. An unreachable JWKS endpoint is no error: tokens are refused until it responds.
@@ -79,18 +97,36 @@ impl Sasl {
         if listeners.iter().all(Option::is_none) {
             return Ok(Self::default());
         }
-        let oauth = listeners.into_iter().map(|it| it.and_then(|it| it.oauth).map(jwks::Provider::start).transpose());
-        let providers = oauth.collect::<Result<Vec<_>, _>>()?;
+
+        let mut mechanisms = Vec::new();
+        let mut providers = BTreeMap::new();
+        for (listener, settings) in config.listeners.iter().zip(listeners) {
+            let Some(settings) = settings else {
+                mechanisms.push(Mechanisms::default());
+                continue;
+            };
+            let kerberos = settings.kerberos.as_ref().map(kerberos::Service::start).transpose();
+            let kerberos = kerberos.map_err(|error| SaslError::Kerberos(listener.name.clone(), error))?;
+            let oauth = settings.oauth.map(jwks::Provider::start).transpose()?;
+            providers.extend(oauth.clone().map(|provider| (listener.name.clone(), provider)));
+            mechanisms.push(Mechanisms { oauth, kerberos });
+        }
+
         let (jobs, queue) = mpsc::sync_channel::<Job>(QUEUED_MAX);
         thread::Builder::new().name("sasl".to_owned()).spawn(move || {
             for Job { connection, verification, results, wakeup, charge } in queue {
                 drop(charge);
                 // The reactor may have stopped.
-                let _ = results.send((connection, run(&providers, *verification)));
+                let _ = results.send((connection, run(&mechanisms, *verification)));
                 let _ = wakeup.write(1);
             }
         })?;
-        Ok(Self { frame_bytes_max, jobs: Some(jobs), queued_bytes: Arc::default() })
+        Ok(Self { frame_bytes_max, jobs: Some(jobs), queued_bytes: Arc::default(), providers })
+    }
+
+    /// Returns the state of the OAuth keys, by listener name.
+    pub(crate) fn jwks_stats(&self) -> BTreeMap<String, JwksStats> {
+        self.providers.iter().map(|(listener, provider)| (listener.clone(), provider.stats())).collect()
     }
 
     /// Connects a reactor to the thread, if there is one.
@@ -102,14 +138,21 @@ impl Sasl {
     }
 }
 
-fn run(providers: &[Option<jwks::Provider>], verification: Verification) -> Result<Verified, String> {
+fn run(mechanisms: &[Mechanisms], verification: Verification) -> Result<Verified, String> {
+    let kerberos = |id: ListenerId| mechanisms[usize::from(id.0)].kerberos.as_ref().ok_or("GSSAPI is not enabled");
     match verification {
         Verification::SaltPassword { hash, password, salt, iterations } => {
             Ok(Verified::SaltedPassword(hash.salt_password(password.expose(), &salt, iterations)))
         }
         Verification::Jwt { listener, token } => {
-            let provider = providers[usize::from(listener.0)].as_ref().ok_or("OAUTHBEARER is not enabled")?;
+            let provider = mechanisms[usize::from(listener.0)].oauth.as_ref().ok_or("OAUTHBEARER is not enabled")?;
             provider.verify(token.expose()).map(Verified::Claims)
+        }
+        Verification::KerberosTicket { listener, token } => {
+            kerberos(listener)?.accept(token.expose()).map(Verified::KerberosContext)
+        }
+        Verification::KerberosWrap { listener, context, token } => {
+            kerberos(listener)?.unwrap_token(&context, token.expose()).map(Verified::Unwrapped)
         }
     }
 }
@@ -128,7 +171,8 @@ impl Verifier {
     pub(crate) fn submit(&self, connection: ConnectionId, verification: Box<Verification>) {
         let bytes = match &*verification {
             Verification::SaltPassword { password, salt, .. } => password.expose().len() + salt.len(),
-            Verification::Jwt { token, .. } => token.expose().len(),
+            Verification::Jwt { token, .. } | Verification::KerberosTicket { token, .. } => token.expose().len(),
+            Verification::KerberosWrap { context, token, .. } => context.expose().len() + token.expose().len(),
         };
         let fits = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= QUEUED_BYTES_MAX;
         let charge = Charge { bytes, total: Arc::clone(&self.queued_bytes) };
@@ -153,7 +197,6 @@ impl Verifier {
 
 #[cfg(test)]
 mod tests {
-    use corelog_base::types::ListenerId;
     use corelog_wire::sasl::SecretBytes;
 
     use super::*;

@@ -1,6 +1,31 @@
 //! Counters kept by each reactor, reported in metrics and at shutdown.
 
+use std::collections::BTreeMap;
+
 use corelog_base::metrics::Window;
+
+/// The state of a node's certificates and OAuth keys, by listener name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CredentialStats {
+    pub(crate) tls: BTreeMap<String, TlsStats>,
+    pub(crate) jwks: BTreeMap<String, JwksStats>,
+}
+
+/// The deadlines of a TLS listener, as Unix times in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TlsStats {
+    pub(crate) certificate_expiry: u64,
+    pub(crate) crl_next_update: Option<u64>,
+}
+
+/// The state of a listener's OAuth keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JwksStats {
+    /// Whether any token can be accepted.
+    pub(crate) has_keys: bool,
+    /// Whether the last attempt to load the keys succeeded.
+    pub(crate) is_current: bool,
+}
 
 /// Event loop counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

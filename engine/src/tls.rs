@@ -6,6 +6,7 @@
 pub(crate) mod channel;
 pub(crate) mod handshakes;
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,6 +17,8 @@ use std::{io, thread};
 
 use corelog_base::config::{TlsRole, TlsSettings};
 use corelog_tls::{ClientTls, ServerTls, Settings, SettingsError};
+
+use crate::stats::TlsStats;
 
 /// Interval between checks for changed store files.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +61,7 @@ impl Loaded {
 #[derive(Clone, Debug)]
 pub struct TlsListener {
     pub(crate) role: TlsRole,
+    name: Arc<str>,
     current: Arc<Mutex<Arc<Loaded>>>,
 }
 
@@ -114,6 +118,17 @@ impl TlsService {
         self.listeners.is_empty()
     }
 
+    /// Returns the deadlines of the current settings, by listener name.
+    pub(crate) fn stats(&self) -> BTreeMap<String, TlsStats> {
+        let mut stats = BTreeMap::new();
+        for listener in &self.listeners {
+            let server = &listener.current().server;
+            let deadlines = TlsStats { certificate_expiry: server.expiry(), crl_next_update: server.crl_next_update() };
+            stats.insert(listener.name.to_string(), deadlines);
+        }
+        stats
+    }
+
     /// Switches to new settings, given in the original order. Failures are logged.
     pub(crate) fn apply(&self, listeners: Vec<TlsSettings>) {
         self.send(Command::Apply(listeners, None));
@@ -168,7 +183,11 @@ impl Watched {
         if let Err(error) = loaded.server.check_validity() {
             tracing::warn!("clients will reject listener {}: {error}", settings.listener);
         }
-        let listener = TlsListener { role: settings.role.clone(), current: Arc::new(Mutex::new(Arc::new(loaded))) };
+        let listener = TlsListener {
+            role: settings.role.clone(),
+            name: settings.listener.as_str().into(),
+            current: Arc::new(Mutex::new(Arc::new(loaded))),
+        };
         Ok(Self { listener, settings, fingerprint })
     }
 

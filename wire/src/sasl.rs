@@ -19,11 +19,17 @@ pub enum Mechanism {
     Scram(ScramHash),
     /// An OAuth 2 bearer token (RFC 7628, KIP-255).
     OAuthBearer,
+    /// A Kerberos ticket (RFC 4752, KIP-12).
+    Gssapi,
 }
 
 impl Mechanism {
     /// Every mechanism.
-    pub const ALL: [Self; 4] =
+    pub const ALL: [Self; 5] =
+        [Self::Plain, Self::Scram(ScramHash::Sha256), Self::Scram(ScramHash::Sha512), Self::OAuthBearer, Self::Gssapi];
+
+    /// The mechanisms with which Corelog's own client can log in.
+    pub const CLIENT: [Self; 4] =
         [Self::Plain, Self::Scram(ScramHash::Sha256), Self::Scram(ScramHash::Sha512), Self::OAuthBearer];
 
     /// Returns the registered name, such as `SCRAM-SHA-256`.
@@ -33,6 +39,7 @@ impl Mechanism {
             Self::Scram(ScramHash::Sha256) => "SCRAM-SHA-256",
             Self::Scram(ScramHash::Sha512) => "SCRAM-SHA-512",
             Self::OAuthBearer => "OAUTHBEARER",
+            Self::Gssapi => "GSSAPI",
         }
     }
 
@@ -47,6 +54,7 @@ impl Mechanism {
             Self::Plain => "org.apache.kafka.common.security.plain.PlainLoginModule",
             Self::Scram(_) => "org.apache.kafka.common.security.scram.ScramLoginModule",
             Self::OAuthBearer => "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule",
+            Self::Gssapi => "com.sun.security.auth.module.Krb5LoginModule",
         }
     }
 }

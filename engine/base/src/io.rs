@@ -198,6 +198,22 @@ pub enum Verification {
         /// The token, as the client sent it.
         token: SecretBytes,
     },
+    /// Checks the initial token of a GSSAPI exchange.
+    KerberosTicket {
+        /// The listener whose keytab and rules apply.
+        listener: ListenerId,
+        /// The token, as the client sent it.
+        token: SecretBytes,
+    },
+    /// Checks a later token of a GSSAPI exchange.
+    KerberosWrap {
+        /// The listener that accepted the ticket.
+        listener: ListenerId,
+        /// [`KerberosContext::exported`].
+        context: SecretBytes,
+        /// The token, as the client sent it.
+        token: SecretBytes,
+    },
 }
 
 /// The result of a [`Verification`].
@@ -207,6 +223,28 @@ pub enum Verified {
     SaltedPassword(SecretBytes),
     /// The token is authentic.
     Claims(Claims),
+    /// The ticket is authentic and was not used with this token before.
+    KerberosContext(KerberosContext),
+    /// The message in an authentic wrap token.
+    Unwrapped(Vec<u8>),
+}
+
+/// Kafka's offer in a GSSAPI exchange: no security layer, and a buffer of 64 KiB (RFC 4752, section 3.3).
+pub const GSSAPI_OFFER: [u8; 4] = [1, 1, 0, 0];
+
+/// A security context with a client that has a valid Kerberos ticket.
+#[derive(Debug)]
+pub struct KerberosContext {
+    /// The client, such as `alice@EXAMPLE.COM`.
+    pub principal: String,
+    /// The result of `sasl.kerberos.principal.to.local.rules`, if there is one.
+    pub user: Option<String>,
+    /// The token that authenticates the broker. Empty unless the client asked for it.
+    pub reply: Vec<u8>,
+    /// [`GSSAPI_OFFER`] in a wrap token.
+    pub offer: Vec<u8>,
+    /// The state of the library, including the session key.
+    pub exported: SecretBytes,
 }
 
 /// The claims of an authentic bearer token. Times are Unix times in milliseconds.

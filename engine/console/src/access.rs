@@ -110,9 +110,9 @@ impl Login {
                 let token = String::from_utf8_lossy(token.expose()).into_owned();
                 Some(Credential::OAuthBearer(Box::new(move || Ok(token.clone())), Vec::new()))
             }
-            (Self::Password(..), Mechanism::OAuthBearer) | (Self::Token(_), Mechanism::Plain | Mechanism::Scram(_)) => {
-                None
-            }
+            (Self::Password(..), Mechanism::OAuthBearer)
+            | (Self::Token(_), Mechanism::Plain | Mechanism::Scram(_))
+            | (_, Mechanism::Gssapi) => None,
         }
     }
 }

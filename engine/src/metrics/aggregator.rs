@@ -11,6 +11,7 @@ use corelog_wire::api_key::ApiKey;
 
 use super::collector::{Phase, ReactorSnapshot};
 use super::process::ProcessStats;
+use crate::stats::CredentialStats;
 
 /// Limit on topics with their own time series.
 pub(super) const TOPICS_MAX: usize = 2_000;
@@ -85,7 +86,17 @@ impl Aggregator {
         let recent = self.recent(&requests, now_us);
         let shards = self.shards.iter().map(|shard| (shard.snapshot.clone(), shard.is_responsive)).collect();
         let (topics, topics_omitted) = self.topics();
-        Page { phase, now_us, process: ProcessStats::sample(), shards, requests, recent, topics, topics_omitted }
+        Page {
+            phase,
+            now_us,
+            process: ProcessStats::sample(),
+            shards,
+            requests,
+            recent,
+            topics,
+            topics_omitted,
+            credentials: CredentialStats::default(),
+        }
     }
 
     /// Computes quantiles per API and updates the history.
@@ -174,6 +185,7 @@ pub(super) struct Page {
     /// Topics by name.
     pub(super) topics: BTreeMap<String, TopicTotals>,
     pub(super) topics_omitted: u64,
+    pub(super) credentials: CredentialStats,
 }
 
 impl Page {

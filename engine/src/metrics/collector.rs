@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use corelog_base::metrics::MetricsSnapshot;
@@ -14,7 +14,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
-use crate::stats::{ListenerStats, ReactorStats};
+use crate::stats::{CredentialStats, ListenerStats, ReactorStats};
 
 /// Node-wide limit on led partitions with their own time series, and again on other replicas. The rest only contribute
 /// to topic totals.
@@ -76,6 +76,7 @@ struct Shared {
     phase: AtomicU8,
     /// Signalled when a snapshot is published.
     published: EventFd,
+    credentials: OnceLock<Box<dyn Fn() -> CredentialStats + Send + Sync>>,
 }
 
 /// Cloneable handle that connects the reactors to the scraper and holds the node's [`Phase`].
@@ -102,6 +103,7 @@ impl MetricsCollector {
             channels: (0..shard_count).map(|_| channel()).collect::<io::Result<_>>()?,
             phase: AtomicU8::new(Phase::Recovering as u8),
             published: event()?,
+            credentials: OnceLock::new(),
         })))
     }
 
@@ -129,6 +131,16 @@ impl MetricsCollector {
     /// Advances to `phase`. Earlier phases are ignored.
     pub fn enter(&self, phase: Phase) {
         self.0.phase.fetch_max(phase as u8, Ordering::AcqRel);
+    }
+
+    /// Sets the source of [`Self::credentials`].
+    pub(crate) fn watch_credentials(&self, source: impl Fn() -> CredentialStats + Send + Sync + 'static) {
+        assert!(self.0.credentials.set(Box::new(source)).is_ok(), "the source is set once");
+    }
+
+    /// Returns the current state of the certificates and OAuth keys. Takes locks, so it is not for reactors.
+    pub(super) fn credentials(&self) -> CredentialStats {
+        self.0.credentials.get().map(|source| source()).unwrap_or_default()
     }
 
     /// Requests a snapshot from every reactor.

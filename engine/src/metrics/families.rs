@@ -3,6 +3,7 @@
 //! Metrics that Kafka also has use the names of the JMX exporter or kafka_exporter, so existing dashboards work; a
 //! shard appears there as a network processor. All others start with `corelog_`.
 
+mod credentials;
 mod exporter;
 mod groups;
 mod kafka;
@@ -33,6 +34,7 @@ impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
         let mut out = Families(encoder);
         self.encode_process(&mut out)?;
+        credentials::encode(&self.credentials, &mut out)?;
         kafka::encode(self, &mut out)?;
         exporter::encode(self, &mut out)?;
         groups::encode(self, &mut out)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-use super::aggregator::Aggregator;
+use super::aggregator::{Aggregator, Page};
 use super::{MetricsCollector, Phase, families};
 use crate::runtime::clock;
 
@@ -84,9 +84,17 @@ impl Scraper {
         self.aggregator.unresponsive()
     }
 
+    /// Returns a listener that refuses all OAuth tokens for lack of keys.
+    pub(crate) fn listener_without_keys(&self) -> Option<String> {
+        self.collector.credentials().jwks.into_iter().find(|(_, jwks)| !jwks.has_keys).map(|(listener, _)| listener)
+    }
+
     /// Returns the last scrape in Prometheus text format.
     pub(crate) fn encode(&mut self) -> Bytes {
-        let encode = || families::encode(self.aggregator.page(self.collector.phase(), clock::monotonic_us())).into();
+        let encode = || {
+            let page = self.aggregator.page(self.collector.phase(), clock::monotonic_us());
+            families::encode(Page { credentials: self.collector.credentials(), ..page }).into()
+        };
         self.encoded.get_or_insert_with(encode).clone()
     }
 }

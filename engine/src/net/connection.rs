@@ -419,6 +419,9 @@ impl Connection {
                 self.input_us = io.now_us;
                 if length > SMALL_BYTES {
                     self.begin_large(length, Bytes::new(), io);
+                } else if length == 0 {
+                    // An empty SASL message. No further bytes would complete it.
+                    self.frames.push_back(Bytes::new());
                 } else {
                     self.last_frame_was_large = false;
                     self.decoder.begin(&bytes);

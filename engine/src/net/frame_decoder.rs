@@ -26,7 +26,7 @@ pub(crate) struct FrameLimit {
     pub(crate) bytes_max: usize,
     /// A peer's frames may be shorter than a request header.
     pub(crate) is_peer: bool,
-    /// The lower limit before SASL authentication. SASL messages may also be shorter than a request header.
+    /// The lower limit before SASL authentication. SASL messages may also be shorter than a request header, or empty.
     pub(crate) unauthenticated_bytes_max: Option<usize>,
 }
 
@@ -35,7 +35,8 @@ impl FrameLimit {
     pub(crate) fn check(self, prefix: [u8; FRAME_PREFIX_BYTES]) -> Result<usize, FrameError> {
         match (frame_length(prefix, self.bytes_max), self.unauthenticated_bytes_max) {
             (Ok(length), Some(limit)) if length > limit => Err(FrameError::TooLongUnauthenticated { length, limit }),
-            (Err(FrameError::TooShort(length @ 1..)), limit) if self.is_peer || limit.is_some() => Ok(length),
+            (Err(FrameError::TooShort(length)), Some(_)) => Ok(length),
+            (Err(FrameError::TooShort(length @ 1..)), None) if self.is_peer => Ok(length),
             (Err(FrameError::TooLong { .. }), _) if prefix.starts_with(&TLS_HANDSHAKE) => Err(FrameError::Tls),
             (result, _) => result,
         }
@@ -188,7 +189,7 @@ mod tests {
     fn unauthenticated_frames_have_their_own_bounds() {
         let limit = FrameLimit { unauthenticated_bytes_max: Some(100), ..LIMIT };
         let is_accepted = |length: u32| limit.check(length.to_be_bytes()).is_ok();
-        assert_eq!([0, 1, 100, 101].map(is_accepted), [false, true, true, false]);
+        assert_eq!([0, 1, 100, 101].map(is_accepted), [true, true, true, false]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ pub(crate) mod file;
 #[cfg(test)]
 mod file_tests;
 pub(crate) mod frame_memory;
+pub(crate) mod gssapi;
 pub(crate) mod host;
 pub mod limits;
 pub(crate) mod mesh;

@@ -1,23 +1,27 @@
 //! Loads an OAuth provider's keys, and keeps them current on a `jwks` thread.
 //!
-//! Without keys, every token is refused. After a failed refresh the previous keys stay in use.
+//! Without keys, every token is refused and the node is not ready. After a failed refresh the previous keys stay in use.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use corelog_base::config::OAuthConfig;
 use corelog_base::io::Claims;
 
 use super::SaslError;
-use super::jwt::{self, KeySet};
+use super::jwt;
+use super::keys::KeySet;
+use crate::stats::JwksStats;
 
 /// Minimum interval between the refreshes that tokens with an unknown key cause.
 const EARLY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(10);
 
-/// The token verifier of one listener.
+/// The token verifier of one listener. The thread ends with the last clone.
+#[derive(Clone)]
 pub(super) struct Provider {
     source: Arc<Source>,
     refresh: SyncSender<()>,
@@ -27,6 +31,8 @@ struct Source {
     config: OAuthConfig,
     http: corelog_tls::http::Client,
     keys: Mutex<Arc<KeySet>>,
+    /// Whether the last attempt to load the keys succeeded.
+    is_current: AtomicBool,
 }
 
 impl Provider {
@@ -37,7 +43,7 @@ impl Provider {
         if config.jwks_url.starts_with("http:") {
             tracing::warn!("the JWKS is loaded without TLS: a man-in-the-middle can authenticate as any user");
         }
-        let source = Arc::new(Source { config, http, keys: Mutex::default() });
+        let source = Arc::new(Source { config, http, keys: Mutex::default(), is_current: AtomicBool::new(false) });
         let result = match source.load() {
             Err(error) if source.config.jwks_url.starts_with("file:") => return Err(SaslError::Jwks(error)),
             result => result,
@@ -47,6 +53,11 @@ impl Provider {
         let refreshed = Arc::clone(&source);
         thread::Builder::new().name("jwks".to_owned()).spawn(move || refreshed.keep_current(result, &requests))?;
         Ok(Self { source, refresh })
+    }
+
+    pub(super) fn stats(&self) -> JwksStats {
+        let has_keys = !self.source.keys.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        JwksStats { has_keys, is_current: self.source.is_current.load(Ordering::Relaxed) }
     }
 
     pub(super) fn verify(&self, token: &[u8]) -> Result<Claims, String> {
@@ -60,9 +71,17 @@ impl Provider {
     }
 }
 
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Provider").field(&self.stats()).finish()
+    }
+}
+
 impl Source {
     fn load(&self) -> Result<(), String> {
-        let keys = KeySet::parse(&self.http.get()?)?;
+        let keys = self.http.get().and_then(|json| KeySet::parse(&json));
+        self.is_current.store(keys.is_ok(), Ordering::Relaxed);
+        let keys = keys?;
         if keys.is_empty() {
             tracing::warn!("the JWKS has no usable signing key: all OAuth tokens are refused");
         }

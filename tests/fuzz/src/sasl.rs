@@ -20,7 +20,7 @@ fn config() -> BrokerConfig {
     let mut config = node::config();
     for (key, value) in [
         ("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT"),
-        ("sasl.enabled.mechanisms", &Mechanism::ALL.map(Mechanism::name).join(",")),
+        ("sasl.enabled.mechanisms", &Mechanism::CLIENT.map(Mechanism::name).join(",")),
         ("sasl.jaas.config", &format!("{} required user_a={PASSWORD};", Mechanism::Plain.login_module())),
         ("sasl.oauthbearer.jwks.endpoint.url", "file:unused"),
         ("sasl.oauthbearer.expected.issuer", "provider"),
@@ -40,7 +40,7 @@ pub fn connection(input: &[u8]) {
     let connection = node.connect();
     let framing = mode / 4 % 4;
     if framing < 3 {
-        let mechanism = Mechanism::ALL[usize::from(mode % 4)].name();
+        let mechanism = Mechanism::CLIENT[usize::from(mode % 4)].name();
         node.send(connection, i16::from(framing > 0), &SaslHandshakeRequest { mechanism });
     }
     for message in messages.split(|byte| *byte == SEPARATOR).take(8) {

@@ -110,6 +110,26 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} delays producers because it cannot store their records fast enough."
+  - name: corelog-credentials
+    rules:
+      - alert: CorelogCertificateExpiring
+        expr: corelog_tls_certificate_expiry_timestamp_seconds{job=~"corelog.*"} - time() < 14 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
+      - alert: CorelogRevocationListOverdue
+        expr: time() - corelog_tls_crl_next_update_timestamp_seconds{job=~"corelog.*"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A revocation list of listener {{ $labels.listener }} on {{ $labels.instance }} is {{ $value | humanizeDuration }} overdue."
+      - alert: CorelogJwksUnavailable
+        expr: corelog_jwks_up{job=~"corelog.*"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Listener {{ $labels.listener }} on {{ $labels.instance }} cannot load its OAuth keys."
   - name: corelog-load
     rules:
       - alert: CorelogShardSaturated

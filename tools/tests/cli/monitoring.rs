@@ -301,7 +301,9 @@ fn dashboard_and_alerts_work_in_prometheus() {
         Background(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     });
     cli.run_ok(&["config", "set", "topic:orders", "min.insync.replicas=3"]);
-    let queries = [dashboard_queries(), selectors(&rules)].concat();
+    let mut queries = [dashboard_queries(), selectors(&rules)].concat();
+    // These nodes use neither TLS nor OAuth. tests/clients/credentials.sh compares those names with the rules.
+    queries.retain(|query| !query.starts_with("corelog_tls_") && !query.starts_with("corelog_jwks_"));
     assert!(queries.len() > 70, "{queries:#?}");
     for expression in &queries {
         eventually(|| query(address, expression)?.first().map(drop).ok_or(format!("no data: {expression}")));

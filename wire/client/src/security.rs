@@ -109,5 +109,5 @@ fn tls_from_properties(properties: &Properties) -> Result<ClientTls, SecurityErr
 
 /// Whether `key` is one of librdkafka's, without which a connection would trust or present other certificates.
 fn is_librdkafka_key(key: &str) -> bool {
-    ["ssl.ca.", "ssl.certificate.", "ssl.crl.", "ssl.key.location", "ssl.key.pem"].iter().any(|it| key.starts_with(it))
+    ["ssl.ca.", "ssl.certificate.", "ssl.key.location", "ssl.key.pem"].iter().any(|it| key.starts_with(it))
 }

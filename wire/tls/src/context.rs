@@ -11,7 +11,10 @@ use rustls::server::{NoServerSessionStorage, UnbufferedServerConnection};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::settings::{CIPHER_SUITES, ENABLED_PROTOCOLS, KEYSTORE_LOCATION, TRUSTSTORE_LOCATION};
+use crate::certificate::{alternative_names, parse_fields, unix_time};
+use crate::path::{Role, Trust};
+use crate::revocation::RevocationLists;
+use crate::settings::{CIPHER_SUITES, ENABLED_PROTOCOLS, IDENTIFICATION, KEYSTORE_LOCATION, TRUSTSTORE_LOCATION};
 use crate::stores::{self, Identity};
 use crate::verify::Verifier;
 use crate::{Certificate, PrincipalRules, Session, SessionError, Settings, SettingsError, principal};
@@ -21,6 +24,7 @@ pub struct ServerTls {
     config: Arc<ServerConfig>,
     identity: Identity,
     rules: PrincipalRules,
+    crl_next_update: Option<UnixTime>,
 }
 
 impl ServerTls {
@@ -35,11 +39,12 @@ impl ServerTls {
         let identity = identity.ok_or_else(|| SettingsError::new(KEYSTORE_LOCATION, "is required for TLS"))?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
         let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
+        let revoked = RevocationLists::load(settings)?;
+        let crl_next_update = revoked.next_update();
         let builder = match (settings.get(CLIENT_AUTH).unwrap_or("none"), stores::trusted_certificates(settings)?) {
             ("none", _) => builder.with_no_client_auth(),
-            (mode @ ("required" | "requested"), Some(trusted)) => {
-                builder.with_client_cert_verifier(Verifier::new(trusted, &provider, mode == "required"))
-            }
+            (mode @ ("required" | "requested"), Some(trusted)) => builder
+                .with_client_cert_verifier(Verifier::new(Trust::new(trusted, revoked, false), mode == "required")),
             // Kafka would accept the clients of every public authority.
             ("required" | "requested", None) => {
                 return Err(SettingsError::new(TRUSTSTORE_LOCATION, format!("is required with {CLIENT_AUTH}")));
@@ -55,7 +60,7 @@ impl ServerTls {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         let rules = PrincipalRules::parse(settings.get(principal::KEY).unwrap_or("DEFAULT"))?;
-        Ok(Self { config: Arc::new(config), identity, rules })
+        Ok(Self { config: Arc::new(config), identity, rules, crl_next_update })
     }
 
     /// Starts the handshake of an accepted connection.
@@ -86,6 +91,23 @@ impl ServerTls {
         &self.identity.certificate
     }
 
+    /// Returns the Unix time in seconds at which the certificate, or an intermediate in its chain, expires first.
+    pub fn expiry(&self) -> u64 {
+        let mut expiry = unix_time(self.certificate().fields().validity().not_after);
+        for issuer in self.identity.key.cert[1..].iter().filter_map(|der| parse_fields(der).ok()) {
+            // Peers use their own copy of a root.
+            if issuer.subject() != issuer.issuer() {
+                expiry = expiry.min(unix_time(issuer.validity().not_after));
+            }
+        }
+        expiry.as_secs()
+    }
+
+    /// Returns the Unix time in seconds at which the first of the revocation lists is overdue, if any has such a time.
+    pub fn crl_next_update(&self) -> Option<u64> {
+        self.crl_next_update.map(|time| time.as_secs())
+    }
+
     /// Checks that the certificate is currently valid.
     ///
     /// # Errors
@@ -102,7 +124,7 @@ impl ServerTls {
     pub fn check_replaces(&self, old: &Self, settings: &Settings) -> Result<(), SettingsError> {
         let new = self.certificate();
         let old = old.certificate();
-        if new.der == old.der {
+        if new.der() == old.der() {
             return Ok(());
         }
         self.check_validity()?;
@@ -110,8 +132,9 @@ impl ServerTls {
         if !new.subject().eq_ignore_ascii_case(&old.subject()) && !settings.is_true("ssl.allow.dn.changes") {
             return rejected("the DistinguishedName differs from the current one; see ssl.allow.dn.changes");
         }
-        let names = new.alternative_names();
-        if !old.alternative_names().iter().all(|it| names.contains(it)) && !settings.is_true("ssl.allow.san.changes") {
+        let [new, old] = [new.fields(), old.fields()];
+        let keeps_names = alternative_names(&old).iter().all(|name| alternative_names(&new).contains(name));
+        if !keeps_names && !settings.is_true("ssl.allow.san.changes") {
             return rejected("the SubjectAltNames lack some of the current ones; see ssl.allow.san.changes");
         }
         Ok(())
@@ -150,7 +173,6 @@ impl ClientTls {
     }
 
     fn load(settings: &Settings, server: Option<&ServerTls>) -> Result<Self, SettingsError> {
-        const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
         // As in Java, this key limits only the client side, and only if the enabled protocols leave a choice.
         let is_limited = settings.get("ssl.protocol") == Some("TLSv1.2");
         let (provider, versions) = settings.provider(!is_limited).or_else(|_| settings.provider(true))?;
@@ -159,10 +181,12 @@ impl ClientTls {
             Some("" | "none") => false,
             Some(_) => return Err(SettingsError::new(IDENTIFICATION, "must be https or empty")),
         };
-        let mut trusted = stores::trusted_certificates(settings)?.unwrap_or_else(stores::system_certificates);
+        let trusted = stores::trusted_certificates(settings)?;
+        let is_public = trusted.is_none();
+        let mut trusted = trusted.unwrap_or_else(stores::system_certificates);
         let chain = server.iter().flat_map(|server| &server.identity.key.cert);
         trusted.extend(chain.filter_map(|der| Certificate::parse(der).ok()));
-        let verifier = Verifier::new(trusted, &provider, verifies_name);
+        let verifier = Verifier::new(Trust::new(trusted, RevocationLists::load(settings)?, is_public), verifies_name);
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
         let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
@@ -184,13 +208,17 @@ impl ClientTls {
         Session::client(UnbufferedClientConnection::new(Arc::clone(&self.config), name)?)
     }
 
+    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.config)
+    }
+
     /// Checks that this client would trust the certificate of `server`, whatever its name.
     ///
     /// # Errors
     /// If it would not.
     pub fn check_trusts(&self, server: &ServerTls) -> Result<(), SettingsError> {
         let Identity { key, certificate } = &server.identity;
-        let verified = self.verifier.verify_server_chain(certificate, &key.cert[1..], UnixTime::now());
+        let verified = self.verifier.trust.verify(Role::Server, certificate.der(), &key.cert[1..], UnixTime::now());
         verified.map_err(|error| SettingsError::new(TRUSTSTORE_LOCATION, format!("rejects the key store: {error}")))
     }
 }

@@ -1,41 +1,45 @@
 //! A small blocking client for the URLs of an OAuth provider.
 
 use std::fs::File;
-use std::io::Read;
-use std::sync::Arc;
+use std::io::{Read, Write};
 use std::time::Duration;
 
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, StreamOwned};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+};
 
-use crate::{Settings, stores};
+use crate::settings::IDENTIFICATION;
+use crate::{ClientTls, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: u64 = 1 << 20;
+const REDIRECTS_MAX: u32 = 5;
 
-/// A client for one `https:`, `http:` or `file:` URL. It follows no redirects and uses no proxy.
+/// A client for one `https:`, `http:` or `file:` URL. It uses no proxy.
 pub struct Client {
     url: String,
     agent: ureq::Agent,
 }
 
 impl Client {
-    /// Creates a client that trusts the trust store in `settings`, or else the system's authorities.
+    /// Creates a client that trusts the trust store in `settings`, or else the system's authorities. As in Kafka, the
+    /// host name is always verified.
     ///
     /// # Errors
-    /// If the trust store is unusable.
+    /// If a store is unusable.
     pub fn new(url: &str, settings: &Settings) -> Result<Self, String> {
-        let trusted = stores::trusted_certificates(settings).map_err(|error| error.to_string())?;
-        let trusted = trusted.or_else(|| url.starts_with("https:").then(stores::system_certificates));
-        let roots = trusted.iter().flatten().map(|certificate| Certificate::from_der(certificate.der()).to_owned());
-        let (provider, _) = settings.provider(true).map_err(|error| error.to_string())?;
-        let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(provider)
-            .root_certs(RootCerts::Specific(Arc::new(roots.collect())));
-        let config = ureq::Agent::config_builder().tls_config(tls.build()).timeout_global(Some(TIMEOUT));
-        Ok(Self { url: url.to_owned(), agent: config.max_redirects(0).proxy(None).build().into() })
+        let is_https = url.starts_with("https:");
+        let tls = is_https.then(|| ClientTls::new(&settings.without(IDENTIFICATION))).transpose();
+        let connector = TcpConnector::default().chain(TlsConnector(tls.map_err(|error| error.to_string())?));
+        let config = ureq::Agent::config_builder().timeout_global(Some(TIMEOUT)).https_only(is_https);
+        let config = config.max_redirects(REDIRECTS_MAX).proxy(None).build();
+        Ok(Self { url: url.to_owned(), agent: ureq::Agent::with_parts(config, connector, DefaultResolver::default()) })
     }
 
-    /// Returns the resource, of which at most 1 MiB is read.
+    /// Returns the resource, of which at most 1 MiB is read. Follows redirects that keep the scheme.
     ///
     /// # Errors
     /// If it cannot be read within 10 s, or the status is not 2xx.
@@ -45,12 +49,13 @@ impl Client {
         File::open(path).and_then(read).map_err(|error| format!("cannot read {path}: {error}"))
     }
 
-    /// Posts a form with an `Authorization` header and returns the response body.
+    /// Posts a form with an `Authorization` header and returns the response body. Follows no redirects.
     ///
     /// # Errors
     /// As for [`Self::get`].
     pub fn post(&self, authorization: &str, form: &[(&str, String)]) -> Result<Vec<u8>, String> {
-        let request = self.agent.post(&self.url).header("Authorization", authorization);
+        let request = self.agent.post(&self.url).config().max_redirects(0).build();
+        let request = request.header("Authorization", authorization);
         body(request.send_form(form.iter().map(|(key, value)| (key, value))))
     }
 }
@@ -65,4 +70,65 @@ fn body(result: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Result
 fn read(source: impl Read) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(BODY_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+}
+
+/// Adds TLS to connections. ureq's own connector cannot use another certificate verifier.
+#[derive(Debug)]
+struct TlsConnector(Option<ClientTls>);
+
+impl<In: Transport> Connector<In> for TlsConnector {
+    type Out = Either<In, TlsTransport>;
+
+    fn connect(&self, details: &ConnectionDetails<'_>, socket: Option<In>) -> Result<Option<Self::Out>, ureq::Error> {
+        let Some(socket) = socket else { return Ok(None) };
+        let Some(tls) = &self.0 else { return Ok(Some(Either::A(socket))) };
+
+        let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
+        let session = ClientConnection::new(tls.config(), name).map_err(std::io::Error::other)?;
+        let socket: Box<dyn Transport> = Box::new(socket);
+        let stream = StreamOwned::new(session, TransportAdapter::new(socket, details.current_time.clone()));
+        let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
+        Ok(Some(Either::B(TlsTransport { stream, buffers })))
+    }
+}
+
+/// An HTTPS connection. The handshake runs on first use.
+struct TlsTransport {
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+    buffers: LazyBuffers,
+}
+
+impl std::fmt::Debug for TlsTransport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TlsTransport")
+    }
+}
+
+impl Transport for TlsTransport {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        self.stream.write_all(&self.buffers.output()[..amount])?;
+        Ok(self.stream.flush()?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let count = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(count);
+        Ok(count > 0)
+    }
+
+    /// Requests are rare, so connections are not reused.
+    fn is_open(&mut self) -> bool {
+        false
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
 }

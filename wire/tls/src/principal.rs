@@ -1,5 +1,7 @@
 //! `ssl.principal.mapping.rules`: maps the subject of a client certificate to a user name (KIP-371).
 
+pub(crate) mod kerberos;
+
 use regex::bytes::{Captures, Regex, RegexBuilder};
 
 use crate::SettingsError;
@@ -47,9 +49,8 @@ impl PrincipalRules {
                 Some('U') => Some(str::to_uppercase),
                 _ => None,
             };
-            // The pattern is compiled alone first, because the enclosing group could balance its parentheses.
-            let partial = compile(pattern)?;
-            let whole = compile(&format!(r"\A(?:{pattern})\z"))?;
+            let partial = compile(pattern).map_err(|error| SettingsError::new(KEY, error))?;
+            let whole = compile_whole(pattern).map_err(|error| SettingsError::new(KEY, error))?;
             rules.push(Rule::Replace { whole, pattern: partial, replacement: replacement.to_owned(), change_case });
             rest = &after[usize::from(change_case.is_some())..];
         }
@@ -67,7 +68,7 @@ impl PrincipalRules {
         match self.0.iter().find(matches)? {
             Rule::Default => Some(subject.to_owned()),
             Rule::Replace { pattern, replacement, change_case, .. } => {
-                let name = String::from_utf8(replace_all(pattern, subject.as_bytes(), replacement)?).ok()?;
+                let name = String::from_utf8(replace(pattern, subject.as_bytes(), replacement, true)?).ok()?;
                 Some(change_case.map(|change| change(&name)).unwrap_or(name))
             }
         }
@@ -75,9 +76,15 @@ impl PrincipalRules {
 }
 
 /// Compiles a pattern with ASCII character classes, as in Java.
-fn compile(pattern: &str) -> Result<Regex, SettingsError> {
-    let compiled = RegexBuilder::new(pattern).unicode(false).size_limit(PATTERN_BYTES_MAX).build();
-    compiled.map_err(|error| SettingsError::new(KEY, error))
+fn compile(pattern: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(pattern).unicode(false).size_limit(PATTERN_BYTES_MAX).build()
+}
+
+/// Compiles a pattern that must match a whole text.
+fn compile_whole(pattern: &str) -> Result<Regex, regex::Error> {
+    // The pattern is compiled alone first, because the enclosing group could balance its parentheses.
+    compile(pattern)?;
+    compile(&format!(r"\A(?:{pattern})\z"))
 }
 
 /// Splits at the first slash that is not escaped.
@@ -90,8 +97,9 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Java's `String.replaceAll`. Unlike [`Regex::replace_all`], it also replaces an empty match that follows another match.
-fn replace_all(pattern: &Regex, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
+/// Java's `String.replaceAll` if `is_repeated`, else `replaceFirst`. Unlike [`Regex::replace_all`], it also replaces an
+/// empty match that follows another match.
+fn replace(pattern: &Regex, text: &[u8], replacement: &str, is_repeated: bool) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     let mut copied = 0;
     let mut from = 0;
@@ -105,6 +113,9 @@ fn replace_all(pattern: &Regex, text: &[u8], replacement: &str) -> Option<Vec<u8
         from = found.end() + usize::from(found.is_empty());
         if out.len() > NAME_BYTES_MAX {
             return None;
+        }
+        if !is_repeated {
+            break;
         }
     }
     out.extend_from_slice(&text[copied..]);

@@ -10,7 +10,9 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 pub(crate) const CIPHER_SUITES: &str = "ssl.cipher.suites";
+pub(crate) const CRL_LOCATION: &str = "ssl.crl.location";
 pub(crate) const ENABLED_PROTOCOLS: &str = "ssl.enabled.protocols";
+pub(crate) const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
 pub(crate) const KEYSTORE_LOCATION: &str = "ssl.keystore.location";
 pub(crate) const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
 
@@ -56,9 +58,16 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// Returns the paths of the key store and the trust store, where set.
+    /// Returns the paths of the key store, the trust store and the revocation lists, where set.
     pub fn files(&self) -> impl Iterator<Item = &Path> {
-        [KEYSTORE_LOCATION, TRUSTSTORE_LOCATION].into_iter().filter_map(|key| self.get(key)).map(Path::new)
+        [KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, CRL_LOCATION]
+            .into_iter()
+            .filter_map(|key| self.get(key))
+            .map(Path::new)
+    }
+
+    pub(crate) fn without(&self, key: &str) -> Self {
+        self.0.iter().filter(|(other, _)| *other != key).collect()
     }
 
     /// Returns a trimmed value, which may be empty.

@@ -4,9 +4,11 @@
 //! errors never quote their contents, because an administrative client can name the path.
 
 mod java;
+mod p521_key;
 mod pem;
 mod pkcs12;
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -16,9 +18,10 @@ use pkcs8::der::{Decode, Encode, Tag, TagNumber};
 use pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 
 use crate::settings::{KEYSTORE_LOCATION, TRUSTSTORE_LOCATION};
+use crate::signature::{Curve, PublicKey};
 use crate::{Certificate, Settings, SettingsError};
 
 const KEY: &str = "ssl.keystore.key";
@@ -50,8 +53,8 @@ pub enum StoreError {
     NoCertificate,
     /// The private key is unusable.
     #[error(
-        "the private key does not match the certificate, or is not RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or \
-         Ed25519"
+        "the private key does not match the certificate, or is not RSA (2048 to 4096 bits), ECDSA (P-256, P-384, \
+         P-521) or Ed25519"
     )]
     Key,
 }
@@ -99,23 +102,37 @@ impl Identity {
     fn new(key: &PrivateKeyDer<'_>, chain: &[Vec<u8>]) -> Result<Self, StoreError> {
         let leaf = chain.first().ok_or(StoreError::NoCertificate)?;
         let certificate = Certificate::parse(leaf).map_err(|_| StoreError::Malformed)?;
-        let public_key = certificate.fields().subject_public_key_info();
-        let completed = with_public_key(key, public_key.subject_public_key.raw_bytes());
-        let key = any_supported_type(completed.as_ref().unwrap_or(key)).map_err(|_| StoreError::Key)?;
-        // `CertifiedKey::keys_match` rejects version 1 certificates.
-        if key.public_key().map(|it| it.to_vec()) != public_key.to_der().ok() {
-            return Err(StoreError::Key);
-        }
+        let key = signing_key(key, &certificate).ok_or(StoreError::Key)?;
         let chain = chain.iter().map(|der| der.clone().into()).collect();
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), certificate })
     }
 }
 
+/// Loads a private key, if it is supported and belongs to the certificate.
+fn signing_key(key: &PrivateKeyDer<'_>, certificate: &Certificate) -> Option<Arc<dyn SigningKey>> {
+    let fields = certificate.fields();
+    let completed = with_public_key(key, &fields.public_key().subject_public_key.data);
+    let key = completed.as_ref().unwrap_or(key);
+    if let PublicKey::Ecdsa(Curve::P521, point) = certificate.public_key()? {
+        return Some(Arc::new(p521_key::P521Key::new(scalar(key.secret_der())?, &point)?));
+    }
+
+    let key = any_supported_type(key).ok()?;
+    // `CertifiedKey::keys_match` rejects version 1 certificates.
+    let is_match = *key.public_key()? == *fields.public_key().raw;
+    is_match.then_some(key)
+}
+
+/// Returns the secret of an elliptic curve key (RFC 5915).
+fn scalar(der: &[u8]) -> Option<&[u8]> {
+    let fields = Vec::<AnyRef<'_>>::from_der(der).ok()?;
+    Some(fields.get(1)?.decode_as::<&OctetStringRef>().ok()?.as_bytes())
+}
+
 /// Adds the public key to an elliptic curve key (RFC 5915). Java omits it, but ring requires and verifies it.
 fn with_public_key(key: &PrivateKeyDer<'_>, public_key: &[u8]) -> Option<PrivateKeyDer<'static>> {
     let info = PrivateKeyInfoRef::from_der(key.secret_der()).ok().filter(|it| it.algorithm.oid == EC_PUBLIC_KEY)?;
-    let fields = Vec::<AnyRef<'_>>::from_der(info.private_key.as_bytes()).ok()?;
-    let scalar = fields.get(1)?.decode_as::<&OctetStringRef>().ok()?.as_bytes();
+    let scalar = scalar(info.private_key.as_bytes())?;
     let padding = vec![0; (public_key.len() / 2).checked_sub(scalar.len())?];
     let fields = [
         encode(Tag::Integer, &[&[1]])?,
@@ -176,7 +193,11 @@ pub(crate) fn system_certificates() -> Vec<Certificate> {
     rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
 }
 
-fn load<T>(key: &'static str, path: &str, parse: impl Fn(&[u8]) -> Result<T, StoreError>) -> Result<T, SettingsError> {
+pub(crate) fn load<T, E: Display>(
+    key: &'static str,
+    path: &str,
+    parse: impl Fn(&[u8]) -> Result<T, E>,
+) -> Result<T, SettingsError> {
     let bytes = read(path).map_err(|error| SettingsError::new(key, format!("cannot read {path}: {error}")))?;
     parse(&bytes).map_err(|error| SettingsError::new(key, format!("{path}: {error}")))
 }

@@ -1,171 +1,123 @@
-//! Certificate verification.
-//!
-//! Chains are verified by rustls-webpki. Three cases that it rejects are common with Kafka, because Java accepts them:
-//! - A certificate that is itself in the trust store, even if it is marked as an authority.
-//! - A version 1 certificate, as `openssl x509 -req` creates. Its issuer must be in the trust store.
-//! - A server certificate without DNS names, whose common name is then compared with the host name, unless name
-//!   constraints apply to it.
-//!
-//! As in Java, a trusted certificate can issue others only if it is an authority.
+//! The checks of a peer in a handshake: its chain, its host name and its signature.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use x509_cert::der::asn1::AnyRef;
-use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::pkix::NameConstraints;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::spki::AlgorithmIdentifierOwned;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 
-use crate::Certificate;
+use crate::certificate::{alternative_names, has_dns_name, parse_fields};
+use crate::name;
+use crate::path::{Role, Trust};
+use crate::signature::{Algorithm, Curve, Hash, PublicKey};
 
 /// Limit on the issuer names in a certificate request, which must fit a handshake message. Above it, none are sent.
 const HINT_BYTES_MAX: usize = 24 << 10;
 
+/// The signature schemes in order of preference (RFC 8446, section 4.2.3).
+const SCHEMES: [(SignatureScheme, Algorithm); 13] = [
+    (SignatureScheme::ECDSA_NISTP384_SHA384, Algorithm::EcdsaDer(Hash::Sha384)),
+    (SignatureScheme::ECDSA_NISTP256_SHA256, Algorithm::EcdsaDer(Hash::Sha256)),
+    (SignatureScheme::ECDSA_NISTP521_SHA512, Algorithm::EcdsaDer(Hash::Sha512)),
+    (SignatureScheme::ED25519, Algorithm::Ed25519),
+    (SignatureScheme::RSA_PSS_SHA512, Algorithm::rsa_pss(Hash::Sha512)),
+    (SignatureScheme::RSA_PSS_SHA384, Algorithm::rsa_pss(Hash::Sha384)),
+    (SignatureScheme::RSA_PSS_SHA256, Algorithm::rsa_pss(Hash::Sha256)),
+    (SignatureScheme::RSA_PKCS1_SHA512, Algorithm::RsaPkcs1(Hash::Sha512)),
+    (SignatureScheme::RSA_PKCS1_SHA384, Algorithm::RsaPkcs1(Hash::Sha384)),
+    (SignatureScheme::RSA_PKCS1_SHA256, Algorithm::RsaPkcs1(Hash::Sha256)),
+    // rustls has no names for the schemes of keys that are restricted to PSS, and offers them only in TLS 1.3.
+    (SignatureScheme::Unknown(0x080b), Algorithm::rsa_pss(Hash::Sha512)),
+    (SignatureScheme::Unknown(0x080a), Algorithm::rsa_pss(Hash::Sha384)),
+    (SignatureScheme::Unknown(0x0809), Algorithm::rsa_pss(Hash::Sha256)),
+];
+
 /// Verifies the certificates of clients or of servers against a trust store.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    trusted: Vec<Certificate>,
-    roots: Arc<RootCertStore>,
-    /// `None` if no trusted certificate is an authority.
-    clients: Option<Arc<dyn ClientCertVerifier>>,
+    pub(crate) trust: Trust,
+    /// The issuers by which clients choose their certificate.
     hints: Vec<DistinguishedName>,
-    algorithms: WebPkiSupportedAlgorithms,
     /// Whether a client needs a certificate, or a server's certificate needs the host name.
     is_strict: bool,
 }
 
 impl Verifier {
-    pub(crate) fn new(trusted: Vec<Certificate>, provider: &Arc<CryptoProvider>, is_strict: bool) -> Arc<Self> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().filter(|it| it.is_authority()).map(|it| it.der.clone()));
-        let roots = Arc::new(roots);
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build().ok();
-        // Clients choose their certificate by its issuer.
-        let issuer =
-            |it: &Certificate| if it.is_authority() { it.fields().subject() } else { it.fields().issuer() }.to_der();
-        let mut hints: Vec<_> = trusted.iter().filter_map(|it| issuer(it).ok()).map(DistinguishedName::from).collect();
+    pub(crate) fn new(trust: Trust, is_strict: bool) -> Arc<Self> {
+        let mut hints: Vec<_> = trust.issuer_names().into_iter().map(DistinguishedName::from).collect();
         if hints.iter().map(|name| name.as_ref().len()).sum::<usize>() > HINT_BYTES_MAX {
             hints.clear();
         }
-        let algorithms = provider.signature_verification_algorithms;
-        Arc::new(Self { trusted, roots, clients, hints, algorithms, is_strict })
-    }
-
-    /// Verifies a server's chain, but not its name.
-    pub(crate) fn verify_server_chain(
-        &self,
-        leaf: &Certificate,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        if self.verify_directly(leaf, now)? {
-            return Ok(());
-        }
-        let parsed = ParsedCertificate::try_from(&leaf.der)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)
-    }
-
-    /// Verifies a trusted or version 1 certificate. Returns `false` for any other.
-    fn verify_directly(&self, leaf: &Certificate, now: UnixTime) -> Result<bool, CertificateError> {
-        leaf.check_validity(now)?;
-        if self.trusted.iter().any(|trusted| trusted.der == leaf.der) {
-            return Ok(true);
-        }
-        if !leaf.is_version_1() {
-            return Ok(false);
-        }
-        let signed = leaf.fields().to_der().map_err(|_| CertificateError::BadEncoding)?;
-        let signature = leaf.parsed.signature().as_bytes().ok_or(CertificateError::BadEncoding)?;
-        let has_signed = |issuer: &Certificate| {
-            let algorithms = self.algorithms.all.iter().copied();
-            let algorithms = algorithms.filter(|it| is_algorithm(leaf.fields().signature(), &it.signature_alg_id()));
-            issuer.fields().subject() == leaf.fields().issuer()
-                && issuer.is_authority()
-                && !has_name_constraints(issuer)
-                && is_signed_by(issuer, algorithms, &signed, signature)
-        };
-        if self.trusted.iter().any(has_signed) { Ok(true) } else { Err(CertificateError::UnknownIssuer) }
-    }
-
-    /// Whether a certificate of the chain, or a trusted issuer of one, may have name constraints.
-    fn is_constrained(&self, leaf: &Certificate, intermediates: &[CertificateDer<'_>]) -> bool {
-        let is_constrained = |it: &Certificate| {
-            let mut issuers = self.trusted.iter().filter(|issuer| issuer.fields().subject() == it.fields().issuer());
-            has_name_constraints(it) || issuers.any(has_name_constraints)
-        };
-        is_constrained(leaf)
-            || !intermediates.iter().all(|der| Certificate::parse(der).is_ok_and(|it| !is_constrained(&it)))
-    }
-
-    fn verify_tls12(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Signature {
-        let algorithms = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = algorithms.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        match is_signed_by(&Certificate::parse(der)?, algorithms, message, signed.signature()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
-    }
-
-    fn verify_tls13(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Signature {
-        let key = Certificate::parse(der)?.fields().subject_public_key_info().to_der();
-        let key = key.map_err(|_| CertificateError::BadEncoding)?;
-        verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms)
+        Arc::new(Self { trust, hints, is_strict })
     }
 }
 
 type Signature = Result<HandshakeSignatureValid, Error>;
 
-fn has_name_constraints(certificate: &Certificate) -> bool {
-    !matches!(certificate.fields().get_extension::<NameConstraints>(), Ok(None))
+/// Verifies the signature with which a peer proves that it has the key of the certificate `der`.
+fn verify_handshake(message: &[u8], der: &[u8], signed: &DigitallySignedStruct, is_tls13: bool) -> Signature {
+    let unadvertised = || PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into();
+    let Some(&(scheme, algorithm)) = SCHEMES.iter().find(|(scheme, _)| *scheme == signed.scheme) else {
+        return Err(unadvertised());
+    };
+    let key = PublicKey::from_x509(parse_fields(der)?.public_key()).ok_or(CertificateError::BadSignature)?;
+
+    let is_for_pss_keys = matches!(scheme, SignatureScheme::Unknown(_));
+    let fits_version = match (&key, algorithm) {
+        // TLS 1.3 has no PKCS #1 signatures, and ties each curve to one hash.
+        (_, Algorithm::RsaPkcs1(_)) => !is_tls13,
+        (PublicKey::Ecdsa(curve, _), Algorithm::EcdsaDer(hash)) if is_tls13 => {
+            matches!(
+                (curve, hash),
+                (Curve::P256, Hash::Sha256) | (Curve::P384, Hash::Sha384) | (Curve::P521, Hash::Sha512)
+            )
+        }
+        _ => true,
+    };
+    if !fits_version || is_for_pss_keys != matches!(key, PublicKey::RsaPss(_)) {
+        return Err(unadvertised());
+    }
+
+    if !key.verify(algorithm, message, signed.signature()) {
+        return Err(CertificateError::BadSignature.into());
+    }
+    Ok(HandshakeSignatureValid::assertion())
 }
 
-/// Compares an algorithm identifier with the contents of an encoded one.
-fn is_algorithm(algorithm: &AlgorithmIdentifierOwned, contents: &[u8]) -> bool {
-    algorithm.to_der().is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|any| any.value() == contents))
-}
-
-fn is_signed_by(
-    signer: &Certificate,
-    algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
-    message: &[u8],
-    signature: &[u8],
-) -> bool {
-    let key = signer.fields().subject_public_key_info();
-    algorithms
-        .filter(|algorithm| is_algorithm(&key.algorithm, &algorithm.public_key_alg_id()))
-        .any(|algorithm| algorithm.verify_signature(key.subject_public_key.raw_bytes(), message, signature).is_ok())
-}
-
-/// Checks that a certificate is valid for a host (RFC 2818). Name constraints are not checked against the common name,
-/// so it does not count if `is_constrained`.
-fn verify_name(leaf: &Certificate, name: &ServerName<'_>, is_constrained: bool) -> Result<(), Error> {
-    let has_dns_name = leaf.alternative_names().iter().any(|it| matches!(it, GeneralName::DnsName(_)));
-    let common_name = leaf.common_name().filter(|it| !has_dns_name && !is_constrained && it.parse::<IpAddr>().is_err());
-    if let ServerName::DnsName(host) = name
-        && let Some(common_name) = &common_name
-    {
-        let (host, pattern) = match (host.as_ref().split_once('.'), common_name.strip_prefix("*.")) {
-            (Some((_, domain)), Some(pattern)) => (domain, pattern),
-            _ => (host.as_ref(), common_name.as_str()),
-        };
-        if host.eq_ignore_ascii_case(pattern) {
-            return Ok(());
+/// Checks that a certificate is valid for a host (RFC 2818).
+fn verify_name(leaf: &X509Certificate<'_>, host: &ServerName<'_>) -> Result<(), CertificateError> {
+    let mut dns_names = Vec::new();
+    let mut addresses = Vec::new();
+    for name in alternative_names(leaf) {
+        match *name {
+            GeneralName::DNSName(name) => dns_names.push(name.to_owned()),
+            GeneralName::IPAddress(octets) => {
+                addresses.extend(<[u8; 4]>::try_from(octets).map(IpAddr::from));
+                addresses.extend(<[u8; 16]>::try_from(octets).map(IpAddr::from));
+            }
+            _ => {}
         }
     }
-    if leaf.is_version_1() {
-        let presented = common_name.into_iter().collect();
-        return Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented }.into());
+    if !has_dns_name(leaf) {
+        dns_names.extend(name::common_name(leaf.subject()).filter(|name| name.parse::<IpAddr>().is_err()));
     }
-    verify_server_name(&ParsedCertificate::try_from(&leaf.der)?, name)
+
+    let is_match = match host {
+        ServerName::DnsName(host) => dns_names.iter().any(|pattern| name::matches_host(pattern, host.as_ref())),
+        ServerName::IpAddress(address) => addresses.contains(&IpAddr::from(*address)),
+        _ => false,
+    };
+    if is_match {
+        return Ok(());
+    }
+    // The names end up in logs.
+    let dns_names = dns_names.iter().map(|name| format!("DnsName({name:?})"));
+    let presented = dns_names.chain(addresses.iter().map(|address| format!("IpAddress({address})"))).collect();
+    Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented })
 }
 
 impl ServerCertVerifier for Verifier {
@@ -177,10 +129,9 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let leaf = Certificate::parse(leaf)?;
-        self.verify_server_chain(&leaf, intermediates, now)?;
+        self.trust.verify(Role::Server, leaf, intermediates, now)?;
         if self.is_strict {
-            verify_name(&leaf, name, self.is_constrained(&leaf, intermediates))?;
+            verify_name(&parse_fields(leaf)?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -191,7 +142,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
     ) -> Signature {
-        self.verify_tls12(message, der, by)
+        verify_handshake(message, der, by, false)
     }
 
     fn verify_tls13_signature(
@@ -200,11 +151,11 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
     ) -> Signature {
-        self.verify_tls13(message, der, by)
+        verify_handshake(message, der, by, true)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        SCHEMES.map(|(scheme, _)| scheme).into()
     }
 }
 
@@ -223,10 +174,8 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.verify_directly(&Certificate::parse(leaf)?, now)? {
-            return Ok(ClientCertVerified::assertion());
-        }
-        self.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(leaf, intermediates, now)
+        self.trust.verify(Role::Client, leaf, intermediates, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -235,7 +184,7 @@ impl ClientCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
     ) -> Signature {
-        self.verify_tls12(message, der, by)
+        verify_handshake(message, der, by, false)
     }
 
     fn verify_tls13_signature(
@@ -244,10 +193,10 @@ impl ClientCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
     ) -> Signature {
-        self.verify_tls13(message, der, by)
+        verify_handshake(message, der, by, true)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        SCHEMES.map(|(scheme, _)| scheme).into()
     }
 }

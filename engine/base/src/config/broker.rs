@@ -39,7 +39,7 @@ use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
 use sasl::SASL_KEYS;
-pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
+pub use sasl::{JAAS_FILE_KEY, KerberosConfig, OAuthConfig, SaslConfig, SaslListener};
 use share::SHARE_KEYS;
 pub use share::ShareConfig;
 use timeouts::{TIMEOUT_KEYS, TimeoutKeys};

@@ -383,7 +383,7 @@ fn combined_mode_listeners_are_accepted() {
 #[test]
 fn unsupported_listeners_are_rejected() {
     let sasl = [("listeners", "SASL_SSL://:9092"), ("inter.broker.listener.name", "SASL_SSL")];
-    assert!(rejection(&sasl).contains("GSSAPI (Kerberos), which is the default, is not supported"));
+    assert!(rejection(&sasl).contains("remove GSSAPI, which is the default"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];
     assert!(rejection(&mapped).starts_with("listener.security.protocol.map: "));
     assert!(

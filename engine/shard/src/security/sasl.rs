@@ -2,9 +2,10 @@
 //!
 //! Invariants:
 //! - An unknown user and a wrong password fail in the same step with the same message, after the same computations.
-//! - An authorization id other than the authenticated user is refused.
+//! - An authorization id other than the authenticated user is refused, except by GSSAPI, which ignores it.
 //! - Slow cryptography leaves the shard as a [`Verification`].
 
+mod gssapi;
 mod oauth;
 mod plain;
 mod scram;
@@ -133,17 +134,21 @@ pub(crate) enum Exchange {
     ScramToken(scram::Proof),
     /// Waits for the claims of a bearer token. Holds the authorization id.
     OAuthToken(Option<String>),
+    /// Has received a Kerberos ticket.
+    Gssapi(gssapi::State),
 }
 
 impl Exchange {
     /// Processes a message from the client.
     pub(crate) fn handle_message(self, realm: &mut Realm<'_>, message: &[u8]) -> Result<Step, Failure> {
-        let message = core::str::from_utf8(message).map_err(|_| Failure::malformed())?;
+        let text = core::str::from_utf8(message).map_err(|_| Failure::malformed());
         match self {
-            Self::Start(Mechanism::Plain) => plain::authenticate(realm, message),
-            Self::Start(Mechanism::Scram(hash)) => scram::challenge(realm, hash, message),
-            Self::Start(Mechanism::OAuthBearer) => oauth::parse(realm, message),
-            Self::ScramChallenged(challenged) => challenged.handle_final(realm, message),
+            Self::Start(Mechanism::Plain) => plain::authenticate(realm, text?),
+            Self::Start(Mechanism::Scram(hash)) => scram::challenge(realm, hash, text?),
+            Self::Start(Mechanism::OAuthBearer) => oauth::parse(realm, text?),
+            Self::Start(Mechanism::Gssapi) => Ok(gssapi::start(realm, message)),
+            Self::ScramChallenged(challenged) => challenged.handle_final(realm, text?),
+            Self::Gssapi(state) => state.handle_message(realm, message),
             Self::ScramToken(_) | Self::OAuthToken(_) => Err(Failure::new("unexpected SASL message")),
         }
     }
@@ -154,6 +159,10 @@ impl Exchange {
             (Self::ScramToken(proof), Ok(Verified::SaltedPassword(salted))) => proof.check_token(realm, &salted),
             (Self::OAuthToken(authzid), Ok(Verified::Claims(claims))) => oauth::check(realm, authzid, claims),
             (Self::OAuthToken(_), Err(reason)) => Ok(oauth::reject(Failure::new(reason))),
+            (Self::Gssapi(gssapi::State::Accepting), Ok(Verified::KerberosContext(context))) => gssapi::accept(context),
+            (Self::Gssapi(gssapi::State::Unwrapping { user }), Ok(Verified::Unwrapped(choice))) => {
+                gssapi::finish(user, &choice)
+            }
             (_, result) => Err(Failure::new(result.err().unwrap_or_else(|| "unexpected verification result".into()))),
         }
     }

@@ -281,10 +281,9 @@ impl Transition<'_, '_> {
         let names: Vec<_> = self.listener.mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
         let respond = |error_code| to.respond(&SaslHandshakeResponse { error_code, mechanisms: (&names).into() });
         let Some(selected) = self.listener.mechanisms.iter().find(|(mechanism, _)| mechanism.name() == name) else {
-            let problem = match name {
-                "GSSAPI" => "GSSAPI (Kerberos) is not supported",
-                _ if Mechanism::from_name(name).is_some() => "the mechanism is not enabled",
-                _ => "unknown mechanism",
+            let problem = match Mechanism::from_name(name) {
+                Some(mechanism) => format!("{mechanism} is not enabled"),
+                None => "unknown mechanism".into(),
             };
             let failure = Failure::new(format!("{problem}; use {}", names.join(" or ")));
             let response = self.pieces(respond(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
@@ -379,7 +378,10 @@ impl Transition<'_, '_> {
 
         let until = lifetime.map_or(Instant::MAX, |lifetime| self.env.cx.now.monotonic.saturating_add(lifetime));
         let lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis().min(limits::SESSION_LIFETIME_MS_MAX));
-        Ok(Progress::Authenticated(self.response(message, lifetime_ms as i64), session, until))
+        // Without request headers, a GSSAPI client expects no frame after its last one.
+        let is_silent = self.client.is_raw && mechanism == Mechanism::Gssapi;
+        let response = if is_silent { Pieces::new() } else { self.response(message, lifetime_ms as i64) };
+        Ok(Progress::Authenticated(response, session, until))
     }
 
     /// Frames a SASL message.

@@ -36,7 +36,7 @@ const CLOCK_SKEW_SECONDS: i64 = 100_000_000;
 const INTRUSION: &[u8] = &[0, 3, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 0, 0xff, 0xff, 0xff, 0xff];
 
 impl Plan {
-    /// Makes the client listeners require SASL. The clients use all mechanisms.
+    /// Makes the client listeners require SASL. The clients use all their mechanisms.
     #[must_use]
     pub fn with_sasl(mut self) -> Self {
         let lifetime_ms = *Random::for_stream(self.seed, 2).one_of(&[0, 3_000, 20_000]);
@@ -47,7 +47,7 @@ impl Plan {
             authorizer.super_users = [format!("User:{USER}")].into();
             for (key, value) in [
                 ("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT"),
-                ("sasl.enabled.mechanisms", &Mechanism::ALL.map(Mechanism::name).join(",")),
+                ("sasl.enabled.mechanisms", &Mechanism::CLIENT.map(Mechanism::name).join(",")),
                 ("sasl.jaas.config", &users),
                 ("sasl.oauthbearer.jwks.endpoint.url", "file:unused"),
                 ("sasl.oauthbearer.expected.issuer", "provider"),

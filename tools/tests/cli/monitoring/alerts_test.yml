@@ -26,6 +26,9 @@ tests:
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="1.048576"}', values: 0+1005x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="+Inf"}', values: 0+1005x40 }
       - { series: 'corelog_shard_blocked_produce_requests{job="corelog", instance="a", shard="0"}', values: 5x8 0x31 }
+      - { series: 'corelog_tls_certificate_expiry_timestamp_seconds{job="corelog", instance="a", listener="L"}', values: 1212000x40 }
+      - { series: 'corelog_tls_crl_next_update_timestamp_seconds{job="corelog", instance="a", listener="L"}', values: 2400x40 }
+      - { series: 'corelog_jwks_up{job="corelog", instance="a", listener="L"}', values: 0x8 1x31 }
       - { series: 'corelog_shard_cpu_seconds_total{job="corelog", instance="a", shard="0"}', values: 0+50x40 }
       - { series: 'process_open_fds{job="corelog", instance="a"}', values: 69x40 }
       - { series: 'process_max_fds{job="corelog", instance="a"}', values: 100x40 }
@@ -63,6 +66,9 @@ tests:
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="1.048576"}', values: 0+1000x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="+Inf"}', values: 0+1000x40 }
       - { series: 'corelog_shard_blocked_produce_requests{job="corelog", instance="a", shard="0"}', values: 1x40 }
+      - { series: 'corelog_tls_certificate_expiry_timestamp_seconds{job="corelog", instance="a", listener="L"}', values: 1209000x40 }
+      - { series: 'corelog_tls_crl_next_update_timestamp_seconds{job="corelog", instance="a", listener="L"}', values: 60x40 }
+      - { series: 'corelog_jwks_up{job="corelog", instance="a", listener="L"}', values: 0x40 }
       - { series: 'corelog_shard_cpu_seconds_total{job="corelog", instance="a", shard="0"}', values: 0+58x40 }
       - { series: 'process_open_fds{job="corelog", instance="a"}', values: 71x40 }
       - { series: 'process_max_fds{job="corelog", instance="a"}', values: 100x40 }
@@ -105,6 +111,9 @@ tests:
           - { labels: '{alertname="CorelogCompactionStopped"}', value: 1 }
           - { labels: '{alertname="CorelogSlowDisk"}', value: 1 }
           - { labels: '{alertname="CorelogProducersBlocked"}', value: 1 }
+          - { labels: '{alertname="CorelogCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="CorelogRevocationListOverdue"}', value: 1 }
+          - { labels: '{alertname="CorelogJwksUnavailable"}', value: 1 }
           - { labels: '{alertname="CorelogShardSaturated"}', value: 1 }
           - { labels: '{alertname="CorelogFileDescriptorsLow"}', value: 1 }
           - { labels: '{alertname="CorelogProduceErrors"}', value: 1 }

@@ -28,6 +28,9 @@ const PACKAGES: &[(&str, &str)] = &[
     ("ip", "iproute2"),
     ("openssl", "openssl"),
     ("curl", "curl"),
+    ("krb5kdc", "krb5-kdc"),
+    ("kadmin.local", "krb5-admin-server"),
+    ("kinit", "krb5-user"),
     ("chromedriver", "chromium-driver"),
     ("prometheus", "prometheus"),
 ];
@@ -47,6 +50,11 @@ pub(super) fn install_packages(runner: &Runner<'_>) -> Result<()> {
     }
     if !process::succeeds(runner.command("python3").args(["-c", "import ensurepip, venv"])) {
         missing.push("python3-venv");
+    }
+    // kcat loads this plugin for Kerberos.
+    let libraries = [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64".to_owned()];
+    if !libraries.iter().any(|directory| std::path::Path::new(directory).join("sasl2/libgssapiv2.so").exists()) {
+        missing.push("libsasl2-modules-gssapi-mit");
     }
     if missing.is_empty() {
         return Ok(());

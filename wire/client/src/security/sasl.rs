@@ -108,10 +108,11 @@ impl Sasl {
     /// Reads `sasl.mechanism` and `sasl.jaas.config`, or librdkafka's `sasl.username` and `sasl.password`.
     pub(super) fn from_properties(properties: &Properties) -> Result<Self, SecurityError> {
         let name = properties.get(MECHANISM).or(properties.get("sasl.mechanisms")).map_or("GSSAPI", |it| it.trim());
-        let mechanism = Mechanism::from_name(name).ok_or_else(|| {
-            let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
+        let unsupported = || {
+            let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
             SecurityError::new(MECHANISM, format!("{name} is not supported; use one of {supported}"))
-        })?;
+        };
+        let mechanism = Mechanism::from_name(name).ok_or_else(unsupported)?;
 
         let options = match properties.get(JAAS) {
             Some(text) => jaas::parse_module(text).map_err(|error| SecurityError::new(JAAS, error))?.options,
@@ -124,6 +125,7 @@ impl Sasl {
         let password = || option("password").map(SecretBytes::new);
 
         let credential = match mechanism {
+            Mechanism::Gssapi => return Err(unsupported()),
             Mechanism::Plain => Credential::Plain(option("username")?, password()?),
             Mechanism::Scram(hash) if option("tokenauth").is_ok_and(|it| it.eq_ignore_ascii_case("true")) => {
                 Credential::DelegationToken(hash, option("username")?, password()?)

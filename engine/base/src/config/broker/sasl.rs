@@ -24,11 +24,13 @@ const JAAS: &str = "sasl.jaas.config";
 const CALLBACK_HANDLER: &str = "sasl.server.callback.handler.class";
 const JWT_VALIDATOR: &str = "sasl.oauthbearer.jwt.validator.class";
 const JWKS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+const KERBEROS_RULES: &str = "sasl.kerberos.principal.to.local.rules";
 const INITIAL_USER: &str = "corelog.sasl.initial.user";
 const INITIAL_PASSWORD: &str = "corelog.sasl.initial.password";
 
 /// The classes in `org.apache.kafka.common.security` whose behaviour is built in.
 const BUILT_IN_CLASSES: &[&str] = &[
+    "authenticator.SaslServerCallbackHandler",
     "plain.internals.PlainServerCallbackHandler",
     "scram.internals.ScramServerCallbackHandler",
     "oauthbearer.OAuthBearerValidatorCallbackHandler",
@@ -89,6 +91,19 @@ pub struct SaslListener {
     pub plain_users: BTreeMap<String, SecretBytes>,
     /// Present if OAUTHBEARER is enabled.
     pub oauth: Option<OAuthConfig>,
+    /// Present if GSSAPI is enabled.
+    pub kerberos: Option<KerberosConfig>,
+}
+
+/// The Kerberos settings of one listener.
+#[derive(Clone, Debug)]
+pub struct KerberosConfig {
+    /// The broker's principal, such as `kafka/a.example.com@EXAMPLE.COM`. The realm is optional.
+    pub principal: String,
+    /// The path of the keytab; `None` for the system's.
+    pub keytab: Option<String>,
+    /// `sasl.kerberos.principal.to.local.rules`. The engine parses them.
+    pub rules: Vec<String>,
 }
 
 /// The `sasl.oauthbearer.*` settings of one listener.
@@ -106,6 +121,8 @@ pub struct OAuthConfig {
     pub audiences: Vec<String>,
     /// The claim that holds the user name.
     pub subject_claim: String,
+    /// The claim that holds the scopes.
+    pub scope_claim: String,
     /// The tolerance for a token's times.
     pub clock_skew_ms: i64,
     /// The login module, whose `ssl.*` options apply to `jwks_url`.
@@ -133,18 +150,20 @@ impl BrokerConfig {
     fn sasl_listener(&self, listener: &str) -> Result<SaslListener, ConfigError> {
         let value = |key| self.listener_value(listener, key).expect("the key has a default");
         let frame_bytes_max = value("sasl.server.max.receive.size").size();
-        let mut sasl =
-            SaslListener { mechanisms: Vec::new(), frame_bytes_max, plain_users: BTreeMap::new(), oauth: None };
+        let mut sasl = SaslListener {
+            mechanisms: Vec::new(),
+            frame_bytes_max,
+            plain_users: BTreeMap::new(),
+            oauth: None,
+            kerberos: None,
+        };
 
         let unusable = |problem: &str| {
             let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
             ConfigError::new(MECHANISMS, format!("listener {listener}: {problem}; enable any of {supported}"))
         };
         for name in value(MECHANISMS).list() {
-            let mechanism = Mechanism::from_name(name).ok_or_else(|| match name.as_str() {
-                "GSSAPI" => unusable("GSSAPI (Kerberos), which is the default, is not supported"),
-                _ => unusable(&format!("{name} is not supported")),
-            })?;
+            let mechanism = Mechanism::from_name(name).ok_or_else(|| unusable(&format!("{name} is not supported")))?;
             let settings = MechanismSettings { config: self, listener, mechanism };
             settings.check_class(CALLBACK_HANDLER)?;
             let module = settings.login_module()?;
@@ -152,6 +171,7 @@ impl BrokerConfig {
                 Mechanism::Plain => sasl.plain_users = settings.plain_users(module)?,
                 Mechanism::Scram(_) => {}
                 Mechanism::OAuthBearer => sasl.oauth = Some(settings.oauth(module)?),
+                Mechanism::Gssapi => sasl.kerberos = Some(settings.kerberos(module)?),
             }
 
             let lifetime_ms = u64::try_from(settings.value("connections.max.reauth.ms").number()).unwrap_or(0);
@@ -224,6 +244,27 @@ impl MechanismSettings<'_> {
         Ok(users)
     }
 
+    fn kerberos(&self, module: Option<LoginModule>) -> Result<KerberosConfig, ConfigError> {
+        let mut options = module.map(|module| module.options).unwrap_or_default();
+        let Some(principal) = options.remove("principal") else {
+            let listener = self.listener.to_ascii_lowercase();
+            let class = self.mechanism.login_module();
+            let problem = format!(
+                "no Kerberos principal is defined; set listener.name.{listener}.gssapi.{JAAS}={class} required \
+                 useKeyTab=true storeKey=true keyTab=\"FILE\" principal=\"kafka/HOST@REALM\"; or remove GSSAPI, which is \
+                 the default, from {MECHANISMS}"
+            );
+            return Err(self.error(JAAS, &problem));
+        };
+
+        // Java also takes a URL.
+        let keytab = options.remove("keyTab").map(|path| match path.split_once(':') {
+            Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") => path.into(),
+            _ => path,
+        });
+        Ok(KerberosConfig { principal, keytab, rules: self.value(KERBEROS_RULES).list().into() })
+    }
+
     fn oauth(&self, module: Option<LoginModule>) -> Result<OAuthConfig, ConfigError> {
         self.check_class(JWT_VALIDATOR)?;
         let value = |name: &str| self.value(&format!("sasl.oauthbearer.{name}"));
@@ -250,6 +291,7 @@ impl MechanismSettings<'_> {
             issuer,
             audiences: audiences.list().into(),
             subject_claim: value("sub.claim.name").text().into(),
+            scope_claim: value("scope.claim.name").text().into(),
             clock_skew_ms: value("clock.skew.seconds").number() * 1000,
             module,
         })
@@ -277,14 +319,14 @@ macro_rules! keys {
 
 pub(super) const SASL_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     MECHANISMS, List(&[]) => Some("GSSAPI"),
-        "SASL mechanisms of a SASL listener: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER.";
+        "SASL mechanisms of a SASL listener: GSSAPI, PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER.";
     JAAS, Password => None,
         "JAAS login module. For PLAIN, each option user_NAME defines a user and its password.";
     JAAS_FILE_KEY, Text => None,
         "JAAS file with a KafkaServer section. Defaults to -Djava.security.auth.login.config in KAFKA_OPTS.";
     CALLBACK_HANDLER, Class => None,
         "SASL server callback handler class. Only those of Kafka are accepted.";
-    "sasl.server.max.receive.size", Int(1, I32_MAX) => Some("65536"),
+    "sasl.server.max.receive.size", Int(1, I32_MAX) => Some("524288"),
         "Maximum request size before authentication.";
     "connections.max.reauth.ms", Long(i64::MIN, i64::MAX) => Some("0"),
         "Session lifetime before reauthentication is required; 0 for unlimited.";
@@ -308,6 +350,8 @@ pub(super) const SASL_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
         "Validity period of a delegation token between renewals.", token_validity_ms = Value::number;
     "delegation.token.expiry.check.interval.ms", Long(1, i64::MAX) => Some("3600000"),
         "Time for which an expired delegation token is still listed.", token_retention_ms = Value::number;
+    KERBEROS_RULES, List(&[]) => Some("DEFAULT"),
+        "Rules that map Kerberos principals to user names.";
     JWKS_URL, Text => None,
         "URL of the OAuth provider's JWKS.";
     "sasl.oauthbearer.jwks.endpoint.refresh.ms", Long(1, i64::MAX) => Some("3600000"),
@@ -328,6 +372,8 @@ pub(super) const SASL_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
         "Tolerated clock skew of the OAuth provider.";
     "sasl.oauthbearer.sub.claim.name", Text => Some("sub"),
         "Name of the token's subject claim.";
+    "sasl.oauthbearer.scope.claim.name", Text => Some("scope"),
+        "Name of the token's scope claim.";
     JWT_VALIDATOR, Class => Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
         "Class that checks OAuth tokens. Only those of Kafka are accepted.";
 };

@@ -172,6 +172,8 @@ pub(super) const TLS_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Whether a reloaded certificate may lack alternative names of the old one."),
     key("ssl.cipher.suites", List(&[]), Some(""), "Allowed cipher suites in order of preference; empty for all."),
     key(CLIENT_AUTH, Choice(&["required", "requested", "none"]), Some("none"), "Whether clients need a certificate."),
+    key("ssl.crl.location", Text, None,
+        "Path of certificate revocation lists in PEM or DER, which is reloaded when it changes. Kafka lacks this key."),
     key("ssl.enabled.protocols", List(&[]), Some("TLSv1.2,TLSv1.3"), "Allowed TLS versions. Older ones are ignored."),
     key("ssl.endpoint.identification.algorithm", Text, Some("https"),
         "Whether the host names of other nodes are verified: https, or empty."),

@@ -3,7 +3,7 @@ use core::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use corelog_base::io::{Claims, Event, Verification};
+use corelog_base::io::{Claims, Event, KerberosContext, Verification};
 use corelog_base::types::ListenerId;
 use corelog_wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
@@ -20,6 +20,7 @@ use corelog_wire::api::describe_user_scram_credentials::{
 use corelog_wire::api::expire_delegation_token::{ExpireDelegationTokenRequest, ExpireDelegationTokenResponse};
 use corelog_wire::api::list_groups::ListGroupsRequest;
 use corelog_wire::api::renew_delegation_token::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
+use corelog_wire::sasl::SecretBytes;
 use corelog_wire::sasl::scram::ScramHash;
 
 use super::*;
@@ -84,6 +85,7 @@ impl Fixture {
     }
 
     /// Sends a SASL message. A bearer token is its subject and its times relative to now, such as `alice,0,1000`.
+    /// A Kerberos ticket is its principal and the broker's reply. A wrap token is the principal and the message.
     fn send(&mut self, id: ConnectionId, message: &str) -> Reply {
         self.host.send(id, 2, &SaslAuthenticateRequest { auth_bytes: message.as_bytes() });
         if let Some((connection, verification)) = self.host.verifications.pop() {
@@ -100,6 +102,22 @@ impl Fixture {
                         }
                         _ => Err("forged".into()),
                     }
+                }
+                Verification::KerberosTicket { token, .. } => {
+                    match str::from_utf8(token.expose()).unwrap().split(',').collect::<Vec<_>>()[..] {
+                        [principal, reply] => Ok(Verified::KerberosContext(KerberosContext {
+                            principal: principal.into(),
+                            user: principal.strip_suffix("@HOME").map(String::from),
+                            reply: reply.into(),
+                            offer: "offer".into(),
+                            exported: SecretBytes::new(principal),
+                        })),
+                        _ => Err("forged".into()),
+                    }
+                }
+                Verification::KerberosWrap { context, token, .. } => {
+                    let message = token.expose().strip_prefix(context.expose());
+                    message.map(|message| Verified::Unwrapped(message.into())).ok_or_else(|| "forged".into())
                 }
             };
             self.host.event(Event::Verified { connection, result: result.map(Box::new) });
@@ -251,11 +269,7 @@ fn plain_checks_password_and_authorization_id() {
     }
     let id = f.open();
     assert_eq!(f.handshake(id, "GSSAPI"), ErrorCode::UNSUPPORTED_SASL_MECHANISM);
-    assert!(
-        f.has_logged("GSSAPI (Kerberos) is not supported")
-            && f.has_logged("user=\"nobody\"")
-            && !f.has_logged("hunter")
-    );
+    assert!(f.has_logged("GSSAPI is not enabled") && f.has_logged("user=\"nobody\"") && !f.has_logged("hunter"));
     assert!(!format!("{:?}", f.host.config()).contains("hunter2"));
 }
 
@@ -432,6 +446,42 @@ fn tokens_of_other_users_need_acls() {
 }
 
 #[test]
+fn gssapi_logs_in_only_after_an_authentic_choice() {
+    let module = "com.sun.security.auth.module.Krb5LoginModule required principal=\"kafka/a\";";
+    let mut f = Fixture::new(&[
+        ("sasl.enabled.mechanisms", "GSSAPI"),
+        ("listener.name.sasl_plaintext.gssapi.sasl.jaas.config", module),
+        ("connections.max.reauth.ms", "5000"),
+    ]);
+    let offer = Ok(("offer".into(), 0));
+
+    // Java asks for no reply, and sends an authorization id.
+    let (id, reply) = f.begin("GSSAPI", "a@HOME,");
+    assert_eq!(reply, offer);
+    assert_eq!(f.send(id, "a@HOME\x01\0\0\0admin"), Ok((String::new(), 5000)));
+    assert!(f.is_served(id) && f.has_logged("event=login principal=\"User:a\""));
+
+    // librdkafka asks for one. Re-authentication is a full exchange, and keeps the user.
+    for (user, is_accepted) in [("a", true), ("b", false)] {
+        assert_eq!(f.handshake(id, "GSSAPI"), ErrorCode::NONE);
+        assert_eq!(f.send(id, &format!("{user}@HOME,reply")), Ok(("reply".into(), 0)));
+        assert_eq!(f.send(id, ""), offer);
+        assert_eq!(f.send(id, &format!("{user}@HOME\x01\x01\0\0")).is_ok(), is_accepted);
+    }
+
+    let (id, _) = f.begin("GSSAPI", "a@HOME,");
+    assert!(!f.is_served(id), "a ticket alone starts no session");
+    for choice in ["b@HOME\x01\0\0\0", "a@HOME\x04\0\0\0", "a@HOME\x01", ""] {
+        let (id, _) = f.begin("GSSAPI", "a@HOME,");
+        assert!(f.send(id, choice).is_err(), "{choice:?}");
+    }
+    let (id, _) = f.begin("GSSAPI", "a@HOME,reply");
+    assert!(f.send(id, "a@HOME\x01\0\0\0").is_err(), "the choice precedes the offer");
+    assert!(f.begin("GSSAPI", "forged").1.is_err() && f.begin("GSSAPI", "@HOME,").1.is_err());
+    assert!(f.begin("GSSAPI", "a@OTHER,").1.unwrap_err().contains("no rule") && f.has_logged("user=\"a@OTHER\""));
+}
+
+#[test]
 fn settings_that_cannot_be_honoured_stop_startup() {
     let jaas = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
     let configured = |key, value| {
@@ -440,7 +490,7 @@ fn settings_that_cannot_be_honoured_stop_startup() {
         config
     };
     for (key, value, expected) in [
-        ("sasl.enabled.mechanisms", "PLAIN,GSSAPI", "GSSAPI (Kerberos), which is the default, is not supported"),
+        ("sasl.enabled.mechanisms", "PLAIN,GSSAPI", "no Kerberos principal is defined"),
         ("sasl.enabled.mechanisms", "", "no mechanism is enabled"),
         (jaas, "", "no users are defined"),
         (jaas, "com.example.Ldap required secret=hunter2;", "cannot run the login module com.example.Ldap"),

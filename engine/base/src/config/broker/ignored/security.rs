@@ -11,8 +11,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "The command that gets a Kerberos ticket.";
     "sasl.kerberos.min.time.before.relogin", Long(i64::MIN, i64::MAX) => Some("60000"),
         "Minimum time between Kerberos logins, in milliseconds.";
-    "sasl.kerberos.principal.to.local.rules", List(&[]) => Some("DEFAULT"),
-        "Rules that map Kerberos principals to user names.";
     "sasl.kerberos.service.name", Text => None,
         "The Kerberos name of the brokers.";
     "sasl.kerberos.ticket.renew.jitter", Double(f64::MIN, f64::MAX) => Some("0.05"),
@@ -73,8 +71,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Class that gets OAuth tokens.";
     "sasl.oauthbearer.scope", Text => None,
         "Scope requested for OAuth tokens.";
-    "sasl.oauthbearer.scope.claim.name", Text => Some("scope"),
-        "Name of the token's scope claim.";
     "sasl.oauthbearer.token.endpoint.url", Text => None,
         "URL of the OAuth token endpoint.";
     "security.inter.broker.protocol", Choice(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]) => Some("PLAINTEXT"),
