@@ -130,8 +130,9 @@ impl Trust {
 
         let is_trusted = |der: &[u8]| self.certificates.iter().any(|trusted| **trusted.der() == *der);
         let fields = parse_fields(leaf)?;
+        check_validity(&fields, now)?;
         if is_trusted(leaf) {
-            return Ok(check_validity(&fields, now)?);
+            return Ok(());
         }
         self.check_certificate(&fields, role)?;
 
