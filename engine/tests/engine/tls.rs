@@ -170,18 +170,18 @@ fn stalled_handshakes_do_not_lock_out_other_clients() {
 }
 
 #[test]
-fn common_name_does_not_count_under_name_constraints() {
+fn common_name_is_subject_to_the_name_constraints_of_the_root() {
     let fields = |name: &str| {
         let mut fields = rcgen::CertificateParams::default();
         fields.distinguished_name.push(rcgen::DnType::CommonName, name);
         (fields, rcgen::KeyPair::generate().unwrap())
     };
-    for is_constrained in [false, true] {
+    for (permitted, is_refused) in [(None, false), (Some("localhost"), false), (Some("example.test"), true)] {
         let (mut authority, authority_key) = fields("authority");
         let (mut leaf, key) = fields("localhost");
         authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        authority.name_constraints = is_constrained.then(|| rcgen::NameConstraints {
-            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("localhost".to_owned())],
+        authority.name_constraints = permitted.map(|domain| rcgen::NameConstraints {
+            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName(domain.to_owned())],
             excluded_subtrees: Vec::new(),
         });
         leaf.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth);
@@ -197,7 +197,7 @@ fn common_name_does_not_count_under_name_constraints() {
         let mut stream = server.connect();
         let result = stream.write_all(&framed(&request(b'E', HEAD))).and_then(|()| stream.flush());
         let result = result.and_then(|()| stream.read_exact(&mut [0; 4 + HEAD]));
-        assert_eq!(result.is_err(), is_constrained, "{result:?}");
+        assert_eq!(result.is_err(), is_refused, "{result:?}");
         server.echo.stop();
     }
 }

@@ -66,7 +66,7 @@ fn sasl_users_are_subject_to_the_acls() {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let jwks = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64_URL_SAFE_NO_PAD.encode(key.der_bytes())}]});
     let token = |audience: &str| {
-        let claims = json!({"sub": "alice", "iss": "issuer", "aud": audience, "exp": 9_000_000_000_u64});
+        let claims = json!({"sub": "alice", "iss": "issuer", "aud": audience, "iat": 0, "exp": 9_000_000_000_u64});
         let signed =
             [json!({"alg": "EdDSA"}), claims].map(|it: Value| BASE64_URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
         format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes()).unwrap()))
