@@ -445,6 +445,10 @@ def servers(ca):
     )
     for _, label, certificate in forms:
         certificate.write(f"server-{label}.pem")
+    # Its intermediate expires before it does.
+    issuer = middle(ca, end=moment(3))
+    leaf(issuer, host, subject=forms[0][2].subject).write("renewed.pem")
+    pathlib.Path("renewed-issuer.pem").write_text(issuer.pem)
     pathlib.Path("servers").write_text("".join(f"{verdict} {label}\n" for verdict, label, _ in forms))
 
 

@@ -170,9 +170,7 @@ alerted=$(grep -Eo 'corelog_(tls|jwks)_[a-z_]+' "$clients/../../tools/packaging/
 assert_equal "the alert rules use these metrics" "$alerted" "$(admin metrics | grep -Eo '^corelog_(tls|jwks)_[a-z_]+' | sort -u)"
 assert_equal "the certificate's expiry is a metric" "$(openssl x509 -in server-plain.pem -noout -enddate | unix_time)" \
     "$(metric corelog_tls_certificate_expiry_timestamp_seconds PLAIN)"
-openssl x509 -in server-plain.pem -CA ca.pem -CAkey level0-P-256.key -days 3 -out renewed.pem 2>/dev/null
-cat level1-P-256.key renewed.pem >next
-mv next server-plain.pem
-assert_eventually "the metric follows a reload" "$(openssl x509 -in renewed.pem -noout -enddate | unix_time)" \
+mv renewed.pem server-plain.pem
+assert_eventually "the metric follows a reload, and covers the chain" "$(openssl x509 -in renewed-issuer.pem -noout -enddate | unix_time)" \
     metric corelog_tls_certificate_expiry_timestamp_seconds PLAIN
 finish
