@@ -60,7 +60,16 @@ impl AdminServer {
         tls: Option<TlsListener>,
         console: Option<Console>,
     ) -> Result<Self, AdminError> {
-        let listener = Listener::bind(address)?;
+        Self::serve(Listener::bind(address)?, collector, tls, console)
+    }
+
+    /// Like [`Self::start`], on a socket that is already listening.
+    pub(crate) fn serve(
+        listener: Listener,
+        collector: MetricsCollector,
+        tls: Option<TlsListener>,
+        console: Option<Console>,
+    ) -> Result<Self, AdminError> {
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -1,20 +1,21 @@
 //! Broker startup: selects cores and the I/O backend, binds ports, recovers the data directory and runs the reactors.
 //!
-//! Ports are bound first, so that a second broker on the same port fails before touching data. The data directory is
-//! locked before anything is written to it.
+//! Ports are bound first, so that a second broker on the same port fails before touching data. Client ports refuse
+//! connections until the node can serve. The data directory is locked before anything is written to it.
 
+mod cluster_id;
 mod log_dirs;
 mod membership;
 
 use std::fs::{File, TryLockError};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use corelog_base::config::{
-    BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads, TlsRole,
+    BrokerConfig, ClusterIdError, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads, TlsRole,
 };
 use corelog_base::io::Action;
 use corelog_base::limits::BATCH_BYTES_MAX;
@@ -67,6 +68,8 @@ pub struct BrokerOptions {
     pub cores: Option<u32>,
     /// Address of `/metrics`, `/healthz` and `/readyz`. `None` disables them.
     pub metrics: Option<Endpoint>,
+    /// Whether a free port is used if that of `metrics` is taken, as by another node on this host.
+    pub is_metrics_port_optional: bool,
     /// Whether the web console is served at the metrics address.
     pub console: bool,
     /// The requested I/O backend.
@@ -135,6 +138,9 @@ pub enum BrokerError {
     /// The seeds contradict the configuration or the data directory.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
+    /// The node was not given the id of its cluster.
+    #[error(transparent)]
+    ClusterId(#[from] ClusterIdError),
     /// Recovery failed.
     #[error("{}", .0.message)]
     Start(StartError),
@@ -165,20 +171,15 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
 
     let tls = TlsService::start(options.config.tls_listeners())?;
     let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
-    let mut sockets = Vec::new();
     // A dedicated controller serves no clients.
-    if is_broker {
-        for listener in options.config.listeners.iter() {
-            sockets.push(bind(&listener.endpoint)?);
-        }
-    }
+    let sockets = if is_broker { reserve_listeners(&options.config)? } else { Vec::new() };
     let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
 
     let sasl = if is_broker { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
     let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
     let console = options.console.then(|| console::configure(&options.config, &bound, &advertised, &tls));
-    let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls, console)?;
+    let metrics = start_metrics(&options, reactors, &tls, console)?;
     let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
     let console = match &metrics {
         Some((_, server)) if options.console => Some(format!("{scheme}://{}/", server.address())),
@@ -195,6 +196,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let _locks = stop.run_interruptible(|| options.config.log_dirs().map(lock).collect::<Result<Vec<_>, _>>())?;
     log_dirs::arrange(&mut options.config)?;
     let directory = PathBuf::from(&options.config.data_dir);
+    cluster_id::load(&mut options.config)?;
     log_start(&options.config, cores);
 
     let mut peers = None;
@@ -213,11 +215,15 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         enter(Phase::Recovering);
     }
 
+    // Before recovery, which ties a new data directory to the cluster.
+    known_cluster.map(|id| options.config.public_cluster_id(id)).transpose()?;
+
     let started = Instant::now();
     let run_recovery = || recover(&options, &directory, &advertised, cores, known_cluster);
     let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
     let recovery = started.elapsed();
     log_recovery(&report, recovery, &files, &directory);
+    cluster_id::store(&options.config, &report.cluster_id)?;
     // Dynamic settings apply from the first client on.
     machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
     let specs =
@@ -346,19 +352,41 @@ fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, Broke
         .map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
 }
 
+/// Binds the client listeners, without listening yet.
+fn reserve_listeners(config: &BrokerConfig) -> Result<Vec<Listener>, BrokerError> {
+    let mut sockets = Vec::new();
+    for NamedEndpoint { endpoint, .. } in config.listeners.iter() {
+        let shares_port = config.listeners.is_port_shared(endpoint.port);
+        let socket = Listener::reserve(resolve(endpoint)?, config.socket_options, shares_port);
+        sockets.push(socket.map_err(BrokerError::Listen)?);
+    }
+    Ok(sockets)
+}
+
 /// Starts the admin HTTP server, if enabled.
 fn start_metrics(
-    endpoint: Option<&Endpoint>,
+    options: &BrokerOptions,
     cores: u32,
     tls: &TlsService,
     console: Option<corelog_console::Console>,
 ) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
-    let Some(endpoint) = endpoint else { return Ok(None) };
+    let Some(endpoint) = &options.metrics else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
     let collector = MetricsCollector::new(cores as usize).map_err(out_of_descriptors)?;
     let tls = tls.find(|role| *role == TlsRole::Admin).cloned();
-    let server =
-        AdminServer::start(resolve(endpoint)?, collector.clone(), tls, console).map_err(BrokerError::Metrics)?;
+
+    let address = resolve(endpoint)?;
+    let listener = match Listener::bind(address) {
+        Err(error) if error.is_in_use() && options.is_metrics_port_optional => {
+            Listener::bind(SocketAddr::new(address.ip(), 0)).inspect(|listener| {
+                let chosen = listener.address();
+                tracing::warn!("{address} is in use, so metrics are served at {chosen}; set a port with --metrics");
+            })
+        }
+        result => result,
+    };
+    let listener = listener.map_err(|error| BrokerError::Metrics(error.into()))?;
+    let server = AdminServer::serve(listener, collector.clone(), tls, console).map_err(BrokerError::Metrics)?;
     Ok(Some((collector, server)))
 }
 
@@ -404,7 +432,7 @@ fn recover(
     let no_random = |error| BrokerError::System("cannot read random numbers", error);
     let seed = u64::from_ne_bytes(random().map_err(no_random)?);
     let entropy = random().map_err(no_random)?;
-    let cluster_id = random_uuid().map_err(no_random)?;
+    let cluster_id = options.config.new_cluster_id(random_uuid().map_err(no_random)?).0;
     let directory_id = random_uuid().map_err(no_random)?;
 
     let deadline = Instant::now() + LOCK_WAIT;
@@ -455,21 +483,12 @@ fn is_on_file_system_of(directory: &Path, root: &Path) -> bool {
 /// Resolves an endpoint, preferring IPv4 as most clients do.
 fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, BrokerError> {
     if endpoint.host.is_empty() {
-        return Ok(SocketAddr::new(wildcard_address(), endpoint.port));
+        return Ok(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), endpoint.port));
     }
     let failed = |error| BrokerError::Address(endpoint.clone(), error);
     let addresses: Vec<_> = (endpoint.host.as_str(), endpoint.port).to_socket_addrs().map_err(failed)?.collect();
     let first = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     first.copied().ok_or_else(|| failed(io::Error::other("the host name resolves to no address")))
-}
-
-/// Returns `::` if IPv6 sockets are dual-stack, otherwise `0.0.0.0`.
-fn wildcard_address() -> IpAddr {
-    let dual_stack = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only.trim() == "0");
-    match dual_stack && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
-        true => Ipv6Addr::UNSPECIFIED.into(),
-        false => Ipv4Addr::UNSPECIFIED.into(),
-    }
 }
 
 /// Returns the host and port advertised to the clients of each listener.
@@ -491,7 +510,7 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
     quota.set(&config.connections);
     ReactorConfig {
         request_bytes_max: config.request_bytes_max,
-        frame_memory_bytes: config.memory.frames as usize,
+        frame_memory_bytes: config.queued_request_bytes_max() as usize,
         connections: ConnectionLimits {
             unsent_pressure_bytes: (per_shard.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
@@ -584,6 +603,8 @@ impl StateMachine for Machine {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv6Addr, TcpStream, UdpSocket};
+
     use super::*;
 
     #[test]
@@ -612,12 +633,14 @@ mod tests {
     }
 
     #[test]
-    fn empty_host_listens_on_all_addresses() {
-        let listener = Listener::bind(resolve(&Endpoint::parse(":0").unwrap()).unwrap()).unwrap();
-        let port = listener.address().port();
-        std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-        if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
-            std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).unwrap();
+    fn wildcard_listens_on_ipv4_and_ipv6() {
+        for wildcard in [":0", "0.0.0.0:0"] {
+            let listener = Listener::bind(resolve(&Endpoint::parse(wildcard).unwrap()).unwrap()).unwrap();
+            let port = listener.address().port();
+            TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+            if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+                TcpStream::connect((Ipv6Addr::LOCALHOST, port)).unwrap();
+            }
         }
         assert!(resolve(&Endpoint::parse("localhost:0").unwrap()).unwrap().is_ipv4());
     }

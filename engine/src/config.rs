@@ -4,6 +4,7 @@
 //! Overrides take precedence over the environment, and the environment over the file. The keys are defined in
 //! [`corelog_base::config`]. Values never appear in warnings, because an unknown key may hold a secret.
 
+mod bitnami;
 mod environment;
 mod properties;
 mod providers;
@@ -15,7 +16,8 @@ use std::path::{Path, PathBuf};
 use corelog_base::config::{
     BrokerConfig, ConfigError, ConfigErrorKind, Hint, JAAS_FILE_KEY, MEMORY_BYTES_MIN, tolerates_unknown,
 };
-pub use environment::{Environment, process_environment};
+use corelog_storage::superblock;
+pub use environment::{Environment, process_environment, voters_of};
 use procfs::{Current, Meminfo};
 pub use properties::PropertyError;
 use properties::{Property, properties};
@@ -163,7 +165,9 @@ pub fn load_with_environment(
         let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(available);
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
+    config.apply_metadata_log_dir(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
     load_jaas_file(&mut config, environment)?;
+    bitnami::apply(&mut config, environment)?;
     config.validate().map_err(LoadError::Validation)?;
     Ok((config, unknown))
 }
@@ -353,7 +357,7 @@ mod tests {
     #[test]
     fn unknown_keys_are_listed_without_values() {
         let text = "port=9092\nnum.partition=3\nconfluent.ssl.key.password=hunter2\nzk.ssl.key.password=x\nMIIEvQIBADANBg==\nsasl.mechanism=PLAIN";
-        let (_, unknown) = loaded(text, "KAFKA_CLIENT_PASSWORDS=hunter2 KAFKA_HEAP_OPTS=-Xmx1G PATH=/bin").unwrap();
+        let (_, unknown) = loaded(text, "KAFKA_VENDOR_PASSWORD=hunter2 KAFKA_HEAP_OPTS=-Xmx1G PATH=/bin").unwrap();
         let expected = [
             "port (did you mean listeners?)",
             "num.partition (did you mean num.partitions?)",
@@ -361,7 +365,7 @@ mod tests {
             "zk.ssl.key.password",
             "line 5",
             "sasl.mechanism",
-            "KAFKA_CLIENT_PASSWORDS",
+            "KAFKA_VENDOR_PASSWORD",
         ];
         assert_eq!(unknown, expected);
     }
@@ -374,11 +378,102 @@ mod tests {
             ("listener.name.ssl.client.auth=hunter2", ""),
             ("listeners.name.a.ssl.client.auth=hunter2", ""),
             ("authoriser.class.name=hunter2", ""),
-            ("", "KAFKA_TLS_CLIENT_AUTH=hunter2"),
+            ("", "KAFKA_TLS_CLIENT_AUTHENTICATION=hunter2"),
             ("", "KAFKA_CORELOG_PEER_SECRETS=hunter2"),
         ] {
             let error = loaded(text, variables).unwrap_err();
             assert!(error.contains("unknown broker config name") && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn injected_variables_are_skipped() {
+        for service in ["KAFKA", "KAFKA_SSL", "KAFKA_SASL_BROKERS", "KAFKA_TLS_0", "KAFKA_CORELOG", "KAFKA_CFG"] {
+            let variables = "@_SERVICE_HOST=10.0.0.1 @_SERVICE_PORT=9093 @_SERVICE_PORT_TCP_CLIENTS=9093 \
+                @_PORT=tcp://10.0.0.1:9093 @_PORT_9093_TCP=tcp://10.0.0.1:9093 @_PORT_9093_TCP_ADDR=10.0.0.1 \
+                @_PORT_9093_TCP_PORT=9093 @_PORT_9093_TCP_PROTO=tcp @_NAME=/app/kafka @_ENV_KAFKA_SSL_X=1";
+            let (config, unknown) = loaded("", &(variables.replace('@', service) + " KAFKA_NUM_PARTITIONS=3")).unwrap();
+            assert_eq!((config.num_partitions, unknown), (3, Vec::new()), "{service}");
+        }
+
+        // These only resemble links.
+        let (config, _) = loaded("", "KAFKA_PORT=tcp://a:1 KAFKA_SASL_KERBEROS_SERVICE_NAME=kafka").unwrap();
+        assert_eq!(config.explicit("sasl.kerberos.service.name").unwrap(), "kafka");
+        assert!(loaded("", "KAFKA_SSL_PORT=9093").is_err());
+    }
+
+    #[test]
+    fn format_variables_are_applied() {
+        for name in ["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"] {
+            let (config, unknown) = loaded("", &format!("{name}=orders")).unwrap();
+            assert_eq!((config.chosen_cluster_id().unwrap(), unknown), ("orders".to_owned(), Vec::new()));
+            let (config, _) = loaded("corelog.cluster.id=file", &format!("{name}=")).unwrap();
+            assert_eq!(config.chosen_cluster_id().unwrap(), "file");
+        }
+
+        let (config, _) = loaded("", "KAFKA_INITIAL_CONTROLLERS=1@a:9093:bcdefghijklmnopqrstuvw,2@[::1]:9093").unwrap();
+        assert_eq!(config.explicit("controller.quorum.voters").unwrap(), "1@a:9093,2@[::1]:9093");
+    }
+
+    #[test]
+    fn bitnami_variables_configure_security() {
+        let passwords = file("one;two\n");
+        let variables = format!(
+            "KAFKA_CFG_LISTENERS=INTERNAL://:1,CLIENT://:2,CONTROLLER://:3 KAFKA_CFG_CONTROLLER_LISTENER_NAMES=CONTROLLER \
+             KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP=INTERNAL:SASL_PLAINTEXT,CLIENT:SASL_SSL,CONTROLLER:SASL_PLAINTEXT \
+             KAFKA_CFG_INTER_BROKER_LISTENER_NAME=INTERNAL KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL=SCRAM-SHA-512 \
+             KAFKA_CFG_SASL_MECHANISM_CONTROLLER_PROTOCOL=PLAIN KAFKA_CONTROLLER_PASSWORD=c\"c KAFKA_INTER_BROKER_PASSWORD=b \
+             KAFKA_CLIENT_USERS=alice,bob KAFKA_CLIENT_PASSWORDS_FILE={} KAFKA_TLS_TYPE=JKS KAFKA_CERTIFICATE_PASSWORD=p \
+             KAFKA_TLS_CLIENT_CLIENT_AUTH=requested KAFKA_CFG_SSL_KEYSTORE_LOCATION=/own.jks",
+            passwords.path().display()
+        );
+        let (config, unknown) = loaded("", &variables).unwrap();
+        assert_eq!(unknown, Vec::<String>::new());
+
+        let listeners = config.sasl_listeners().unwrap();
+        let plain_users = |index: usize| listeners[index].clone().unwrap().plain_users.into_keys().collect::<Vec<_>>();
+        assert_eq!(plain_users(0), ["alice", "bob", "user"]);
+        assert_eq!(plain_users(1), ["alice", "bob"]);
+        let scram: Vec<_> =
+            config.initial_credentials().iter().map(|it| format!("{} {:?}", it.user, it.hash)).collect();
+        assert_eq!(scram, ["alice Sha256", "alice Sha512", "bob Sha256", "bob Sha512", "user Sha512"]);
+
+        let jaas = config.mechanism_value("CONTROLLER", "PLAIN", "sasl.jaas.config").unwrap();
+        let options = corelog_wire::sasl::jaas::parse_module(jaas.text()).unwrap().options;
+        assert_eq!([&options["username"], &options["user_controller_user"]], ["controller_user", "c\"c"]);
+
+        let tls = &config.tls_listeners()[0].values;
+        let values = ["ssl.client.auth", "ssl.keystore.location", "ssl.keystore.password"].map(|key| tls[key].as_str());
+        assert_eq!(values, ["requested", "/own.jks", "p"]);
+
+        let error = loaded("", &variables.replace("alice,bob", "alice")).unwrap_err();
+        assert!(error.contains("KAFKA_CLIENT_PASSWORDS") && error.contains("one password for each"), "{error}");
+    }
+
+    #[test]
+    fn bitnami_requires_client_certificates_by_default() {
+        let variables = "KAFKA_CFG_LISTENERS=SSL://:1 KAFKA_CFG_INTER_BROKER_LISTENER_NAME=SSL KAFKA_TLS_TYPE=JKS";
+        let (config, _) = loaded("", variables).unwrap();
+        assert_eq!(config.tls_listeners()[0].values["ssl.client.auth"], "required");
+        let (config, _) = loaded("", &format!("{variables} KAFKA_TLS_CLIENT_AUTH=none")).unwrap();
+        assert_eq!(config.tls_listeners()[0].values["ssl.client.auth"], "none");
+    }
+
+    #[test]
+    fn metadata_log_dir_selects_the_data_directory() {
+        let used = tempfile::tempdir().unwrap();
+        std::fs::write(used.path().join(superblock::PATHS[0]), "").unwrap();
+        let used = used.path().to_str().unwrap();
+        for (text, expected, is_unused) in [
+            (String::new(), "/m", false),
+            ("log.dirs=/a,/m/,/b".to_owned(), "/m,/a,/b", false),
+            ("log.dirs=/a\nprocess.roles=controller".to_owned(), "/m", false),
+            ("log.dirs=/a".to_owned(), "/a", true),
+            (format!("log.dirs={used}\nprocess.roles=controller"), used, true),
+        ] {
+            let (config, _) = loaded(&format!("metadata.log.dir=/m\n{text}"), "").unwrap();
+            assert_eq!(config.log_dirs().collect::<Vec<_>>().join(","), expected);
+            assert_eq!(config.unused().any(|key| key == "metadata.log.dir"), is_unused, "{text}");
         }
     }
 

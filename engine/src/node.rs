@@ -1,7 +1,7 @@
 //! Runs one reactor thread per shard and supervises them.
 //!
 //! The calling thread accepts connections and handles shutdown. Invariants:
-//! - Connections are accepted only after every reactor has started.
+//! - The listeners refuse connections until every reactor has started.
 //! - Shutdown closes the listeners first and completes when all reactors have stopped.
 //! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
 //! - A single standalone shard runs directly on the calling thread.
@@ -124,6 +124,8 @@ struct Joining {
 
 struct Node {
     joining: Option<Joining>,
+    /// The client listeners, until the node is ready and passes them to the distributor.
+    listeners: Vec<Listener>,
     distributor: ConnectionDistributor,
     stop: Stop,
     inboxes: Vec<Arc<ReactorInbox>>,
@@ -160,14 +162,11 @@ impl Node {
         let count = shards.len();
         let shard_count = count - usize::from(peers.is_some());
         let connector = peers.map(|peers| peers.attach(&inboxes));
-        let distributor = ConnectionDistributor::new(
-            listeners.into_iter().map(Listener::into_nonblocking).collect::<Result<_, _>>().map_err(failed)?,
-            &inboxes[..shard_count],
-            reactor::limiter(&config),
-        );
+        let distributor = ConnectionDistributor::new(&inboxes[..shard_count], reactor::limiter(&config));
         let log_at_us = clock::monotonic_us() + WAITING_LOG_INTERVAL.as_micros() as u64;
         let mut node = Self {
             joining: connector.clone().map(|connector| Joining { connector, log_at_us }),
+            listeners,
             distributor,
             stop,
             inboxes,
@@ -229,6 +228,10 @@ impl Node {
             if self.is_ready()
                 && let Some(ready) = ready.take()
             {
+                if let Err(error) = self.distributor.listen(std::mem::take(&mut self.listeners)) {
+                    self.command(ControlCommand::Halt);
+                    return Err(ReactorError::new("cannot listen", error));
+                }
                 ready();
             }
             if let Some(cause) = self.stop.take()
@@ -312,6 +315,7 @@ impl Node {
         if let Some(collector) = &self.metrics {
             collector.enter(Phase::Stopping);
         }
+        self.listeners.clear();
         self.distributor.close();
         self.command(ControlCommand::Stop);
     }

@@ -99,6 +99,7 @@ pub fn run<D: StateMachine>(
 ) -> Result<Exit, ReactorError> {
     let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
     let address = first_address(&config, &listeners);
+    listeners.iter().try_for_each(Listener::listen).map_err(|error| ReactorError::new("cannot listen", error))?;
     let acceptors =
         (0..=u8::MAX).zip(listeners).map(|(id, listener)| Acceptor::new(ListenerId(id), listener)).collect();
     let mode = Mode::SingleShard { acceptors, limiter: limiter(&config), stop };

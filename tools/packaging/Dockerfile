@@ -9,6 +9,8 @@ FROM docker.io/library/debian:bookworm-slim
 # For OAuth key sets and TLS without a trust store.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/corelog /usr/bin/
+# The entry point, and the scripts that Testcontainers calls.
+COPY tools/packaging/image/ /
 RUN groupadd --gid 10001 corelog \
     && useradd --uid 10001 --gid 10001 --no-log-init --home-dir /var/lib/corelog --shell /usr/sbin/nologin corelog \
     && install -d -o corelog -g corelog -m 0750 /var/lib/corelog
@@ -23,5 +25,5 @@ EXPOSE 9092 9093 9644
 # The image has no HTTP client.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m \
     CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9644 && printf 'GET /readyz HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && read -r _ status _ <&3 && [ $status = 200 ]"]
-ENTRYPOINT ["corelog"]
+ENTRYPOINT ["corelog-entrypoint"]
 CMD ["start", "--metrics", "0.0.0.0:9644"]

@@ -30,8 +30,9 @@ pub(crate) const ENCODER_CAPACITY: usize = 512;
 /// The size of the arena for small responses. One unsent response pins the whole arena.
 pub(crate) const FRAME_BUFFER_BYTES: usize = 4_096;
 
-/// The default limit on a batch's decompressed size.
-pub const DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT: usize = 64 << 20;
+/// The default limit on the size of a batch that is decompressed into memory. It admits whatever fits uncompressed into a
+/// request of [`FRAME_BYTES_MAX_DEFAULT`].
+pub const DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT: usize = 128 << 20;
 
 /// The default limit on records per produced batch.
 pub const BATCH_RECORDS_MAX_DEFAULT: usize = 1 << 20;

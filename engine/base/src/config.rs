@@ -39,6 +39,9 @@ pub use broker::{
     SaslConfig, SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig, TlsRole, TlsSettings,
     TransactionsConfig, broker_list_default, is_ignored, is_tls_store_key, tolerates_unknown,
 };
+pub use broker::{
+    CLUSTER_ID_KEY, ClusterIdError, INITIAL_USERS_KEY, InitialCredential, ListenerBounds, ScramPassword, SocketOptions,
+};
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,

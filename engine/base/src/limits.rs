@@ -151,11 +151,24 @@ pub const QUOTA_NAMES_BYTES_MAX: usize = 1 << 20;
 /// Cap on the configured number of quota windows.
 pub const QUOTA_WINDOWS_MAX: u32 = 1_000;
 
-/// Length of a client-supplied regular expression.
-pub const PATTERN_BYTES_MAX: usize = 1_024;
+/// Unknown keys among the dynamic configs of one broker, or of all.
+pub const UNKNOWN_CONFIGS_MAX: usize = 256;
 
-/// Compiled size of a client-supplied regular expression.
-pub const PATTERN_COMPILED_BYTES_MAX: usize = 64 << 10;
+/// Size of the name and value of such a key.
+pub const UNKNOWN_CONFIG_BYTES_MAX: usize = 32 << 10;
+
+/// Keys with a listener prefix among the dynamic configs of one broker, or of all.
+pub const LISTENER_CONFIGS_MAX: usize = 4_096;
+
+/// Terms of a regular expression for topic names, with counted repetitions written out. Any expression without those fits,
+/// because a string of the protocol has at most 32,767 bytes.
+pub const TOPIC_PATTERN_TERMS_MAX: usize = 40_000;
+
+/// Terms of a regular expression for other text, which is matched within one event loop iteration.
+pub const TEXT_PATTERN_TERMS_MAX: usize = 4_000;
+
+/// Compiled size of a regular expression, per permitted term.
+pub const PATTERN_BYTES_PER_TERM: usize = 160;
 
 /// Client metrics subscriptions. Every shard holds their compiled patterns.
 pub const CLIENT_METRICS_MAX: usize = 100;
@@ -242,6 +255,9 @@ pub const SOFTWARE_NAME_BYTES_MAX: usize = 256;
 
 /// Upper bound on the size of a record batch, whatever the configuration. Every node can receive one from its leader.
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
+
+/// Decompressed size of a batch that is only scanned, in constant memory. Bounds the time that one batch takes.
+pub const SCANNED_BATCH_BYTES_MAX: usize = 1 << 30;
 
 /// One request or record batch may take 1/N of the node's memory.
 pub const REQUEST_MEMORY_DIVISOR: u64 = 4;

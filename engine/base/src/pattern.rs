@@ -1,58 +1,101 @@
-//! Client-supplied regular expressions.
-//!
-//! Character classes are ASCII, as in Java. Backreferences and lookaround are unsupported, so matching takes linear
-//! time.
+//! Client-supplied regular expressions. Backreferences and lookaround are unsupported, so matching takes linear time.
+
+mod re2;
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 
+pub use re2::SyntaxError;
 use regex::bytes::{Regex, RegexBuilder};
 use thiserror::Error;
 
-use crate::limits;
+use crate::limits::{PATTERN_BYTES_PER_TERM, TEXT_PATTERN_TERMS_MAX, TOPIC_PATTERN_TERMS_MAX};
 
-/// An error from [`Pattern::new`].
+/// An error from compiling a [`Pattern`].
 #[derive(Debug, Error)]
 pub enum PatternError {
-    /// The pattern is longer than [`limits::PATTERN_BYTES_MAX`].
-    #[error("pattern exceeds {} bytes", limits::PATTERN_BYTES_MAX)]
-    TooLong,
-    /// The pattern has a syntax error or an unsupported construct, or is too large once compiled.
-    #[error("{0}")]
-    Invalid(regex::Error),
+    /// The pattern is not in RE2/J's syntax.
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    /// The pattern has more than this many terms.
+    #[error("more than {0} terms once repetitions are written out")]
+    TooLarge(usize),
+    /// The pattern names an unknown Unicode class, is nested too deeply, or is too large once compiled.
+    #[error("unknown Unicode class, too many nested groups, or too large once compiled")]
+    Unsupported,
 }
 
 /// A regular expression anchored at both ends.
 #[derive(Clone)]
-pub struct Pattern(Regex);
+pub struct Pattern {
+    regex: Regex,
+    terms: usize,
+}
 
 impl Pattern {
-    /// Compiles a pattern in Java's syntax.
+    /// Compiles a pattern in RE2/J's syntax that is matched against topic names (KIP-848).
     ///
     /// # Errors
-    /// If the pattern is too large, invalid or unsupported.
-    pub fn new(pattern: &str) -> Result<Self, PatternError> {
-        if pattern.len() > limits::PATTERN_BYTES_MAX {
-            return Err(PatternError::TooLong);
+    /// If the pattern is invalid or too large.
+    pub fn for_topics(pattern: &str) -> Result<Self, PatternError> {
+        // Topic names are ASCII, and without the rest of Unicode a class such as `\p{L}` compiles to a few bytes.
+        Self::from_re2(pattern, re2::Alphabet::Ascii, TOPIC_PATTERN_TERMS_MAX)
+    }
+
+    /// Compiles a pattern in RE2/J's syntax that is matched against any text, such as transactional ids (KIP-1152).
+    ///
+    /// # Errors
+    /// If the pattern is invalid or too large.
+    pub fn for_text(pattern: &str) -> Result<Self, PatternError> {
+        Self::from_re2(pattern, re2::Alphabet::Unicode, TEXT_PATTERN_TERMS_MAX)
+    }
+
+    /// Compiles a pattern of `java.util.regex`, as far as the syntax of the `regex` crate or of RE2/J covers it.
+    ///
+    /// # Errors
+    /// If the pattern is invalid, unsupported or too large.
+    pub fn from_java(pattern: &str) -> Result<Self, PatternError> {
+        if pattern.len() > TEXT_PATTERN_TERMS_MAX {
+            return Err(PatternError::TooLarge(TEXT_PATTERN_TERMS_MAX));
         }
 
-        let pattern = &unquote(pattern);
-        let build = |pattern: &str| {
-            let mut builder = RegexBuilder::new(pattern);
-            builder.unicode(false).size_limit(limits::PATTERN_COMPILED_BYTES_MAX).build()
-        };
-
         // Compile it alone first: the wrapping group could balance unmatched parentheses.
-        build(pattern).map_err(PatternError::Invalid)?;
-        let anchored = build(&format!(r"\A(?:{pattern})\z")).map_err(PatternError::Invalid)?;
-        Ok(Self(anchored))
+        let unquoted = unquote(pattern);
+        let build = |pattern: &str| compile(pattern, false, TEXT_PATTERN_TERMS_MAX);
+        match build(&unquoted).and_then(|_| build(&format!(r"\A(?:{unquoted})\z"))) {
+            Ok(regex) => Ok(Self { regex, terms: pattern.len() }),
+            Err(_) => Self::for_text(pattern),
+        }
+    }
+
+    fn from_re2(pattern: &str, alphabet: re2::Alphabet, terms_max: usize) -> Result<Self, PatternError> {
+        if pattern.len() > terms_max {
+            return Err(PatternError::TooLarge(terms_max));
+        }
+        let re2::Translation { text, terms } = re2::translate(pattern, alphabet)?;
+        if terms > terms_max {
+            return Err(PatternError::TooLarge(terms_max));
+        }
+        Ok(Self { regex: compile(&format!(r"\A(?:{text})\z"), true, terms_max)?, terms })
+    }
+
+    /// Returns the number of terms, with counted repetitions written out. Memory is proportional to it, and so is the time
+    /// for each byte of a text, at worst.
+    #[must_use]
+    pub fn terms(&self) -> usize {
+        self.terms
     }
 
     /// Returns `true` if all of `text` matches.
     pub fn matches(&self, text: &str) -> bool {
-        self.0.is_match(text.as_bytes())
+        self.regex.is_match(text.as_bytes())
     }
+}
+
+fn compile(pattern: &str, is_unicode: bool, terms_max: usize) -> Result<Regex, PatternError> {
+    let built = RegexBuilder::new(pattern).unicode(is_unicode).size_limit(terms_max * PATTERN_BYTES_PER_TERM).build();
+    built.map_err(|_| PatternError::Unsupported)
 }
 
 /// Escapes the literals in `\Q...\E`, which Java's `Pattern.quote` produces, and the hyphen in `[\w-.]`, which Java and
@@ -81,7 +124,7 @@ fn unquote(pattern: &str) -> String {
 
 impl fmt::Debug for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self.0.as_str(), f)
+        fmt::Debug::fmt(self.regex.as_str(), f)
     }
 }
 
@@ -106,15 +149,63 @@ mod tests {
             (r"\Qa.b", "axb", false),
             (r"\\Q", r"\Q", true),
         ] {
-            assert_eq!(Pattern::new(pattern).unwrap().matches(text), expected, "{pattern} {text}");
+            for compile in [Pattern::for_text, Pattern::from_java] {
+                assert_eq!(compile(pattern).unwrap().matches(text), expected, "{pattern} {text}");
+            }
         }
     }
 
     #[test]
     fn invalid_patterns_are_rejected() {
         for pattern in ["(", "a)|(b", "[", "*", r"(a)\1", "(?=a)", "(a{1000}){1000}"] {
-            assert!(Pattern::new(pattern).is_err(), "{pattern}");
+            for compile in [Pattern::for_topics, Pattern::for_text, Pattern::from_java] {
+                assert!(compile(pattern).is_err(), "{pattern}");
+            }
         }
-        assert!(Pattern::new(&"a".repeat(limits::PATTERN_BYTES_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn large_patterns_are_accepted() {
+        // librdkafka joins the patterns of a subscription in this way.
+        let joined = (0..500).map(|number| format!(r"(^prod\.team-{number}\.[a-z]+\.events\.v[0-9]+)"));
+        let joined = joined.collect::<alloc::vec::Vec<_>>().join("|");
+        for (pattern, topic) in [
+            (joined.as_str(), "prod.team-499.orders.events.v1"),
+            (r"[a-z]{1,64}\.[\w-]{1,249}\.[\w-]{1,249}", "a.b-c.d_e"),
+            (r"\p{L}{1,249}\.\p{L}{1,249}", "a.B"),
+            (&".?".repeat(16_383), "a"),
+            (&r"[\w.-]{1,1000}".repeat(19), "abcdefghijklmnopqrs"),
+        ] {
+            assert!(Pattern::for_topics(pattern).unwrap().matches(topic), "{pattern:.100}");
+        }
+
+        for compile in [Pattern::for_text, Pattern::from_java] {
+            assert!(compile(r"\p{L}+-[a-z]{1,64}\.[\w-]{1,249}\.[\w-]{1,249}").unwrap().matches("größe-a.b.c"));
+        }
+    }
+
+    /// Each line has the verdicts of RE2/J 1.8, which Kafka 4.4 uses.
+    #[test]
+    fn patterns_behave_as_in_re2j() {
+        let mut lines = include_str!("pattern/re2j.tsv").lines().filter(|line| !line.starts_with('#'));
+        let texts: alloc::vec::Vec<_> = lines.next().unwrap().split('\t').collect();
+        let mut differences = alloc::vec::Vec::new();
+        for line in lines {
+            let (expected, pattern) = line.split_once('\t').unwrap();
+            for (compiled, is_for_topics) in [(Pattern::for_text(pattern), false), (Pattern::for_topics(pattern), true)]
+            {
+                let is_same = match compiled {
+                    Err(_) => expected == "invalid",
+                    Ok(_) if expected == "invalid" => false,
+                    Ok(compiled) => (texts.iter().zip(expected.chars()))
+                        .filter(|(text, _)| text.is_ascii() || !is_for_topics)
+                        .all(|(text, verdict)| compiled.matches(text) == (verdict == '1')),
+                };
+                if !is_same {
+                    differences.push(line);
+                }
+            }
+        }
+        assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 }

@@ -197,6 +197,8 @@ struct Shared {
     /// The share partitions that hold a read-ahead chunk, and the memory of those.
     read_ahead: BTreeSet<Key>,
     read_ahead_memory: usize,
+    /// The dead-letter topics that should be created.
+    missing_topics: Vec<Arc<str>>,
     counts: ShareCounts,
     next_warning: Instant,
 }
@@ -475,6 +477,12 @@ impl SharePartitions {
     #[inline]
     pub fn poll_reply(&mut self) -> Option<(RequestId, Reply)> {
         self.shared.replies.pop_front()
+    }
+
+    /// Returns the next dead-letter topic to create. It is requested again for as long as it is missing.
+    #[inline]
+    pub fn poll_missing_topic(&mut self) -> Option<Arc<str>> {
+        self.shared.missing_topics.pop()
     }
 
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.

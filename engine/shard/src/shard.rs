@@ -426,6 +426,9 @@ impl Shard {
         }
         env.services.poll_transactions(&mut env.cx);
         env.services.shares.poll(&mut env.cx.for_coordinator());
+        while let Some(name) = env.services.shares.poll_missing_topic() {
+            env.services.create_dead_letter_topic(&mut env.cx, name);
+        }
         server.poll_delayed(&mut env);
 
         if is_clustered {
@@ -453,6 +456,10 @@ impl Shard {
             ShardMessage::CreateShareStateTopic => {
                 let (_, _, mut env) = self.split(now, actions);
                 env.services.create_share_state_topic(&mut env.cx);
+            }
+            ShardMessage::CreateDeadLetterTopic(name) => {
+                let (_, _, mut env) = self.split(now, actions);
+                env.services.create_dead_letter_topic(&mut env.cx, name);
             }
             ShardMessage::ProducerIds(ids) => {
                 let (_, _, mut env) = self.split(now, actions);

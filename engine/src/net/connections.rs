@@ -110,7 +110,7 @@ impl AcceptedConnection {
     ) -> Self {
         // A dual-stack socket reports IPv4 clients as mapped addresses.
         let client_addr = SocketAddr::new(client_addr.ip().to_canonical(), client_addr.port());
-        let admitted = limiter.admit(client_addr.ip(), now_us);
+        let admitted = limiter.admit(listener, client_addr.ip(), now_us);
         let admitted = admitted.map(|(permit, at_us)| (stream, permit, (at_us > now_us).then_some(at_us)));
         Self { client_addr, listener, admitted }
     }

@@ -7,7 +7,7 @@
 //! blocks on a reactor.
 
 use std::collections::VecDeque;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use nix::errno::Errno;
 use super::connections::AcceptedConnection;
 use super::handoff::PeerEvent;
 use super::limiter::ConnectionLimiter;
-use super::listener::ACCEPT_BACKOFF_US;
+use super::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::mesh::Mailbox;
 use crate::runtime::notifier::Notifier;
 
@@ -145,7 +145,7 @@ impl ReactorHandle {
 
 /// The listening sockets of a multi-shard node.
 pub(crate) struct ConnectionDistributor {
-    /// Indexed by [`ListenerId`]. Empty once closed.
+    /// Indexed by [`ListenerId`]. Empty before [`Self::listen`] and once closed.
     sockets: Vec<TcpListener>,
     reactors: Vec<ReactorHandle>,
     limiter: ConnectionLimiter,
@@ -156,8 +156,7 @@ pub(crate) struct ConnectionDistributor {
 }
 
 impl ConnectionDistributor {
-    /// `sockets` must be non-blocking.
-    pub(crate) fn new(sockets: Vec<TcpListener>, inboxes: &[Arc<ReactorInbox>], limiter: ConnectionLimiter) -> Self {
+    pub(crate) fn new(inboxes: &[Arc<ReactorInbox>], limiter: ConnectionLimiter) -> Self {
         let reactor = |inbox: &Arc<ReactorInbox>| ReactorHandle {
             inbox: Arc::clone(inbox),
             outgoing: VecDeque::new(),
@@ -165,7 +164,17 @@ impl ConnectionDistributor {
             taken: 0,
             taken_at_us: 0,
         };
-        Self { sockets, reactors: inboxes.iter().map(reactor).collect(), limiter, retry_at_us: None, first: 0 }
+        let reactors = inboxes.iter().map(reactor).collect();
+        Self { sockets: Vec::new(), reactors, limiter, retry_at_us: None, first: 0 }
+    }
+
+    /// Opens the listeners, given in [`ListenerId`] order, to clients.
+    pub(crate) fn listen(&mut self, listeners: Vec<Listener>) -> io::Result<()> {
+        for listener in listeners {
+            listener.listen()?;
+            self.sockets.push(listener.into_nonblocking()?);
+        }
+        Ok(())
     }
 
     /// Returns the sockets to poll, unless backing off or closed.
@@ -250,16 +259,13 @@ mod tests {
 
     impl Node {
         fn new(reactors: usize) -> Self {
-            let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-            socket.set_nonblocking(true).unwrap();
+            let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let inbox = |_| Arc::new(ReactorInbox::new(Arc::new(Notifier::new().unwrap())));
             let inboxes: Vec<_> = (0..reactors).map(inbox).collect();
-            let address = socket.local_addr().unwrap();
-            let distributor = ConnectionDistributor::new(
-                vec![socket],
-                &inboxes,
-                ConnectionLimiter::new(ConnectionQuota::default(), usize::MAX),
-            );
+            let address = listener.address();
+            let limiter = ConnectionLimiter::new(ConnectionQuota::default(), usize::MAX);
+            let mut distributor = ConnectionDistributor::new(&inboxes, limiter);
+            distributor.listen(vec![listener]).unwrap();
             Self {
                 distributor,
                 inboxes,

@@ -1,4 +1,4 @@
-//! Connection limits: total count, count per address, and creation rate (KIP-402, KIP-612).
+//! Connection limits: count and creation rate, in total, per listener and per address (KIP-402, KIP-612).
 //!
 //! One limiter serves the whole node. A connection counts until its permit is dropped, and changed limits affect only
 //! new connections. A rate limit delays a connection by a bounded time or rejects it; rejected connections consume no
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use corelog_base::config::ConnectionBounds;
+use corelog_base::config::{ConnectionBounds, ListenerBounds};
+use corelog_base::types::ListenerId;
 
 use crate::runtime::slot::Slot;
 
@@ -43,6 +44,7 @@ struct Bounds {
     rate_max: usize,
     ip_rate_max: Option<u32>,
     ip_rates: HashMap<IpAddr, u32>,
+    listeners: Vec<ListenerBounds>,
 }
 
 /// The limit that a new connection exceeded.
@@ -51,6 +53,9 @@ pub(crate) enum Rejection {
     /// `max.connections`, or the open file limit.
     #[error("the limit of {0} connections is reached")]
     Total(usize),
+    /// `listener.name.<name>.max.connections`.
+    #[error("the limit of {0} connections on this listener is reached")]
+    Listener(usize),
     /// `max.connections.per.ip` or its override.
     #[error("the limit of {0} connections from this address is reached")]
     Address(usize),
@@ -62,12 +67,12 @@ pub(crate) enum Rejection {
 /// Counts one connection against the limits until dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
-    /// The total and the per-address counter.
-    counters: [Arc<AtomicUsize>; 2],
+    /// The counters of the node, the listener and the address.
+    counters: [Arc<AtomicUsize>; 3],
 }
 
 impl ConnectionPermit {
-    fn new(counters: [&Arc<AtomicUsize>; 2]) -> Self {
+    fn new(counters: [&Arc<AtomicUsize>; 3]) -> Self {
         Self {
             counters: counters.map(|open| {
                 open.fetch_add(1, Ordering::Relaxed);
@@ -103,6 +108,7 @@ impl ConnectionQuota {
             ip_rates: (bounds.ip_rates.iter())
                 .filter_map(|(ip, rate)| Some((ip.as_ref()?.to_canonical(), *rate)))
                 .collect(),
+            listeners: bounds.listeners.clone(),
         })));
         if !names.is_empty() {
             let thread = thread::Builder::new().name("resolver".to_owned()).spawn(move || resolve(&names, &resolved));
@@ -127,6 +133,14 @@ fn resolve(names: &[(String, usize)], resolved: &Slot<Vec<(IpAddr, usize)>>) {
     }
 }
 
+/// The connections of one listener.
+#[derive(Default)]
+struct ListenerUsage {
+    open: Arc<AtomicUsize>,
+    /// Theoretical arrival time of the next connection.
+    next_us: u64,
+}
+
 /// Admits and counts the connections of a node.
 pub(crate) struct ConnectionLimiter {
     quota: ConnectionQuota,
@@ -135,6 +149,8 @@ pub(crate) struct ConnectionLimiter {
     /// `None` until limits are first set.
     bounds: Option<Box<Bounds>>,
     open: Arc<AtomicUsize>,
+    /// Indexed by [`ListenerId`].
+    by_listener: Vec<ListenerUsage>,
     by_address: HashMap<IpAddr, Arc<AtomicUsize>>,
     /// Size of `by_address` that triggers pruning.
     prune_at: usize,
@@ -153,6 +169,7 @@ impl ConnectionLimiter {
             capacity,
             bounds: None,
             open: Arc::default(),
+            by_listener: (0..=u8::MAX).map(|_| ListenerUsage::default()).collect(),
             by_address: HashMap::new(),
             prune_at: PRUNE_THRESHOLD_MIN,
             next_us: 0,
@@ -162,15 +179,28 @@ impl ConnectionLimiter {
     }
 
     /// Admits a connection from `address`, returning its permit and the time at which to start serving it.
-    pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(ConnectionPermit, u64), Rejection> {
+    pub(crate) fn admit(
+        &mut self,
+        listener: ListenerId,
+        address: IpAddr,
+        now_us: u64,
+    ) -> Result<(ConnectionPermit, u64), Rejection> {
         let address = address.to_canonical();
         self.apply_updates();
 
-        let open = self.open.load(Ordering::Relaxed);
-        let capacity = self.capacity;
-        let total_max = self.bounds.as_ref().map_or(capacity, |bounds| bounds.total_max.min(capacity));
-        if open >= total_max {
+        let index = usize::from(listener.0);
+        let own = self.bounds.as_ref().and_then(|bounds| bounds.listeners.get(index)).copied().unwrap_or_default();
+        let total_max = match &self.bounds {
+            Some(bounds) if !own.is_protected => bounds.total_max.min(self.capacity),
+            Some(_) | None => self.capacity,
+        };
+        if self.open.load(Ordering::Relaxed) >= total_max {
             return Err(Rejection::Total(total_max));
+        }
+        if let Some(max) = own.total_max
+            && self.by_listener[index].open.load(Ordering::Relaxed) >= max
+        {
+            return Err(Rejection::Listener(max));
         }
 
         let mut serve_at_us = now_us;
@@ -179,15 +209,19 @@ impl ConnectionLimiter {
             if self.by_address.get(&address).map_or(0, |open| open.load(Ordering::Relaxed)) >= max {
                 return Err(Rejection::Address(max));
             }
-            let rate_max = bounds.rate_max as u64;
-            let ip_rate = bounds.ip_rates.get(&address).copied().or(bounds.ip_rate_max).map(u64::from);
-            serve_at_us = self.reserve(address, rate_max, ip_rate, now_us).ok_or(Rejection::Rate)?;
+            let rates = Rates {
+                node: if own.is_protected { None } else { Some(bounds.rate_max as u64) },
+                listener: own.rate_max.map(|rate| rate as u64),
+                address: bounds.ip_rates.get(&address).copied().or(bounds.ip_rate_max).map(u64::from),
+            };
+            serve_at_us = self.reserve(index, address, rates, now_us).ok_or(Rejection::Rate)?;
         }
         if self.by_address.len() >= self.prune_at {
             self.by_address.retain(|_, open| open.load(Ordering::Relaxed) > 0);
             self.prune_at = PRUNE_THRESHOLD_MIN.max(2 * self.by_address.len());
         }
-        Ok((ConnectionPermit::new([&self.open, self.by_address.entry(address).or_default()]), serve_at_us))
+        let counters = [&self.open, &self.by_listener[index].open, self.by_address.entry(address).or_default()];
+        Ok((ConnectionPermit::new(counters), serve_at_us))
     }
 
     /// Applies pending limit updates.
@@ -203,31 +237,47 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Reserves the earliest time that both rates allow. Returns `None` if the delay would be too long.
-    fn reserve(&mut self, address: IpAddr, rate: u64, ip_rate: Option<u64>, now_us: u64) -> Option<u64> {
+    /// Reserves the earliest time that all rates allow. Returns `None` if the delay would be too long.
+    fn reserve(&mut self, listener: usize, address: IpAddr, rates: Rates, now_us: u64) -> Option<u64> {
         if self.next_by_address_us.len() >= ADDRESSES_MAX && now_us >= self.prune_at_us {
             self.prune_at_us = now_us + PRUNE_INTERVAL_US;
             self.next_by_address_us.retain(|_, next_us| *next_us > now_us);
         }
-        let global = Reservation::next(self.next_us, rate, now_us);
+        let global = rates.node.map(|rate| Reservation::next(self.next_us, rate, now_us));
+        let usage = &mut self.by_listener[listener];
+        let per_listener = rates.listener.map(|rate| Reservation::next(usage.next_us, rate, now_us));
         let known_us = self.next_by_address_us.get(&address).copied();
         let is_tracked = known_us.is_some() || self.next_by_address_us.len() < ADDRESSES_MAX;
-        let per_address = match ip_rate {
+        let per_address = match rates.address {
             Some(rate) if is_tracked => Some(Reservation::next(known_us.unwrap_or(0), rate, now_us)),
             _ => None,
         };
 
-        let at_us = per_address.as_ref().map_or(global.at_us, |reservation| reservation.at_us.max(global.at_us));
+        let at_us =
+            [&global, &per_listener, &per_address].into_iter().flatten().map(|it| it.at_us).fold(now_us, u64::max);
         if at_us - now_us > DELAY_US_MAX {
             return None;
         }
 
-        self.next_us = global.next_us;
+        if let Some(reservation) = global {
+            self.next_us = reservation.next_us;
+        }
+        if let Some(reservation) = per_listener {
+            usage.next_us = reservation.next_us;
+        }
         if let Some(reservation) = per_address {
             self.next_by_address_us.insert(address, reservation.next_us);
         }
         Some(at_us)
     }
+}
+
+/// The rate limits that apply to one connection, per second.
+#[derive(Clone, Copy)]
+struct Rates {
+    node: Option<u64>,
+    listener: Option<u64>,
+    address: Option<u64>,
 }
 
 /// A reservation under a rate limit.
@@ -253,6 +303,7 @@ mod tests {
     use super::*;
 
     const NONE: usize = i32::MAX as usize;
+    const FIRST: ListenerId = ListenerId(0);
 
     fn limiter(total_max: usize, per_ip_max: usize, overrides: &[(&str, usize)], rate_max: usize) -> ConnectionLimiter {
         with_bounds(&bounds(total_max, per_ip_max, overrides, rate_max))
@@ -266,7 +317,7 @@ mod tests {
 
     fn bounds(total_max: usize, per_ip_max: usize, overrides: &[(&str, usize)], rate_max: usize) -> ConnectionBounds {
         let per_ip_overrides = overrides.iter().map(|(host, max)| (host.to_string(), *max)).collect();
-        ConnectionBounds { total_max, per_ip_max, per_ip_overrides, rate_max, ip_rates: Vec::new() }
+        ConnectionBounds { total_max, per_ip_max, per_ip_overrides, rate_max, ..ConnectionBounds::default() }
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -276,35 +327,60 @@ mod tests {
     #[test]
     fn dropped_permit_frees_capacity() {
         for mut limiter in [limiter(2, NONE, &[], NONE), ConnectionLimiter::new(ConnectionQuota::default(), 2)] {
-            let first = limiter.admit(ip("10.0.0.1"), 0).unwrap();
-            let _second = limiter.admit(ip("10.0.0.2"), 0).unwrap();
-            assert_eq!(limiter.admit(ip("10.0.0.3"), 0).unwrap_err(), Rejection::Total(2));
+            let first = limiter.admit(FIRST, ip("10.0.0.1"), 0).unwrap();
+            let _second = limiter.admit(FIRST, ip("10.0.0.2"), 0).unwrap();
+            assert_eq!(limiter.admit(FIRST, ip("10.0.0.3"), 0).unwrap_err(), Rejection::Total(2));
             drop(first);
-            let _third = limiter.admit(ip("10.0.0.3"), 0).unwrap();
-            assert_eq!(limiter.admit(ip("10.0.0.4"), 0).unwrap_err(), Rejection::Total(2));
+            let _third = limiter.admit(FIRST, ip("10.0.0.3"), 0).unwrap();
+            assert_eq!(limiter.admit(FIRST, ip("10.0.0.4"), 0).unwrap_err(), Rejection::Total(2));
         }
     }
 
     #[test]
     fn limits_apply_per_address() {
         let mut limiter = limiter(NONE, 1, &[("10.0.0.9", 2), ("10.0.0.8", 0)], NONE);
-        let mut permits = vec![limiter.admit(ip("10.0.0.1"), 0).unwrap(), limiter.admit(ip("10.0.0.2"), 0).unwrap()];
-        assert_eq!(limiter.admit(ip("10.0.0.1"), 0).unwrap_err(), Rejection::Address(1));
-        assert_eq!(limiter.admit(ip("::ffff:10.0.0.1"), 0).unwrap_err(), Rejection::Address(1), "IPv4-mapped address");
-        assert_eq!(limiter.admit(ip("10.0.0.8"), 0).unwrap_err(), Rejection::Address(0));
-        permits.extend([limiter.admit(ip("10.0.0.9"), 0).unwrap(), limiter.admit(ip("10.0.0.9"), 0).unwrap()]);
-        assert_eq!(limiter.admit(ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(2));
+        let mut permits =
+            vec![limiter.admit(FIRST, ip("10.0.0.1"), 0).unwrap(), limiter.admit(FIRST, ip("10.0.0.2"), 0).unwrap()];
+        assert_eq!(limiter.admit(FIRST, ip("10.0.0.1"), 0).unwrap_err(), Rejection::Address(1));
+        assert_eq!(
+            limiter.admit(FIRST, ip("::ffff:10.0.0.1"), 0).unwrap_err(),
+            Rejection::Address(1),
+            "IPv4-mapped address"
+        );
+        assert_eq!(limiter.admit(FIRST, ip("10.0.0.8"), 0).unwrap_err(), Rejection::Address(0));
+        permits.extend([
+            limiter.admit(FIRST, ip("10.0.0.9"), 0).unwrap(),
+            limiter.admit(FIRST, ip("10.0.0.9"), 0).unwrap(),
+        ]);
+        assert_eq!(limiter.admit(FIRST, ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(2));
         limiter.quota.set(&bounds(NONE, 3, &[], NONE));
-        permits.push(limiter.admit(ip("10.0.0.9"), 0).unwrap());
-        assert_eq!(limiter.admit(ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(3));
+        permits.push(limiter.admit(FIRST, ip("10.0.0.9"), 0).unwrap());
+        assert_eq!(limiter.admit(FIRST, ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(3));
+    }
+
+    #[test]
+    fn limits_apply_per_listener() {
+        let limited = ListenerBounds { total_max: Some(1), ..ListenerBounds::default() };
+        let protected = ListenerBounds { rate_max: Some(4), is_protected: true, ..ListenerBounds::default() };
+        let listeners = vec![limited, ListenerBounds::default(), protected];
+        let mut limiter = with_bounds(&ConnectionBounds { listeners, ..bounds(2, NONE, &[], 2) });
+        let mut admit = |listener| limiter.admit(ListenerId(listener), ip("10.0.0.1"), 0);
+
+        let _first = admit(0).unwrap();
+        assert_eq!(admit(0).unwrap_err(), Rejection::Listener(1));
+        let _second = admit(1).unwrap();
+        assert_eq!(admit(1).unwrap_err(), Rejection::Total(2));
+
+        // Both limits of the node are used up, and only the listener's own rate applies.
+        assert_eq!([(); 5].map(|()| admit(2).unwrap().1), [0, 0, 0, 0, 250_000]);
     }
 
     #[test]
     fn idle_addresses_are_pruned() {
         let mut limiter = limiter(NONE, NONE, &[], NONE);
-        let kept = limiter.admit(ip("10.0.0.1"), 0).unwrap();
+        let kept = limiter.admit(FIRST, ip("10.0.0.1"), 0).unwrap();
         for number in 0..10 * PRUNE_THRESHOLD_MIN as u32 {
-            limiter.admit(IpAddr::from(number.to_be_bytes()), 0).unwrap();
+            limiter.admit(FIRST, IpAddr::from(number.to_be_bytes()), 0).unwrap();
         }
         assert!(limiter.by_address.len() <= PRUNE_THRESHOLD_MIN && limiter.by_address.contains_key(&ip("10.0.0.1")));
         drop(kept);
@@ -314,15 +390,15 @@ mod tests {
     #[test]
     fn host_names_are_resolved() {
         let mut limiter = limiter(NONE, NONE, &[], NONE);
-        assert!(limiter.admit(ip("127.0.0.1"), 0).is_ok());
+        assert!(limiter.admit(FIRST, ip("127.0.0.1"), 0).is_ok());
         let resolved = Arc::clone(&limiter.bounds.as_ref().unwrap().resolved);
         let names = [("localhost".to_owned(), 0)];
         resolve(&names, &resolved);
-        let local = ["127.0.0.1", "::1"].map(|text| limiter.admit(ip(text), 0).err());
+        let local = ["127.0.0.1", "::1"].map(|text| limiter.admit(FIRST, ip(text), 0).err());
         assert!(local.contains(&Some(Rejection::Address(0))), "{local:?}");
         limiter.quota.set(&bounds(NONE, NONE, &[], NONE));
         resolve(&names, &resolved);
-        assert!(limiter.admit(ip("127.0.0.1"), 0).is_ok(), "stale lookup must be ignored");
+        assert!(limiter.admit(FIRST, ip("127.0.0.1"), 0).is_ok(), "stale lookup must be ignored");
     }
 
     #[test]
@@ -330,7 +406,7 @@ mod tests {
         let mut limiter = limiter(NONE, NONE, &[], 10);
         let mut permits = Vec::new();
         let mut admit = |now_us| {
-            let (permit, serve_at_us) = limiter.admit(ip("10.0.0.1"), now_us).unwrap();
+            let (permit, serve_at_us) = limiter.admit(FIRST, ip("10.0.0.1"), now_us).unwrap();
             permits.push(permit);
             serve_at_us
         };
@@ -347,7 +423,7 @@ mod tests {
         let start = 5_000_000;
         let mut permits = Vec::new();
         let mut admit = |address: &str| {
-            let (permit, serve_at_us) = limiter.admit(ip(address), start).unwrap();
+            let (permit, serve_at_us) = limiter.admit(FIRST, ip(address), start).unwrap();
             permits.push(permit);
             serve_at_us - start
         };
@@ -366,7 +442,7 @@ mod tests {
             let mut late_us = 0;
             let mut rejected = 0;
             for _ in 0..10_000 {
-                match limiter.admit(ip("10.0.0.1"), 7) {
+                match limiter.admit(FIRST, ip("10.0.0.1"), 7) {
                     Ok((_, serve_at_us)) => late_us = late_us.max(serve_at_us - 7),
                     Err(rejection) => {
                         assert_eq!(rejection, Rejection::Rate);
@@ -375,7 +451,7 @@ mod tests {
                 }
             }
             assert_eq!((late_us, rejected), (DELAY_US_MAX, 10_000 - 12), "two per second plus a burst of two");
-            let (_, serve_at_us) = limiter.admit(ip("10.0.0.1"), 1_000_007).unwrap();
+            let (_, serve_at_us) = limiter.admit(FIRST, ip("10.0.0.1"), 1_000_007).unwrap();
             assert_eq!(serve_at_us, DELAY_US_MAX + 500_007, "only admitted connections add delay");
         }
     }
@@ -385,11 +461,11 @@ mod tests {
         let mut limiter = with_bounds(&ConnectionBounds { ip_rates: vec![(None, 1)], ..bounds(NONE, NONE, &[], NONE) });
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         for number in 0..ADDRESSES_MAX as u32 + 50 {
-            assert_eq!(limiter.admit(address(number), 1).unwrap().1, 1);
+            assert_eq!(limiter.admit(FIRST, address(number), 1).unwrap().1, 1);
         }
         assert_eq!(limiter.next_by_address_us.len(), ADDRESSES_MAX);
-        assert_eq!(limiter.admit(address(0), 1).unwrap().1, 1_000_001, "tracked addresses stay limited");
-        limiter.admit(address(u32::MAX), 1_000_001).unwrap();
+        assert_eq!(limiter.admit(FIRST, address(0), 1).unwrap().1, 1_000_001, "tracked addresses stay limited");
+        limiter.admit(FIRST, address(u32::MAX), 1_000_001).unwrap();
         assert_eq!(limiter.next_by_address_us.len(), 2);
     }
 }

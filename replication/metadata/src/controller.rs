@@ -13,6 +13,7 @@ mod assignment;
 mod create_partitions;
 mod create_topics;
 mod delete_topics;
+mod initial_users;
 mod partitions;
 mod periodic;
 
@@ -36,6 +37,7 @@ pub use self::create_topics::{
     CheckConfigs, CreatedTopic, NewAssignment, NewTopic, TopicDefaults, TopicResult, create_topics,
 };
 pub use self::delete_topics::{DeletionResult, TopicToDelete, delete_topics};
+pub use self::initial_users::expand_initial_users;
 pub use self::partitions::{elect_leader, reassign};
 pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
 use crate::encoding::EncodeError;

@@ -5,8 +5,10 @@ use std::io::Write as _;
 
 use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_work_dir};
 use corelog_tests::harness::client::{Client, decode};
+use corelog_tests::harness::wait_until;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
-use corelog_wire::api::describe_configs::BROKER_RESOURCE;
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DescribeConfigsRequest, DescribeConfigsResource};
+use corelog_wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
 use corelog_wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, SET_OPERATION,
 };
@@ -59,6 +61,68 @@ fn connection_limits_are_dynamic() {
     let clients = [connect(&broker), connect(&broker)];
     assert!(is_rejected(&broker), "the limit must survive a restart");
     drop(clients);
+}
+
+#[test]
+fn connection_limits_apply_per_listener() {
+    let broker = Options::new()
+        .set("listeners", "EXTERNAL://127.0.0.1:0,INTERNAL://127.0.0.1:0")
+        .set("listener.security.protocol.map", "EXTERNAL:PLAINTEXT,INTERNAL:PLAINTEXT")
+        .set("inter.broker.listener.name", "INTERNAL")
+        .set("listener.name.external.max.connections", "1")
+        .start();
+    let mut clients = vec![connect(&broker)];
+    assert!(is_rejected(&broker));
+    assert_eq!(set(&mut clients[0], "listener.name.external.max.connections", "5"), ErrorCode::NONE);
+    assert_eq!(set(&mut clients[0], "max.connections", "2"), ErrorCode::NONE);
+    clients.push(connect(&broker));
+    assert!(is_rejected(&broker));
+
+    let ready = broker.stdout();
+    let internal = ready.split_once("INTERNAL://").unwrap().1.split(';').next().unwrap();
+    let mut client = Client::connect(internal.parse().unwrap()).unwrap();
+    client.exchange(2, &ApiVersionsRequest::default()).expect("the node's limit spares the inter-broker listener");
+}
+
+#[test]
+fn unknown_dynamic_key_is_stored_without_its_value_being_shown() {
+    let mut broker = Broker::start();
+    assert_eq!(set(&mut connect(&broker), "vendor.password", "hunter2"), ErrorCode::NONE);
+    assert_eq!(set(&mut connect(&broker), "ssl.client.authentication", "required"), ErrorCode::INVALID_REQUEST);
+    assert!(broker.stop().success());
+    broker.restart();
+
+    for resource_name in ["", "1"] {
+        let resources =
+            [DescribeConfigsResource { resource_type: BROKER_RESOURCE, resource_name, configuration_keys: None }];
+        let request = DescribeConfigsRequest { resources: (&resources).into(), ..Default::default() };
+        let frame = connect(&broker).exchange(4, &request).unwrap();
+        let (_, response) = decode::<DescribeConfigsRequest<'_>>(&frame, 4).unwrap();
+        let entry = response.results.first().unwrap().configs.iter().find(|it| it.name == "vendor.password").unwrap();
+        assert_eq!((entry.value, entry.is_sensitive), (None, true));
+    }
+    let stderr = broker.stderr();
+    assert!(stderr.contains("vendor.password is unknown") && !stderr.contains("hunter2"), "{stderr}");
+}
+
+#[test]
+fn producers_expire_at_their_own_check_interval() {
+    let options =
+        Options::new().set("producer.id.expiration.ms", "100").set("producer.id.expiration.check.interval.ms", "100");
+    let broker = options.start();
+    let mut client = connect(&broker);
+    assert_eq!(client.create_topic("t", 1).unwrap(), ErrorCode::NONE);
+    let mut builder = BatchBuilder::new().producer(client.producer_id().unwrap(), 0, 0);
+    builder.append(&NewRecord { timestamp: 1_000, key: None, value: None, headers: &[] });
+    assert_eq!(client.produce("t", 0, Some(&builder.build())).unwrap().error, ErrorCode::NONE);
+
+    let topics = [TopicRequest { name: "t", partition_indexes: (&[0]).into() }];
+    wait_until("the producer has expired", || {
+        let frame = client.exchange(0, &DescribeProducersRequest { topics: (&topics).into() }).unwrap();
+        let (_, response) = decode::<DescribeProducersRequest<'_>>(&frame, 0).unwrap();
+        let partition = response.topics.first().unwrap().partitions.first().unwrap();
+        partition.error_code.is_none() && partition.active_producers.is_empty()
+    });
 }
 
 #[test]
@@ -132,9 +196,9 @@ fn accepts_kafka_server_properties() {
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 
     file.write_all(b"num.partition=3\nport=9092\nvendor.password=hunter2\n").expect("write");
-    let broker = options.environment("KAFKA_CLIENT_PASSWORDS", "hunter2").start();
+    let broker = options.environment("KAFKA_VENDOR_TOKEN", "hunter2").start();
     let expected = "ignoring unknown settings: num.partition (did you mean num.partitions?), port (did you mean \
-                    listeners?), vendor.password, KAFKA_CLIENT_PASSWORDS";
+                    listeners?), vendor.password, KAFKA_VENDOR_TOKEN";
     let stderr = broker.stderr_when(|stderr| stderr.contains(expected));
     assert!(stderr.matches(expected).count() == 1 && !stderr.contains("hunter2"), "{stderr}");
 }

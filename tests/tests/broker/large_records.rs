@@ -5,8 +5,12 @@ use std::time::Duration;
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::{Client, batch_of_size, decode};
 use corelog_tests::harness::wait_until;
+use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use corelog_wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 const LARGE_TOPIC: [(&str, &str); 1] = [("max.message.bytes", "134217728")];
 
@@ -75,6 +79,91 @@ fn unattainable_limit_tells_the_memory_that_it_needs() {
         "need --memory 400MiB",
     ] {
         assert!(broker.stderr_when(|stderr| stderr.contains(expected)).contains(expected));
+    }
+}
+
+/// Returns the offset and timestamp that ListOffsets finds in partition 0.
+fn offset_at(client: &mut Client, name: &str, timestamp: i64) -> (i64, i64) {
+    let partitions = [ListOffsetsPartition { timestamp, ..Default::default() }];
+    let topics = [ListOffsetsTopic { name, partitions: (&partitions).into() }];
+    let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
+    let frame = client.exchange(7, &request).unwrap();
+    let (_, response) = decode::<ListOffsetsRequest<'_>>(&frame, 7).unwrap();
+    let found = response.topics.first().unwrap().partitions.first().unwrap();
+    assert_eq!(found.error_code, ErrorCode::NONE);
+    (found.offset, found.timestamp)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn record_of_70_megabytes_is_accepted_compressed() {
+    let value = vec![7; 70_000_000];
+    let compressed = |codec| {
+        let mut builder = BatchBuilder::new().compression(codec, None);
+        builder.append(&NewRecord { timestamp: 1_000, key: Some(b"k"), value: Some(&value), headers: &[] });
+        builder.build()
+    };
+    let zstd = compressed(Compression::Zstd);
+    let lz4 = compressed(Compression::Lz4);
+    let cases = [
+        ("zstd", &zstd, ("cleanup.policy", "delete")),
+        ("lz4", &lz4, ("cleanup.policy", "delete")),
+        ("compacted", &zstd, ("cleanup.policy", "compact")),
+        ("recompressed", &lz4, ("compression.type", "zstd")),
+    ];
+
+    // The last two are decompressed into memory, which needs eight times their size as the budget.
+    let mut broker = Options::new().argument("--memory=600M").cores(2).start();
+    let mut client = connect(&broker);
+    for (topic, batch, setting) in cases {
+        assert_eq!(client.create_topic_with(topic, 1, &[setting, ("retention.ms", "-1")]).unwrap(), ErrorCode::NONE);
+        assert_eq!(client.produce(topic, 0, Some(batch)).unwrap().error, ErrorCode::NONE, "{topic}");
+        assert_eq!(offset_at(&mut client, topic, 1), (0, 1_000), "{topic}");
+    }
+
+    assert!(broker.stop().success());
+    broker.change_options(|_| Options::new().argument("--memory=128M").cores(2));
+    broker.restart();
+    let mut client = connect(&broker);
+    client.assert_stored("zstd", 0, 0, &zstd);
+    assert_eq!(offset_at(&mut client, "zstd", 1), (0, 1_000));
+    assert_eq!(client.produce("zstd", 0, Some(&zstd)).unwrap().error, ErrorCode::NONE);
+    assert_eq!(client.produce("compacted", 0, Some(&zstd)).unwrap().error, ErrorCode::MESSAGE_TOO_LARGE);
+}
+
+#[test]
+fn fetch_returns_min_bytes_of_a_backlog() {
+    const MIN_BYTES: i32 = 20_000_000;
+    let mut broker = options().start();
+    let mut client = connect(&broker);
+    let batch = batch_of_size(1_000_000);
+    assert_eq!(client.create_topic("t", 4).unwrap(), ErrorCode::NONE);
+    (0..40).for_each(|_| assert_eq!(client.produce("t", 0, Some(&batch)).unwrap().error, ErrorCode::NONE));
+
+    // The empty partitions involve the other shard, which must not get half of the limit.
+    let partition = |partition| FetchPartition { partition, partition_max_bytes: 50 << 20, ..Default::default() };
+    let partitions = [0, 1, 2, 3].map(partition);
+    let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
+    let request = FetchRequest {
+        replica_id: -1,
+        max_wait_ms: 10_000,
+        min_bytes: MIN_BYTES,
+        max_bytes: 30_000_000,
+        topics: (&topics).into(),
+        ..Default::default()
+    };
+    for source in ["memory", "disk"] {
+        // One connection for each shard.
+        for mut client in [connect(&broker), connect(&broker)] {
+            client.send(11, &request).unwrap();
+            let bytes = client.receive_fetched().unwrap().records.len() as i32;
+            assert!((MIN_BYTES..=request.max_bytes).contains(&bytes), "{bytes} bytes from {source}");
+
+            // The memory of a response is free once the broker has seen it sent.
+            client.fetch("t", 1, 0, 1).unwrap();
+        }
+        assert!(broker.stop().success());
+        broker.restart();
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod dev;
 mod discovery;
+mod followers;
 mod limits;
 mod membership;
 mod refusals;

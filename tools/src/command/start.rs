@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use corelog_base::config::{BrokerConfig, ConfigError, Endpoint, Loggers, NamedEndpoint, SecurityProtocol};
+use corelog_base::config::{
+    BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, NamedEndpoint, SecurityProtocol,
+};
 use corelog_base::types::SHARDS_MAX;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
@@ -57,8 +59,9 @@ pub(crate) struct Start {
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
     /// Address for the web console, /metrics (Prometheus), /healthz and /readyz; port 0 picks a free port, `off` disables them
-    #[arg(long, value_name = "HOST:PORT", default_value = METRICS_ADDRESS, value_parser = Metrics::parse)]
-    metrics: Metrics,
+    /// [default: 127.0.0.1:9644, or a free port if that is taken]
+    #[arg(long, value_name = "HOST:PORT", value_parser = Metrics::parse)]
+    metrics: Option<Metrics>,
     /// Serve only metrics and health checks at the --metrics address
     #[arg(long)]
     no_console: bool,
@@ -80,6 +83,36 @@ pub(crate) struct Start {
     exit_with_parent: Option<u32>,
     #[command(flatten)]
     cluster: ClusterOptions,
+    #[command(flatten)]
+    format: FormatOptions,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Options for a new cluster, as of kafka-storage format")]
+struct FormatOptions {
+    /// Cluster id, the same on all nodes [default: $CLUSTER_ID, or a random one]
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    cluster_id: Option<String>,
+    /// The first voters of the metadata quorum; directory ids are ignored
+    #[arg(long, value_name = "ID@HOST:PORT[:DIRECTORY],...")]
+    initial_controllers: Option<String>,
+    /// SCRAM credential to create if the cluster has none, such as 'SCRAM-SHA-256=[name=alice,password=secret]'; may be
+    /// repeated. Other users of the machine can see it; corelog.sasl.initial.users in a file avoids that
+    #[arg(long, value_name = "CREDENTIAL")]
+    add_scram: Vec<String>,
+}
+
+impl FormatOptions {
+    /// Returns the broker settings that the options stand for.
+    fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
+        [
+            (CLUSTER_ID_KEY, self.cluster_id.clone()),
+            ("controller.quorum.voters", self.initial_controllers.as_deref().map(config::voters_of)),
+            (INITIAL_USERS_KEY, (!self.add_scram.is_empty()).then(|| self.add_scram.join(","))),
+        ]
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -306,9 +339,11 @@ impl Start {
             config.log_dirs().collect::<Vec<_>>().join(" and "),
             size::show(config.memory.total)
         );
+        let is_metrics_port_optional = self.metrics.is_none();
         let metrics = match self.metrics {
-            Metrics::Off => None,
-            Metrics::At(endpoint) => Some(endpoint),
+            None => Some(Endpoint::parse(METRICS_ADDRESS).expect("the default is an address")),
+            Some(Metrics::Off) => None,
+            Some(Metrics::At(endpoint)) => Some(endpoint),
         };
         let options = BrokerOptions {
             config,
@@ -316,6 +351,7 @@ impl Start {
             force_new_quorum: self.cluster.force_new_quorum,
             cores: self.cores,
             metrics,
+            is_metrics_port_optional,
             console: !self.no_console,
             io_backend: self.io_backend,
         };
@@ -345,11 +381,11 @@ impl Start {
         if let Some(format) = &self.log_format {
             option(LOG_FORMAT_KEY, format.clone());
         }
-        self.cluster.settings().for_each(|(key, value)| option(key, value));
+        self.cluster.settings().chain(self.format.settings()).for_each(|(key, value)| option(key, value));
         // These keys are ignored in the file and the environment. The security protocol of their listeners is still validated.
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
         if self.data_dir.is_some() {
-            replaced.extend(["log.dir", "log.dirs"]);
+            replaced.extend(["log.dir", "log.dirs", "metadata.log.dir"]);
         }
         // The file's advertised address only applies to the file's listen address.
         if self.listen.is_some() || self.advertise.is_some() {

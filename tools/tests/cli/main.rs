@@ -11,6 +11,7 @@ mod cluster;
 mod command_line;
 mod compare;
 mod console;
+mod containers;
 mod dump;
 mod formats;
 mod groups;

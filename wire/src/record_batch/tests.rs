@@ -278,7 +278,7 @@ fn timestamp_lookup_in_every_codec() {
         }
         assert_eq!(find_max_timestamp(&batch, 0, MIB), Ok(Some((103, 30))));
         if compression != Compression::None {
-            assert!(find_max_timestamp(&batch, 0, 20).is_err(), "the decompression limit applies");
+            assert!(find_max_timestamp(&batch, 0, 20).is_err(), "the record count cannot fit the limit");
         }
         for (from, at_10, at_30, max) in [
             (i64::MIN, Some((100, 10)), Some((103, 30)), Some((103, 30))),
@@ -373,4 +373,19 @@ proptest! {
         let _ = find_offset_by_timestamp(&batch, i64::MIN, 0, 10_000);
         let _ = find_max_timestamp(&batch, 0, 10_000);
     }
+}
+
+#[test]
+fn timestamp_search_stops_at_the_decompression_limit() {
+    let mut builder = BatchBuilder::new().compression(Compression::Gzip, None);
+    for timestamp in [10, 20, 30, 40] {
+        builder.append(&NewRecord { timestamp, key: None, value: Some(&[0; 100_000]), headers: &[] });
+    }
+    let bytes = builder.build();
+    let (batch, _) = RecordBatch::split_from(&bytes).unwrap();
+
+    // The limit ends within the third record.
+    let find = |timestamp, from| find_offset_by_timestamp(&batch, timestamp, from, 250_000).unwrap();
+    assert_eq!([find(20, 0), find(40, 0), find(0, 3), find(0, 4)], [Some((1, 20)), Some((2, 40)), Some((3, 40)), None]);
+    assert_eq!(find_max_timestamp(&batch, 0, 250_000), Ok(Some((2, 40))));
 }

@@ -1,7 +1,11 @@
 //! Timestamp search within a batch, for ListOffsets. Compressed batches are streamed through a fixed-size buffer.
+//!
+//! A search decompresses at most `decompressed_bytes_max` bytes. If the result may lie beyond them, it is the first offset
+//! that was not examined, with the batch's largest timestamp. A consumer that starts there misses no record.
 
-use super::walk::{TimestampSummary, Walk, walk};
+use super::walk::{RecordFault, RecordSummary, TimestampSummary, Walk, walk};
 use super::{NO_TIMESTAMP, RecordBatch, RecordsError};
+use crate::compression::CompressionError;
 
 /// Returns the offset and timestamp of the first record with an offset >= `from` and a timestamp >= `timestamp`.
 pub fn find_offset_by_timestamp(
@@ -13,16 +17,16 @@ pub fn find_offset_by_timestamp(
     if batch.max_timestamp() < timestamp {
         return Ok(None);
     }
+
     let mut found = None;
-    walk(batch, decompressed_bytes_max, &mut 0, |record| {
-        let offset = batch.base_offset().wrapping_add(i64::from(record.offset_delta));
-        if record.timestamp < timestamp || offset < from {
-            return Ok(Walk::Continue);
+    let unexamined = walk_from(batch, from, decompressed_bytes_max, |offset, record| {
+        if record.timestamp < timestamp {
+            return Walk::Continue;
         }
         found = Some((offset, record.timestamp));
-        Ok(Walk::Stop)
+        Walk::Stop
     })?;
-    Ok(found)
+    Ok(found.or(unexamined.map(|offset| (offset, batch.max_timestamp()))))
 }
 
 /// Returns the offset and timestamp of the first record with the largest timestamp among offsets >= `from` (KIP-734),
@@ -33,12 +37,37 @@ pub fn find_max_timestamp(
     decompressed_bytes_max: usize,
 ) -> Result<Option<(i64, i64)>, RecordsError> {
     let mut summary = TimestampSummary::EMPTY;
-    walk(batch, decompressed_bytes_max, &mut 0, |record| {
-        if batch.base_offset().wrapping_add(i64::from(record.offset_delta)) >= from {
-            summary.add(record);
-        }
-        Ok(Walk::Continue)
+    let unexamined = walk_from(batch, from, decompressed_bytes_max, |_, record| {
+        summary.add(record);
+        Walk::Continue
     })?;
-    let offset = batch.base_offset().wrapping_add(i64::from(summary.offset_delta_of_max));
-    Ok((summary.max > NO_TIMESTAMP).then_some((offset, summary.max)))
+
+    let (offset, max) = match unexamined {
+        Some(offset) if summary.max < batch.max_timestamp() => (offset, batch.max_timestamp()),
+        Some(_) | None => (batch.base_offset().wrapping_add(i64::from(summary.offset_delta_of_max)), summary.max),
+    };
+    Ok((max > NO_TIMESTAMP).then_some((offset, max)))
+}
+
+/// Visits the records with an offset >= `from`. Returns the first such offset that the decompression limit hid, if any.
+fn walk_from(
+    batch: &RecordBatch<'_>,
+    from: i64,
+    decompressed_bytes_max: usize,
+    mut visit: impl FnMut(i64, RecordSummary) -> Walk,
+) -> Result<Option<i64>, RecordsError> {
+    let mut next = batch.base_offset();
+    let walked = walk(batch, decompressed_bytes_max, &mut 0, |record| {
+        let offset = batch.base_offset().wrapping_add(i64::from(record.offset_delta));
+        next = offset.wrapping_add(1);
+        Ok(if offset < from { Walk::Continue } else { visit(offset, record) })
+    });
+
+    match walked {
+        Ok(()) => Ok(None),
+        Err(RecordsError { fault: RecordFault::Compression(CompressionError::TooLarge { .. }), .. }) => {
+            Ok(Some(next.max(from)).filter(|offset| *offset <= batch.last_offset()))
+        }
+        Err(error) => Err(error),
+    }
 }

@@ -9,7 +9,7 @@
 use super::varint::{Malformed, read_varint, read_varlong, unzigzag_32, unzigzag_64};
 use super::{NO_TIMESTAMP, RecordBatch, TimestampType};
 use crate::compression::{Compression, CompressionError, Reader};
-use crate::limits::{RECORD_WINDOW_BYTES, VARINT64_BYTES_MAX};
+use crate::limits::{DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT, RECORD_WINDOW_BYTES, VARINT64_BYTES_MAX};
 
 /// The smallest record: a byte each for length, attributes, two deltas, two null lengths and no headers.
 pub(super) const RECORD_LEN_MIN: usize = 7;
@@ -99,6 +99,12 @@ pub(super) fn walk(
     if compression == Compression::None {
         return walk_source(batch, SliceSource { rest: batch.payload() }, batch.payload().len(), scanned_bytes, visit);
     }
+
+    // A Snappy block is decompressed into memory, and may hold the whole batch.
+    let decompressed_bytes_max = match compression {
+        Compression::Snappy => decompressed_bytes_max.min(DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT),
+        _ => decompressed_bytes_max,
+    };
     let reader = Reader::new(compression, batch.payload(), decompressed_bytes_max);
     let mut window = [0; RECORD_WINDOW_BYTES];
     let source = StreamSource { reader, window: &mut window, start: 0, end: 0, consumed: 0 };

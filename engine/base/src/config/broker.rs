@@ -2,15 +2,18 @@
 
 mod authorizer;
 mod cluster;
+mod cluster_id;
 mod dynamic;
 mod groups;
 mod ignored;
+mod initial_users;
 mod keys;
 mod listeners;
 mod log_dirs;
 mod per_listener;
 mod sasl;
 mod share;
+mod sockets;
 mod timeouts;
 mod tls;
 mod transactions;
@@ -30,10 +33,15 @@ use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
 pub use cluster::{ClusterConfig, Secret};
+use cluster_id::CLUSTER_ID_KEYS;
+pub use cluster_id::{CLUSTER_ID_KEY, ClusterIdError};
+use corelog_metadata::MetadataRecord;
 use dynamic::Dynamic;
 pub(super) use dynamic::{Values, is_dynamic};
 pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
+use initial_users::INITIAL_USER_KEYS;
+pub use initial_users::{INITIAL_USERS_KEY, InitialCredential, ScramPassword};
 pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
@@ -42,6 +50,8 @@ use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 use share::SHARE_KEYS;
 pub use share::ShareConfig;
+use sockets::SOCKET_KEYS;
+pub use sockets::{ListenerBounds, SocketOptions};
 use timeouts::{TIMEOUT_KEYS, TimeoutKeys};
 use tls::TLS_KEYS;
 pub(super) use tls::is_reloadable;
@@ -164,6 +174,8 @@ pub struct ConnectionBounds {
     pub rate_max: usize,
     /// Per-IP connection rate quotas (KIP-612). `None` is the default entity.
     pub ip_rates: Vec<(Option<IpAddr>, u32)>,
+    /// The limits of each client listener, in the order of their ids.
+    pub listeners: Vec<ListenerBounds>,
 }
 
 /// Log cleaner settings.
@@ -256,6 +268,8 @@ pub struct BrokerConfig {
     pub request_bytes_max: usize,
     /// Connection limits.
     pub connections: ConnectionBounds,
+    /// Options of the client listeners' sockets.
+    pub socket_options: SocketOptions,
     /// `connections.max.idle.ms`; `None` disables the timeout.
     pub connections_idle_ms_max: Option<u64>,
     /// `fetch.max.bytes`.
@@ -296,6 +310,8 @@ pub struct BrokerConfig {
     pub authorizer: AuthorizerConfig,
     /// SASL and delegation tokens.
     pub sasl: SaslConfig,
+    /// The records that create [`Self::initial_credentials`] in a cluster without users. Recovery derives them.
+    pub initial_user_records: Vec<MetadataRecord>,
     /// Transactional producers.
     pub transactions: TransactionsConfig,
     /// Share coordinator settings.
@@ -337,6 +353,7 @@ impl Default for BrokerConfig {
             request_partitions_max: 0,
             request_bytes_max: 0,
             connections: ConnectionBounds::default(),
+            socket_options: SocketOptions::default(),
             connections_idle_ms_max: None,
             fetch_bytes_max: 0,
             cleaner: CleanerConfig {
@@ -364,6 +381,7 @@ impl Default for BrokerConfig {
             groups: GroupsConfig::default(),
             authorizer: AuthorizerConfig::default(),
             sasl: SaslConfig::default(),
+            initial_user_records: Vec::new(),
             transactions: TransactionsConfig::default(),
             share: ShareConfig::default(),
             memory: MemoryBudget::from_total(0),
@@ -417,6 +435,7 @@ impl BrokerConfig {
             if !key.is_honoured() {
                 self.unused.insert(key.name);
             }
+            self.derive();
             return Ok(());
         }
 
@@ -424,7 +443,10 @@ impl BrokerConfig {
             if !undocumented::is_accepted(name) {
                 return Err(unknown(name));
             }
-            self.unused.insert(name.to_owned());
+            // The engine applies the providers while it loads the file.
+            if !name.starts_with("config.providers.") {
+                self.unused.insert(name.to_owned());
+            }
             return Ok(());
         };
 
@@ -563,6 +585,14 @@ impl BrokerConfig {
         self
     }
 
+    /// Returns the interval at which logs are checked for expired segments and producers, in milliseconds. One pass does
+    /// both, so the shorter of the two settings applies.
+    #[must_use]
+    pub fn expiration_check_interval_ms(&self) -> u64 {
+        let producers = self.effective_value("producer.id.expiration.check.interval.ms");
+        producers.map_or(u64::MAX, Value::unsigned).min(self.retention_check_interval_ms)
+    }
+
     /// Returns the node's partition limit, derived from the memory budget.
     #[must_use]
     pub fn partitions_max(&self) -> usize {
@@ -570,10 +600,11 @@ impl BrokerConfig {
         usize::try_from(capacity).unwrap_or(usize::MAX).clamp(limits::PARTITION_LIMIT_MIN, limits::PARTITIONS_MAX)
     }
 
-    /// Returns the keys that were set but have no effect, sorted.
+    /// Returns the keys that were set but have no effect.
     pub fn unused(&self) -> impl Iterator<Item = &str> {
         let orphans = self.per_listener.keys().filter(|key| self.unknown_listener(key).is_some());
-        self.unused.iter().chain(orphans.filter(|key| !self.unused.contains(*key))).map(String::as_str)
+        let keys = self.unused.iter().chain(orphans.filter(|key| !self.unused.contains(*key)));
+        keys.map(String::as_str).chain(self.has_unused_metadata_log_dir().then_some(log_dirs::METADATA_LOG_DIR))
     }
 
     /// Returns the static value of a key, if one was set.
@@ -593,8 +624,8 @@ impl BrokerConfig {
 
     /// Returns the highest-precedence value set for a key, not counting its default.
     pub(super) fn effective_value(&self, name: &str) -> Option<&Value> {
-        let Dynamic { per_broker: own, cluster, .. } = &self.dynamic;
-        own.get(name).or_else(|| cluster.get(name)).or_else(|| self.explicit.get(name))
+        let Dynamic { per_broker, cluster } = &self.dynamic;
+        per_broker.values.get(name).or_else(|| cluster.values.get(name)).or_else(|| self.explicit.get(name))
     }
 
     fn is_set(&self, name: &str) -> bool {
@@ -652,6 +683,11 @@ impl BrokerConfig {
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
 
         self.groups.defaults = GroupConfig::from_synonyms(|name| self.effective_value(name));
+        self.connections.listeners = self.listener_bounds();
+
+        // As in Kafka, nothing is compacted without a cleaner thread.
+        let has_threads = self.effective_value("log.cleaner.threads").is_none_or(|threads| threads.number() > 0);
+        self.cleaner.is_enabled = has_threads && self.effective_value("log.cleaner.enable").is_none_or(Value::boolean);
 
         let memory_limit = (self.memory.total / limits::REQUEST_MEMORY_DIVISOR).min(limits::BATCH_BYTES_MAX as u64);
         self.request_bytes_max = self.socket_request_bytes_max.min(memory_limit as usize);
@@ -696,6 +732,9 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(TLS_KEYS)
         .chain(SASL_KEYS)
         .chain(SHARE_KEYS)
+        .chain(SOCKET_KEYS)
+        .chain(CLUSTER_ID_KEYS)
+        .chain(INITIAL_USER_KEYS)
         .chain(ignored::keys())
 }
 

@@ -114,7 +114,7 @@ fn parse_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
     };
     let field = MatchField::parse(name.trim())
         .ok_or_else(|| format!("Illegal client matching pattern: unknown selector \"{}\"", name.trim()))?;
-    let pattern = Pattern::new(pattern.trim())
+    let pattern = Pattern::from_java(pattern.trim())
         .map_err(|error| format!("Illegal client matching pattern: \"{}\": {error}", pattern.trim()))?;
     Ok((field, pattern))
 }

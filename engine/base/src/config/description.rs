@@ -18,8 +18,9 @@ use corelog_wire::api::describe_configs::{
 
 use super::broker::{BrokerConfig, ListenerKey, Values, is_dynamic, is_reloadable, row, rows};
 use super::client_metrics::CLIENT_METRICS_KEYS;
-use super::group::GROUP_KEYS;
+use super::group::{GROUP_KEYS, INTERNAL_GROUP_KEYS};
 use super::key::{ConfigKey, Effect, Kind, Value};
+use super::overrides::INTERNAL_SEGMENT_BYTES;
 use super::topic::{TOPIC_KEYS, TopicConfig};
 
 /// One entry of a DescribeConfigs response.
@@ -99,7 +100,8 @@ pub fn describe_topic(
             synonyms,
         }
     };
-    TOPIC_KEYS.iter().filter(|row| is_requested(row.name)).map(describe).collect()
+    let internal = overrides.contains_key(INTERNAL_SEGMENT_BYTES.name).then_some(&INTERNAL_SEGMENT_BYTES);
+    TOPIC_KEYS.iter().chain(internal).filter(|row| is_requested(row.name)).map(describe).collect()
 }
 
 /// Describes the requested keys of a group with the given overrides.
@@ -108,7 +110,9 @@ pub fn describe_group(
     overrides: &BTreeMap<String, String>,
     is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
-    describe_resource(broker, GROUP_KEYS, overrides, GROUP_SOURCE, is_requested)
+    let is_shown =
+        |name: &str| is_requested(name) && (!INTERNAL_GROUP_KEYS.contains(&name) || overrides.contains_key(name));
+    describe_resource(broker, GROUP_KEYS, overrides, GROUP_SOURCE, is_shown)
 }
 
 /// Describes the requested keys of a client metrics subscription.
@@ -139,6 +143,10 @@ fn describe_resource<C>(
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
         if let Some(first) = names.first() {
             synonyms.extend(broker_synonyms(broker, &names, first));
+        } else if own_source == GROUP_SOURCE
+            && let Some(default) = row.default
+        {
+            synonyms.push(ConfigSynonym { name: row.name.into(), value: Some(default.into()), source: DEFAULT_SOURCE });
         }
 
         let broker_value = names.iter().find_map(|name| broker.effective_value(name)).map(ToString::to_string);
@@ -161,8 +169,8 @@ impl BrokerConfig {
     pub fn value_at(&self, source: i8, name: &str) -> Option<String> {
         let of = |values: &Values| values.get(name).map(ToString::to_string);
         match source {
-            DYNAMIC_BROKER_SOURCE => of(&self.dynamic.per_broker),
-            DYNAMIC_DEFAULT_BROKER_SOURCE => of(&self.dynamic.cluster),
+            DYNAMIC_BROKER_SOURCE => of(&self.dynamic.per_broker.values),
+            DYNAMIC_DEFAULT_BROKER_SOURCE => of(&self.dynamic.cluster.values),
             STATIC_BROKER_SOURCE => self.static_value(name),
             _ => row(name)?.default.map(ToString::to_string),
         }
@@ -195,16 +203,48 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
     };
 
     let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
-    let prefixed: BTreeSet<_> = broker.dynamic.per_listener.keys().chain(broker.per_listener.keys()).collect();
-    let prefixed = prefixed.into_iter().filter(|name| is_requested(name)).map(|name| describe_prefixed(broker, name));
-    rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).chain(prefixed).collect()
+    let mut described: Vec<_> =
+        rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect();
+
+    let own = &broker.dynamic.per_broker;
+    let cluster = &broker.dynamic.cluster;
+    let levels = [
+        (&own.per_listener, DYNAMIC_BROKER_SOURCE),
+        (&cluster.per_listener, DYNAMIC_DEFAULT_BROKER_SOURCE),
+        (&broker.per_listener, STATIC_BROKER_SOURCE),
+    ];
+    let prefixed: BTreeSet<_> = levels.iter().flat_map(|(values, _)| values.keys()).collect();
+    for name in prefixed.into_iter().filter(|name| is_requested(name)) {
+        described.push(describe_prefixed(broker, name, &levels));
+    }
+
+    let levels = [(&own.unknown, DYNAMIC_BROKER_SOURCE), (&cluster.unknown, DYNAMIC_DEFAULT_BROKER_SOURCE)];
+    for name in own.unknown.union(&cluster.unknown).filter(|name| is_requested(name)) {
+        described.push(describe_unknown(name, &levels));
+    }
+    described
 }
 
-/// Describes a key that is set with a listener prefix.
-fn describe_prefixed(broker: &BrokerConfig, name: &str) -> ConfigDescription {
-    let ListenerKey { name, row } = ListenerKey::parse(name).expect("stored keys are known");
-    let levels = [(&broker.dynamic.per_listener, DYNAMIC_BROKER_SOURCE), (&broker.per_listener, STATIC_BROKER_SOURCE)];
-    let own = levels.into_iter().filter_map(|(values, source)| {
+/// Describes an unknown key, which is set at one of the `levels` at least. As in Kafka, it is sensitive.
+fn describe_unknown(name: &str, levels: &[(&BTreeSet<String>, i8)]) -> ConfigDescription {
+    let sources = levels.iter().filter(|(names, _)| names.contains(name)).map(|(_, source)| *source);
+    let synonyms: Vec<_> =
+        sources.map(|source| ConfigSynonym { name: name.to_string().into(), value: None, source }).collect();
+    let ConfigSynonym { name, value, source } = synonyms[0].clone();
+    let doc = "Unknown key, which has no effect.".into();
+    ConfigDescription { name, value, source, kind: Kind::Password, doc, read_only: true, synonyms }
+}
+
+/// Describes a key with a listener prefix, which is set at one of the `levels` at least.
+fn describe_prefixed(
+    broker: &BrokerConfig,
+    name: &str,
+    levels: &[(&BTreeMap<String, Value>, i8)],
+) -> ConfigDescription {
+    let key = ListenerKey::parse(name).expect("stored keys are known");
+    let read_only = !key.is_dynamic();
+    let ListenerKey { name, row } = key;
+    let own = levels.iter().filter_map(|&(values, source)| {
         let value = visible_value(row.kind, Some(values.get(&name)?.to_string()));
         Some(ConfigSynonym { name: name.clone().into(), value, source })
     });
@@ -212,7 +252,6 @@ fn describe_prefixed(broker: &BrokerConfig, name: &str) -> ConfigDescription {
     let synonyms: Vec<_> = own.chain(broker_synonyms(broker, &[row.name], row.name)).collect();
     let ConfigSynonym { name, value, source } = synonyms[0].clone();
     let doc = documentation(row);
-    let read_only = !is_reloadable(row.name);
     ConfigDescription { name, value, source, kind: row.kind, doc, read_only, synonyms }
 }
 
@@ -232,7 +271,17 @@ pub fn describe_cluster(broker: &BrokerConfig, is_requested: impl Fn(&str) -> bo
             synonyms,
         }
     };
-    broker.dynamic.cluster.iter().filter(|(name, _)| is_requested(name)).map(describe).collect()
+    let cluster = &broker.dynamic.cluster;
+    let mut described: Vec<_> = cluster.values.iter().filter(|(name, _)| is_requested(name)).map(describe).collect();
+    for name in cluster.per_listener.keys().filter(|name| is_requested(name)) {
+        let mut prefixed = describe_prefixed(broker, name, &[(&cluster.per_listener, DYNAMIC_DEFAULT_BROKER_SOURCE)]);
+        prefixed.synonyms.retain(|synonym| synonym.source == DYNAMIC_DEFAULT_BROKER_SOURCE);
+        described.push(prefixed);
+    }
+    for name in cluster.unknown.iter().filter(|name| is_requested(name)) {
+        described.push(describe_unknown(name, &[(&cluster.unknown, DYNAMIC_DEFAULT_BROKER_SOURCE)]));
+    }
+    described
 }
 
 /// Returns the key's documentation, with a note if it is ignored.

@@ -48,6 +48,9 @@ pub enum ConfigErrorKind {
     /// The value violates a key-specific or cross-key constraint.
     #[error("{0}")]
     Constraint(String),
+    /// Like [`Self::Constraint`], with a text that continues a sentence whose subject is the key.
+    #[error("{0}")]
+    Requirement(String),
 }
 
 /// Suggestion appended to an unknown-key error.
@@ -89,7 +92,13 @@ impl ConfigError {
     /// Formats the `error_message` of the response to a request that set `configs`.
     pub fn client_message(&self, configs: &BTreeMap<String, String>) -> String {
         let Self { key, kind } = self;
-        let mut reason = kind.to_string();
+        // The message quotes the value before the reason.
+        let mut reason = match kind {
+            ConfigErrorKind::TooSmall(_, min) => format!("value must be at least {min}"),
+            ConfigErrorKind::TooLarge(_, max) => format!("value must be no more than {max}"),
+            ConfigErrorKind::NotOneOf(_, choices) => format!("string must be one of: {}", choices.join(", ")),
+            _ => kind.to_string(),
+        };
         if !matches!(kind, ConfigErrorKind::Constraint(_)) {
             reason[..1].make_ascii_uppercase();
         }
@@ -100,6 +109,7 @@ impl ConfigError {
             (ConfigErrorKind::UnknownKey(resource, hint), _) => {
                 format!("Unknown {resource} config name: {key:.256}{hint}")
             }
+            (ConfigErrorKind::Requirement(requirement), _) => format!("{key} {requirement}"),
             (ConfigErrorKind::NotDynamic, _) => format!("Cannot update these configs dynamically: [{key}]"),
             (_, Some(value)) => format!("Invalid value {value:.128} for configuration {key}: {reason:.1024}"),
             (_, None) => format!("Invalid value for configuration {key}: {reason:.1024}"),

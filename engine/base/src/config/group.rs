@@ -101,7 +101,7 @@ pub fn is_ignored_for_groups(name: &str) -> bool {
     find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Ignored))
 }
 
-/// Keys that Kafka accepts but does not describe.
+/// Keys that Kafka describes only if they are set.
 pub(super) const INTERNAL_GROUP_KEYS: &[&str] = &[
     "consumer.assignor.offload.enable",
     "share.assignor.offload.enable",
@@ -189,9 +189,9 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "streams.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"), of "group.streams.assignment.interval.ms",
         "Minimum time between assignments of the streams group.",
         |config, value| config.streams.assignment_interval_ms = value.int();
-    "streams.assignor.name", Choice(&["sticky"]) => None,
+    "streams.assignor.name", Text => Some("sticky"),
         "The assignor of the streams group; the first of the broker's if none is set.",
-        |_config, _value| {};
+        |_config, value| check_assignor(value.text())?;
     "streams.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"), of "group.streams.heartbeat.interval.ms",
         "Heartbeat interval for members of the streams group.",
         |config, value| config.streams.heartbeat_interval_ms = value.int();
@@ -207,6 +207,18 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "streams.session.timeout.ms", Int(1, I32_MAX) => Some("45000"), of "group.streams.session.timeout.ms",
         "Session timeout for members of the streams group.",
         |config, value| config.streams.session_timeout_ms = value.int();
+    "consumer.assignor.offload.enable", Boolean => None,
+        "Whether assignments of the consumer group are computed on another thread.";
+    "share.assignor.offload.enable", Boolean => None,
+        "Whether assignments of the share group are computed on another thread.";
+    "streams.assignor.offload.enable", Boolean => None,
+        "Whether assignments of the streams group are computed on another thread.";
+    "streams.acceptable.recovery.lag", Kind::Long(0, i64::MAX) => Some("10000"),
+        "Lag up to which a member counts as caught up with a task.";
+    "streams.num.warmup.replicas", Int(0, I32_MAX) => Some("2"),
+        "Warm-up tasks of the streams group.";
+    "streams.task.offset.interval.ms", Int(1, I32_MAX) => Some("60000"),
+        "Interval at which members report the offsets of their tasks.";
 };
 
 fn offset_reset(text: &str) -> Result<ShareOffsetReset, ConfigErrorKind> {
@@ -216,6 +228,15 @@ fn offset_reset(text: &str) -> Result<ShareOffsetReset, ConfigErrorKind> {
         _ => (text.strip_prefix("by_duration:").and_then(duration_ms).map(ShareOffsetReset::ByDuration))
             .ok_or_else(|| "must be latest, earliest or by_duration:PnDTnHnMn.nS".into()),
     }
+}
+
+fn check_assignor(name: &str) -> Result<(), ConfigErrorKind> {
+    if name == "sticky" {
+        return Ok(());
+    }
+    let requirement =
+        alloc::format!("'{name:.100}' is not a registered task assignor. Registered assignors are: [sticky]");
+    Err(ConfigErrorKind::Requirement(requirement))
 }
 
 fn dead_letter_topic(name: &str) -> Result<Option<String>, ConfigErrorKind> {

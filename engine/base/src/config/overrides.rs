@@ -3,16 +3,26 @@
 //! Overrides are validated when they are set. Broker bounds can change later, so stored values are checked again when
 //! they are applied.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::broker::{BrokerConfig, is_broker_key, row};
 use super::error::{ConfigError, ConfigErrorKind, Hint};
-use super::group::{GROUP_KEYS, GroupConfig, INTERNAL_GROUP_KEYS};
-use super::key::{Value, find, unknown};
+use super::group::{GROUP_KEYS, GroupConfig};
+use super::key::{ConfigKey, Effect, Kind, Value, find, unknown};
 use super::topic::{TOPIC_KEYS, TopicConfig};
+
+/// The topic key with which Kafka's tests and those of applications get small segments. It is described only if it is set.
+pub(super) static INTERNAL_SEGMENT_BYTES: ConfigKey<TopicConfig> = ConfigKey {
+    name: "internal.segment.bytes",
+    kind: Kind::Int(1, i32::MAX as i64),
+    default: None,
+    synonyms: &[],
+    doc: "Replaces `segment.bytes`, without its minimum. Intended for tests.",
+    effect: Effect::Field(|_, _| Ok(())),
+};
 
 impl TopicConfig {
     /// Applies and validates a topic's overrides, as for CreateTopics and AlterConfigs. Fails on the first invalid one.
@@ -22,6 +32,7 @@ impl TopicConfig {
             config.set(name, text)?;
         }
         config.check(|name| overrides.contains_key(name))?;
+        config.apply_internal_segment_bytes(overrides);
         Ok(config)
     }
 
@@ -43,10 +54,23 @@ impl TopicConfig {
                 Err(error) => ignored.push(error),
             }
         }
+        config.apply_internal_segment_bytes(overrides);
         (config, ignored)
     }
 
+    /// Call after the checks: this key takes precedence over `segment.bytes`, and is exempt from its minimum.
+    fn apply_internal_segment_bytes(&mut self, overrides: &BTreeMap<String, String>) {
+        if let Some(Ok(bytes)) =
+            overrides.get(INTERNAL_SEGMENT_BYTES.name).map(|text| INTERNAL_SEGMENT_BYTES.parse(text))
+        {
+            self.segment_bytes = bytes.unsigned();
+        }
+    }
+
     fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
+        if name == INTERNAL_SEGMENT_BYTES.name {
+            return INTERNAL_SEGMENT_BYTES.parse(text).map(drop);
+        }
         let row = find(TOPIC_KEYS, name).ok_or_else(|| unknown_topic_key(name))?;
         let value = row.parse(text)?;
         self.apply(row, &value)
@@ -83,14 +107,14 @@ impl GroupConfig {
 pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) -> Result<(), ConfigError> {
     let number = |key: &str| configs.get(key).and_then(|text| text.trim().parse::<i64>().ok());
     for (name, text) in configs {
-        if INTERNAL_GROUP_KEYS.contains(&name.as_str()) {
-            continue;
-        }
         let Some(key) = find(GROUP_KEYS, name) else { return Err(unknown(name, GROUP_KEYS, "group")) };
         let value = key.parse(text)?;
         GroupConfig::default().set(key, &value).map_err(|kind| ConfigError::new(name, kind))?;
         if let Value::Number(value) = value {
             check_bounds(broker, name, value)?;
+        }
+        if name == "streams.rack.aware.assignment.tags" {
+            check_tags(name, text)?;
         }
     }
 
@@ -105,7 +129,27 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
         let session_ms = number(&session).or_else(|| broker_default(&session));
         let heartbeat_ms = number(&heartbeat).or_else(|| broker_default(&heartbeat));
         if session_ms <= heartbeat_ms {
-            return Err(ConfigError::new(&session, format!("must be greater than {heartbeat}")));
+            return Err(ConfigError::new(
+                &session,
+                ConfigErrorKind::Requirement(format!("must be greater than {heartbeat}")),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a list with an empty or repeated element.
+fn check_tags(name: &str, text: &str) -> Result<(), ConfigError> {
+    let mut seen = BTreeSet::new();
+    for tag in text.split(',').map(str::trim) {
+        if tag.is_empty() && !text.trim().is_empty() {
+            return Err(ConfigError::new(name, "values must not be empty"));
+        }
+        if !seen.insert(tag) {
+            return Err(ConfigError::new(
+                name,
+                ConfigErrorKind::Requirement("must not contain duplicate tag keys.".into()),
+            ));
         }
     }
     Ok(())
@@ -113,6 +157,13 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
 
 /// Returns the broker's `group.PROTOCOL.min.*` and `group.PROTOCOL.max.*` for a group key.
 fn bounds(broker: &BrokerConfig, name: &str) -> (Option<i64>, Option<i64>) {
+    // The broker keys of these bounds are internal to Kafka, so its defaults apply.
+    match name {
+        "streams.num.warmup.replicas" => return (None, Some(20)),
+        "streams.task.offset.interval.ms" => return (Some(15_000), None),
+        _ => {}
+    }
+
     let Some((protocol, rest)) = name.split_once('.') else { return (None, None) };
     let rest = if rest == "num.standby.replicas" { "standby.replicas" } else { rest };
     let bound = |which: &str| broker_number(broker, &format!("group.{protocol}.{which}.{rest}"));
@@ -121,12 +172,12 @@ fn bounds(broker: &BrokerConfig, name: &str) -> (Option<i64>, Option<i64>) {
 
 fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), ConfigError> {
     let requirement = match bounds(broker, name) {
-        (Some(min), Some(max)) if !(min..=max).contains(&value) => format!("in the range {min} to {max} inclusive"),
+        (Some(min), Some(max)) if !(min..=max).contains(&value) => format!("in the range {min} to {max} inclusive."),
         (Some(min), None) if value < min => format!("greater than or equal to {min}"),
         (None, Some(max)) if value > max => format!("less than or equal to {max}"),
         _ => return Ok(()),
     };
-    Err(ConfigError::new(name, format!("must be {requirement}")))
+    Err(ConfigError::new(name, ConfigErrorKind::Requirement(format!("must be {requirement}"))))
 }
 
 /// Returns the effective value of an integer broker key.
@@ -183,11 +234,74 @@ mod tests {
     }
 
     #[test]
+    fn group_errors_have_the_words_of_kafka() {
+        for (key, value, expected) in [
+            (
+                "streams.session.timeout.ms",
+                "1",
+                "streams.session.timeout.ms must be in the range 45000 to 60000 inclusive.",
+            ),
+            ("streams.num.warmup.replicas", "25", "streams.num.warmup.replicas must be less than or equal to 20"),
+            (
+                "streams.task.offset.interval.ms",
+                "1",
+                "streams.task.offset.interval.ms must be greater than or equal to 15000",
+            ),
+            (
+                "streams.assignor.name",
+                "x",
+                "streams.assignor.name 'x' is not a registered task assignor. Registered assignors are: [sticky]",
+            ),
+            ("streams.num.standby.replicas", "3", "streams.num.standby.replicas must be less than or equal to 2"),
+            (
+                "streams.rack.aware.assignment.tags",
+                "a, a",
+                "streams.rack.aware.assignment.tags must not contain duplicate tag keys.",
+            ),
+        ] {
+            let configs = configs(&[(key, value)]);
+            assert_eq!(check_group(&BrokerConfig::default(), &configs).unwrap_err().client_message(&configs), expected);
+        }
+        for (tags, is_valid) in [("", true), ("a,b", true), ("a,,b", false), ("a,", false)] {
+            let configs = configs(&[("streams.rack.aware.assignment.tags", tags)]);
+            assert_eq!(check_group(&BrokerConfig::default(), &configs).is_ok(), is_valid, "{tags}");
+        }
+    }
+
+    #[test]
+    fn group_defaults_and_internal_keys_are_described() {
+        let all = describe_group(&BrokerConfig::default(), &configs(&[("streams.num.warmup.replicas", "1")]), |_| true);
+        let of = |name: &str| all.iter().find(|it| it.name == name);
+        assert_eq!(of("streams.num.warmup.replicas").unwrap().value.as_deref(), Some("1"));
+        assert_eq!(of("streams.task.offset.interval.ms"), None);
+        assert_eq!(of("streams.assignor.name").unwrap().value.as_deref(), Some("sticky"));
+
+        let synonyms = &of("share.auto.offset.reset").unwrap().synonyms;
+        assert_eq!(
+            synonyms.iter().map(|it| (&*it.name, it.value.as_deref(), it.source)).collect::<Vec<_>>(),
+            [("share.auto.offset.reset", Some("latest"), 5)]
+        );
+    }
+
+    #[test]
+    fn internal_segment_size_has_no_minimum() {
+        let broker = BrokerConfig::default();
+        let overrides = configs(&[("internal.segment.bytes", "100"), ("segment.bytes", "2000000")]);
+        assert_eq!(broker.topic_defaults.with_overrides(&overrides).unwrap().segment_bytes, 100);
+        assert!(broker.topic_defaults.with_overrides(&configs(&[("internal.segment.bytes", "0")])).is_err());
+
+        let described =
+            |overrides| crate::config::describe_topic(&broker, overrides, |name| name == "internal.segment.bytes");
+        assert_eq!(described(&overrides)[0].value.as_deref(), Some("100"));
+        assert_eq!(described(&BTreeMap::new()), []);
+    }
+
+    #[test]
     fn overrides_take_precedence() {
         let broker = BrokerConfig::default();
         let overrides = configs(&[("consumer.session.timeout.ms", "50000")]);
         let all = describe_group(&broker, &overrides, |_| true);
-        assert_eq!(all.len(), GROUP_KEYS.len());
+        assert_eq!(all.len(), GROUP_KEYS.len() - crate::config::group::INTERNAL_GROUP_KEYS.len());
         let of = |name: &str| all.iter().find(|it| it.name == name).unwrap();
         let session = of("consumer.session.timeout.ms");
         assert_eq!((session.value.as_deref(), session.source), (Some("50000"), GROUP_SOURCE));

@@ -304,13 +304,13 @@ fn ignored_keys_are_accepted_and_listed() {
     let config = configured(&[
         ("process.roles", "broker,controller"),
         ("num.network.threads", "3"),
-        ("listener.name.internal.max.connections", "1"),
+        ("listener.name.internal.num.network.threads", "1"),
         ("zookeeper.connect", "localhost:2181"),
         ("num.partitions", "4"),
     ])
     .unwrap();
     let unused: Vec<_> = config.unused().collect();
-    let expected = ["listener.name.internal.max.connections", "num.network.threads", "zookeeper.connect"];
+    let expected = ["listener.name.internal.num.network.threads", "num.network.threads", "zookeeper.connect"];
     assert_eq!(unused, expected);
     assert_eq!(config.explicit("num.partitions").as_deref(), Some("4"));
     assert_eq!(config.explicit("node.id"), None);
@@ -437,4 +437,43 @@ fn every_shard_needs_memory() {
     let rejected = config.check_shards(4).unwrap_err().to_string();
     assert!(rejected.contains("192 MiB are not enough for 4 shards") && rejected.contains("256 MiB"), "{rejected}");
     assert!(rejected.contains("--memory") && rejected.contains("--cores"), "{rejected}");
+}
+
+#[test]
+fn resource_keys_take_effect() {
+    let mut config = BrokerConfig::default();
+    for (key, value) in [
+        ("corelog.memory.bytes", "1073741824"),
+        ("socket.request.max.bytes", "1000000"),
+        ("queued.max.request.bytes", "5000000"),
+        ("socket.send.buffer.bytes", "102400"),
+        ("socket.receive.buffer.bytes", "1048576"),
+        ("socket.listen.backlog.size", "500"),
+        ("log.cleaner.threads", "0"),
+        ("config.providers", "env"),
+        ("config.providers.env.class", "org.apache.kafka.common.config.provider.EnvVarConfigProvider"),
+    ] {
+        config.set(key, value).unwrap();
+    }
+    assert_eq!(config.unused().count(), 0);
+    assert_eq!(config.queued_request_bytes_max(), 5_000_000);
+    let expected = SocketOptions { send_buffer_bytes: None, receive_buffer_bytes: Some(1 << 20), backlog: Some(500) };
+    assert_eq!(config.socket_options, expected);
+
+    assert!(!config.cleaner.is_enabled);
+    assert_eq!(config.set_dynamic(&overrides(&[("log.cleaner.threads", "2")]), &overrides(&[])), []);
+    assert!(config.cleaner.is_enabled);
+}
+
+#[test]
+fn invalid_values_are_reported_in_the_words_of_kafka() {
+    for (key, value, reason) in [
+        ("min.cleanable.dirty.ratio", "1.1", "Value must be no more than 1"),
+        ("segment.ms", "0", "Value must be at least 1"),
+        ("compression.type", "zip", "String must be one of: uncompressed, zstd, lz4, snappy, gzip, producer"),
+    ] {
+        let configs = overrides(&[(key, value)]);
+        let message = TopicConfig::default().with_overrides(&configs).unwrap_err().client_message(&configs);
+        assert_eq!(message, alloc::format!("Invalid value {value} for configuration {key}: {reason}"));
+    }
 }

@@ -22,7 +22,7 @@ use crate::context::Context;
 const RETRY_DELAY: Micros = Micros::from_secs(1);
 
 /// Decompression limit per batch, far above anything that Kafka writes.
-const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 
 /// Consecutive batches of a loading partition.
 #[derive(Debug)]

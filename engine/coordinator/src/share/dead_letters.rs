@@ -28,6 +28,15 @@ pub(super) struct Destination {
     batch_bytes_max: usize,
 }
 
+/// Whether the dead-letter topic `name` is missing and may be created (KIP-1191).
+pub(super) fn needs_creation(cx: &Context<'_>, name: &str) -> bool {
+    let share = &cx.config.share;
+    share.creates_dead_letter_topics
+        && name.starts_with(share.dead_letter_prefix.as_str())
+        && corelog_metadata::topic_name::validate(name).is_ok()
+        && cx.metadata.image().topic_by_name(name).is_none()
+}
+
 /// Checks that `name` may be used as a dead-letter topic. The error is the reason why not.
 pub(super) fn destination(cx: &Context<'_>, name: &str, source_partition: i32) -> Result<Destination, String> {
     let prefix = &cx.config.share.dead_letter_prefix;

@@ -568,6 +568,13 @@ impl SharePartition {
         let Some(mut letters) = self.dead_letters else { return };
 
         let name = self.settings.dead_letter_topic.as_deref().unwrap_or_default();
+        if dead_letters::needs_creation(cx, name) {
+            // As while a topic is unavailable, the records stay unfinished.
+            shared.missing_topics.push(name.into());
+            self.dead_letter_retry_at = Some(cx.now.monotonic + RETRY_DELAY);
+            return;
+        }
+
         let destination = match dead_letters::destination(cx, name, self.state_key.partition) {
             Ok(destination) => destination,
             Err(reason) => {

@@ -90,9 +90,14 @@ pub(crate) struct ReadBudget {
 }
 
 impl ReadBudget {
+    /// Returns the memory below the soft limit that is not in use.
+    pub(crate) fn free_bytes(self) -> usize {
+        self.limit_bytes.saturating_sub(self.used_bytes)
+    }
+
     /// Returns a fraction of the free memory, so that a few slow consumers cannot take all of it.
     pub(crate) fn fair_bytes(self) -> usize {
-        (self.limit_bytes.saturating_sub(self.used_bytes) / limits::READ_MEMORY_DIVISOR).max(limits::SMALL_READ_BYTES)
+        (self.free_bytes() / limits::READ_MEMORY_DIVISOR).max(limits::SMALL_READ_BYTES)
     }
 
     /// Returns how much an operation that holds `held_bytes` may read, or `None` if it must wait for memory.

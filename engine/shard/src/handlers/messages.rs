@@ -48,6 +48,8 @@ pub(crate) enum ShardMessage {
     ProducerIds(Vec<i64>),
     /// To the metadata shard: `__share_group_state` is needed. There is no response, so the sender retries.
     CreateShareStateTopic,
+    /// To the metadata shard: this dead-letter topic is needed. There is no response, so the sender retries.
+    CreateDeadLetterTopic(Arc<str>),
     /// To the metadata shard: a streams group needs topics. There is no response, so the sender retries.
     CreateStreamsTopics(StreamsTopics),
     /// Asks whether a connection may move to the receiver. The sender has `connections` in all.

@@ -1,11 +1,13 @@
 //! Per-shard state that handlers keep between requests.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
+use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::{RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 use corelog_coordinator::group::{GroupCoordinator, Reply};
@@ -151,6 +153,25 @@ impl Services {
         } else if !cx.partitions.is_stopping() {
             // After a failure, the next heartbeat asks again.
             let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
+        }
+    }
+
+    /// Has a dead-letter topic created, unless it exists.
+    #[cold]
+    pub(crate) fn create_dead_letter_topic(&mut self, cx: &mut Context<'_>, name: Arc<str>) {
+        if cx.metadata.image().topic_by_name(&name).is_some() {
+            return;
+        }
+
+        if !cx.topology.is_metadata_shard() {
+            self.outbox.send(METADATA_SHARD, ShardMessage::CreateDeadLetterTopic(name), cx.actions);
+        } else if !cx.partitions.is_stopping() && cx.now.monotonic >= self.next_topic_creation {
+            // Every share partition with dead letters asks, and does so again until the topic exists.
+            self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
+            if let Err(rejection) = self.topic_creator.create_dead_letter_topic(cx, &name) {
+                let message = format!("cannot create the dead-letter topic {name}: {rejection}");
+                cx.actions.push(Action::Log { level: LogLevel::Warn, message });
+            }
         }
     }
 

@@ -64,6 +64,19 @@ fn locate(
     }
 }
 
+/// Returns the error for a request that only the leader serves. As in Kafka, a follower first checks the client's leader
+/// epoch, unless that is -1.
+pub(crate) fn not_leader_error(cx: &Context<'_>, assignment: &PartitionAssignment, client_epoch: i32) -> ErrorCode {
+    let is_follower = assignment.replicas.contains(&BrokerId(cx.config.node_id));
+    if !is_follower || client_epoch == -1 || client_epoch == assignment.leader_epoch.0 {
+        ErrorCode::NOT_LEADER_OR_FOLLOWER
+    } else if client_epoch < assignment.leader_epoch.0 {
+        ErrorCode::FENCED_LEADER_EPOCH
+    } else {
+        ErrorCode::UNKNOWN_LEADER_EPOCH
+    }
+}
+
 /// Returns the leader's id, or -1, and its epoch, for a client that asked the wrong broker (KIP-951).
 pub(crate) fn leader_hint(assignment: &PartitionAssignment) -> (i32, i32) {
     (assignment.leader.map_or(-1, |leader| leader.0), assignment.leader_epoch.0)

@@ -20,8 +20,7 @@ use corelog_storage::journal::{Files, Journal, RecoveredJournal};
 use corelog_storage::superblock::{Contents, Superblock};
 
 use super::recovery_point::RecoveryPoint;
-use super::{NO_SHARD, Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
-use crate::security::sasl::{Entropy, initial_user};
+use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
 
 impl Recovery<'_> {
     /// Returns the mesh endpoint that owns the metadata log.
@@ -59,14 +58,14 @@ impl Recovery<'_> {
         let cannot_register =
             |error: &dyn core::fmt::Display| start_error(format!("cannot register the broker: {error}"));
 
-        let mut entropy = Entropy::new(&self.options.entropy, NO_SHARD);
-        let mut records = initial_user(&config.sasl, metadata.image().credentials(), &mut entropy);
+        let mut records = config.initial_user_records.clone();
         records.extend(log_dir_facts(metadata, config));
 
         let mut registration = None;
         if config.cluster.is_none() {
             self.drive_metadata(metadata)?;
             records.extend(controller::start_broker(&broker, self.report.was_clean));
+            let records = controller::expand_initial_users(metadata.image(), records);
             metadata.propose(&records).map_err(|e| cannot_register(&e))?;
             self.drive_metadata(metadata)?;
         } else if is_broker {

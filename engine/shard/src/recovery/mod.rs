@@ -38,7 +38,7 @@ use corelog_base::io::{Action, Disk, IoError, LogLevel, Step};
 use corelog_base::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use corelog_control::metadata::{self, Metadata, MetadataLog};
 use corelog_control::plane::ControlPlane;
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_metadata::{CORDONED_LOG_DIRS, MetadataImage};
 use corelog_storage::compaction::replacement;
 use corelog_storage::journal::{Files, Journal, JournalKind, OpenError};
@@ -47,7 +47,6 @@ use corelog_storage::paths::TOPICS;
 use corelog_storage::superblock::{NewDirectory, Superblock};
 use corelog_storage::writeback::WriteBack;
 use corelog_storage::{Device, LogLimits, LogStore};
-use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
 use layout::Layout;
@@ -58,7 +57,7 @@ use siphasher::sip::SipHasher24;
 
 use crate::handlers::{Identity, Services};
 use crate::node::Machine;
-use crate::security::sasl::Entropy;
+use crate::security::sasl::{Entropy, initial_users};
 use crate::shard::apply_metadata::{set_dynamic, topic_config};
 use crate::shard::{Shard, StartError, StartErrorKind};
 
@@ -163,7 +162,6 @@ pub fn start_node(
 /// Builds the state machines. The first shard owns the superblock and, unless there is a control plane, the metadata log.
 fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) -> (Vec<Shard>, Option<ControlPlane>) {
     let RecoveredNode { logs, metadata, registration, superblock, config } = parts;
-    let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
     let local = metadata.local();
     let image = metadata.image().clone();
     let (metadata, control) = if config.cluster.is_some() {
@@ -176,7 +174,7 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
     let mut first = Some((metadata, superblock));
     let mut shards = Vec::with_capacity(logs.len());
     for (topology, logs) in logs {
-        let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
+        let identity = Identity { cluster_id: report.cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
         let services = Services::new(&config, seed, Entropy::new(&options.entropy, topology.shard_id), identity);
@@ -227,6 +225,7 @@ fn recover_directory(
     config.check_cordoned(&config.explicit(CORDONED_LOG_DIRS).unwrap_or_default()).map_err(start_error)?;
     let superblock = recovery.open_superblock(&config)?;
     let contents = *superblock.contents();
+    recovery.report.cluster_id = config.public_cluster_id(ClusterId(contents.cluster_id)).map_err(start_error)?;
     recovery.open_log_dirs(&config, &contents)?;
     let layout = Layout::of(&contents)?;
     let journal = &config.journal;
@@ -286,6 +285,8 @@ fn recover_directory(
     unclaimed.finish(&mut recovery, &image)?;
 
     // From here on, the metadata log may be written.
+    let mut entropy = Entropy::new(&options.entropy, NO_SHARD);
+    config.initial_user_records = initial_users(&config, metadata.image().credentials(), &mut entropy);
     let registration = recovery.register(&mut metadata, &config)?;
     apply_leader_epochs(metadata.image(), &mut logs);
     if config.cluster.is_none() {
@@ -299,7 +300,6 @@ fn recover_directory(
         .map_err(start_error)?;
     recovery.remove_orphaned_files(&mut logs)?;
     metadata.discard_updates();
-    recovery.report.cluster_id = TopicId(contents.cluster_id).to_string();
     Ok((RecoveredNode { logs, metadata, registration, superblock, config }, recovery.report))
 }
 
@@ -509,7 +509,7 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         placement: config.placement,
         placement_files_max: config.placement_files_max,
         scrub: config.scrub,
-        retention_check_ms: config.retention_check_interval_ms,
+        retention_check_ms: config.expiration_check_interval_ms(),
         producer_expiration_ms: config.producer_id_expiration_ms,
         producer_expiration_min_ms: config.producer_id_expiration_min_ms,
         producers_max: config.producer_states_max,

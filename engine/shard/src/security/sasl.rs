@@ -13,12 +13,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::config::{SaslConfig, SaslListener};
+use corelog_base::config::{BrokerConfig, InitialCredential, SaslConfig, SaslListener, ScramPassword};
 use corelog_base::io::{Verification, Verified};
 use corelog_base::limits::USER_NAME_BYTES_MAX;
 use corelog_base::types::{ListenerId, ShardId};
 use corelog_metadata::{CredentialRecord, Credentials, MetadataRecord};
-use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash, printable, unescape};
+use corelog_wire::sasl::scram::{ScramCredential, printable, unescape};
 use corelog_wire::sasl::{Mechanism, SecretBytes, derive};
 
 /// Unpredictable bytes, derived from the node's entropy and a counter.
@@ -48,20 +48,31 @@ impl Entropy {
     }
 }
 
-/// Returns the records that create `corelog.sasl.initial.user`, if it is set and no user exists. Hashes the password.
-pub(crate) fn initial_user(config: &SaslConfig, existing: &Credentials, entropy: &mut Entropy) -> Vec<MetadataRecord> {
-    if config.initial_user.is_empty() || existing.scram_users().len() > 0 {
+/// Returns the records that create the configured first users, if no user exists. Hashes their passwords.
+pub(crate) fn initial_users(
+    config: &BrokerConfig,
+    existing: &Credentials,
+    entropy: &mut Entropy,
+) -> Vec<MetadataRecord> {
+    let configured = config.initial_credentials();
+    if configured.is_empty() || existing.scram_users().len() > 0 {
         return Vec::new();
     }
 
-    let credentials = ScramHash::ALL.map(|hash| {
-        let salt = printable(entropy.bytes()).into_bytes();
-        let iterations = *ITERATIONS.start();
-        let salted = hash.salt_password(config.initial_password.expose(), &salt, iterations);
-        ScramCredential::new(hash, salted.expose(), &salt, iterations)
-    });
-    let user = CredentialRecord::InitialUser(config.initial_user.clone(), credentials.into());
-    entropy.decoy_key(existing).into_iter().chain([MetadataRecord::Credential(user)]).collect()
+    let mut users = Vec::new();
+    for of_user in configured.chunk_by(|a, b| a.user == b.user) {
+        let mut credentials = Vec::new();
+        for InitialCredential { hash, iterations, salt, password, .. } in of_user {
+            let salt = salt.clone().unwrap_or_else(|| printable(entropy.bytes()).into_bytes());
+            let salted = match password {
+                ScramPassword::Plain(password) => hash.salt_password(password.expose(), &salt, *iterations),
+                ScramPassword::Salted(salted) => salted.clone(),
+            };
+            credentials.push(ScramCredential::new(*hash, salted.expose(), &salt, *iterations));
+        }
+        users.push(MetadataRecord::Credential(CredentialRecord::InitialUser(of_user[0].user.clone(), credentials)));
+    }
+    entropy.decoy_key(existing).into_iter().chain(users).collect()
 }
 
 /// The inputs of a mechanism besides the client's messages.

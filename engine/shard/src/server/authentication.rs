@@ -18,6 +18,7 @@ use corelog_base::config::{BrokerConfig, SaslListener};
 use corelog_base::io::{Action, Piece, Pieces, Verified};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Principal, Session};
+use corelog_wire::api::api_versions::ApiVersionsResponse;
 use corelog_wire::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use corelog_wire::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use corelog_wire::api_key::ApiKey;
@@ -270,6 +271,11 @@ impl Transition<'_, '_> {
             (phase @ (Phase::Exchange(_) | Phase::Rejected(_)), ApiKey::SaslAuthenticate) => {
                 self.client.reply_to = Some(to);
                 self.handle_message(phase, request_cx.decode::<SaslAuthenticateRequest<'_>>()?.auth_bytes)
+            }
+            (Phase::Exchange(_), ApiKey::ApiVersions) => {
+                let response = ApiVersionsResponse { error_code: ErrorCode::ILLEGAL_SASL_STATE, ..Default::default() };
+                let response = self.pieces(to.respond(&response));
+                self.fail(Failure::new("ApiVersions after SaslHandshake"), Some(response))
             }
             (Phase::Authenticated, _) => self.fail(Failure::new("the session has expired"), None),
             (_, api) => self.fail(Failure::new(format!("unexpected {api} request; the listener requires SASL")), None),

@@ -14,7 +14,9 @@ use alloc::vec::Vec;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
-use corelog_metadata::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
+use corelog_metadata::controller::{
+    balance_leaders, default_min_isr, elect_unclean_leaders, expand_initial_users, grow_internal_topic,
+};
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
 use corelog_metadata::quorum::{MembershipChange, ProposalId, Role};
@@ -151,6 +153,7 @@ impl Controller {
 
         self.run_tasks(cx);
         for records in self.sessions.registrations(cx) {
+            let records = expand_initial_users(cx.log.image(), records);
             self.propose(cx, &records);
         }
         self.update_nodes(cx);
@@ -315,6 +318,10 @@ impl Controller {
         let offset = image.offset();
         let mut batches = Vec::new();
         if offset != self.tasks_offset {
+            // A broker brings its first users when it registers. Those of a dedicated controller are for a new cluster.
+            if image.brokers().is_empty() && image.credentials().scram_users().len() == 0 {
+                batches.push(expand_initial_users(image, cx.config.initial_user_records.clone()));
+            }
             batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
             batches.push(elect_unclean_leaders(image, config.unclean_election_default));
             batches.push(grow_internal_topic(image, OFFSETS_TOPIC, config.internal_replication_factor));

@@ -48,9 +48,7 @@ impl ConfigChange<'_> {
         };
         match duplicate {
             None => Ok(()),
-            Some(key) => {
-                Err(Rejection::new(ErrorCode::INVALID_REQUEST, format!("Error due to duplicate config keys: {key}")))
-            }
+            Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Error due to duplicate config keys")),
         }
     }
 

@@ -11,19 +11,15 @@ use crate::ids::{BrokerId, PartitionIndex, TopicId};
 use crate::placement::Placement;
 use crate::{BrokerList, MetadataImage, PartitionAssignment, limits};
 
-/// Returns an INVALID_REPLICA_ASSIGNMENT error for one partition.
-pub(super) fn invalid_assignment(partition: i32, problem: &str) -> Rejection {
-    let message = format!("Partition {partition}: The manual partition assignment {problem}.");
+/// Returns an INVALID_REPLICA_ASSIGNMENT error in Kafka's words.
+pub(super) fn invalid_assignment(problem: &str) -> Rejection {
+    let message = format!("The manual partition assignment {problem}.");
     Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
 }
 
 /// Validates the manual assignment of one partition.
-pub(super) fn check_replicas(
-    image: &MetadataImage,
-    partition: i32,
-    broker_ids: &[i32],
-) -> Result<BrokerList, Rejection> {
-    let reject = |problem: &str| Err(invalid_assignment(partition, problem));
+pub(super) fn check_replicas(image: &MetadataImage, broker_ids: &[i32]) -> Result<BrokerList, Rejection> {
+    let reject = |problem: &str| Err(invalid_assignment(problem));
     if broker_ids.is_empty() {
         return reject("includes an empty replica list");
     }
@@ -47,23 +43,22 @@ pub(super) fn check_replicas(
 }
 
 /// Like [`check_replicas`], for a new partition, which needs a broker that can lead it.
-pub(super) fn check_new_replicas(
-    image: &MetadataImage,
-    partition: i32,
-    broker_ids: &[i32],
-) -> Result<BrokerList, Rejection> {
-    let replicas = check_replicas(image, partition, broker_ids)?;
+pub(super) fn check_new_replicas(image: &MetadataImage, broker_ids: &[i32]) -> Result<BrokerList, Rejection> {
+    let replicas = check_replicas(image, broker_ids)?;
     if !replicas.iter().any(|id| image.is_unfenced(*id)) {
-        return Err(invalid_assignment(partition, "includes only fenced brokers"));
+        return Err(invalid_assignment("includes only fenced brokers"));
     }
     Ok(replicas)
 }
 
 /// Checks that a manually assigned partition has the topic's replication factor.
-pub(super) fn check_replica_count(partition: i32, count: usize, factor: usize) -> Result<(), Rejection> {
+pub(super) fn check_replica_count(count: usize, factor: usize) -> Result<(), Rejection> {
     if count != factor {
-        let problem = format!("of {count} replica(s) is not consistent with previous partitions ({factor})");
-        return Err(invalid_assignment(partition, &problem));
+        let problem = format!(
+            "includes a partition with {count} replica(s), but this is not consistent with previous partitions, which \
+             have {factor} replica(s)"
+        );
+        return Err(invalid_assignment(&problem));
     }
     Ok(())
 }

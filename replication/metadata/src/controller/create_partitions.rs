@@ -73,20 +73,31 @@ struct Request<'a> {
 
 impl Request<'_> {
     fn add(&mut self, requested: &NewPartitions<'_>) -> Result<Vec<MetadataRecord>, Rejection> {
-        let topic = self.image.topic_by_name(requested.name).ok_or_else(|| Rejection::unknown_topic(requested.name))?;
+        let NewPartitions { name, count, .. } = requested;
+        let unknown =
+            || Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic-partition.");
+        let topic = self.image.topic_by_name(name).ok_or_else(unknown)?;
         let existing = topic.partitions().len();
         let additional = match usize::try_from(requested.count).ok().and_then(|count| count.checked_sub(existing)) {
             Some(additional @ 1..) => additional,
-            _ => {
-                let message =
-                    format!("Topic already has {existing} partition(s); {} would not be an increase.", requested.count);
+            Some(0) => {
+                let message = format!("Topic already has {existing} partition(s).");
+                return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
+            }
+            None => {
+                let message = format!(
+                    "The topic {name} currently has {existing} partition(s); {count} would not be an increase."
+                );
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
 
         if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| assignments.len() != additional)
         {
-            let message = format!("Got {} assignment(s) for {additional} additional partition(s).", assignments.len());
+            let message = format!(
+                "Attempted to add {additional} additional partition(s), but only {} assignment(s) were specified.",
+                assignments.len()
+            );
             return Err(Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
 
@@ -121,10 +132,9 @@ impl Request<'_> {
     fn validate_assignments(&self, topic: &TopicImage, assignments: &[Vec<i32>]) -> Result<Vec<BrokerList>, Rejection> {
         let factor = replication_factor(topic);
         let mut all = Vec::with_capacity(assignments.len());
-        for (index, broker_ids) in (topic.partitions().len()..).zip(assignments) {
-            let index = i32::try_from(index).expect("a topic's partitions are bounded");
-            let replicas = check_new_replicas(self.image, index, broker_ids)?;
-            check_replica_count(index, replicas.len(), factor)?;
+        for broker_ids in assignments {
+            let replicas = check_new_replicas(self.image, broker_ids)?;
+            check_replica_count(replicas.len(), factor)?;
             all.push(replicas);
         }
         Ok(all)

@@ -265,7 +265,7 @@ impl Request<'_> {
         let reject = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let mut by_index = BTreeMap::new();
         for NewAssignment { partition_index, broker_ids } in &topic.assignments {
-            let replicas = check_new_replicas(self.image, *partition_index, broker_ids)?;
+            let replicas = check_new_replicas(self.image, broker_ids)?;
             if by_index.insert(*partition_index, replicas).is_some() {
                 return Err(reject(format!(
                     "Found multiple manual partition assignments for partition {partition_index}"
@@ -276,8 +276,8 @@ impl Request<'_> {
         if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
             return Err(reject("partitions must form a consecutive 0-based integer sequence".to_string()));
         }
-        for (index, replicas) in &by_index {
-            check_replica_count(*index, replicas.len(), by_index[&0].len())?;
+        for replicas in by_index.values() {
+            check_replica_count(replicas.len(), by_index[&0].len())?;
         }
         Ok(by_index.into_values().collect())
     }

@@ -58,12 +58,12 @@ pub fn reassign(
             ));
         }
         if !partition.can_cancel_reassignment() {
-            return Err(invalid_assignment(index, "cannot be reverted without an unclean leader election"));
+            return Err(invalid_assignment("cannot be reverted without an unclean leader election"));
         }
         return Ok(Some(record(None)));
     };
 
-    let target = check_replicas(image, index, target)?;
+    let target = check_replicas(image, target)?;
     let factor = partition.target().count();
     if !allow_factor_change && target.len() != factor {
         let message = format!("The replication factor is changed from {factor} to {}", target.len());
@@ -72,7 +72,7 @@ pub fn reassign(
 
     let added = target.iter().filter(|id| !partition.replicas.contains(id)).count();
     if partition.replicas.len() + added > limits::REPLICAS_WHILE_REASSIGNING_MAX {
-        return Err(invalid_assignment(index, "adds too many replicas to the reassignment in progress"));
+        return Err(invalid_assignment("adds too many replicas to the reassignment in progress"));
     }
 
     if partition.target().eq(target.iter().copied()) {

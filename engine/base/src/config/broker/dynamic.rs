@@ -3,68 +3,127 @@
 //! Precedence is per-broker, cluster-wide, static, default. Dynamic values are stored in the metadata log. Any that
 //! have become invalid are skipped and reported, so that they cannot prevent startup.
 //!
-//! Of the listener and security keys, only key stores and trust stores are dynamic.
+//! Of the listener and security keys, only key stores, trust stores and connection limits are dynamic. As in the file,
+//! unknown keys and those without an effect are accepted, unless they look like security settings.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{BrokerConfig, ListenerKey, is_reloadable, row};
+use super::sockets::is_listener_limit;
+use super::{BrokerConfig, ListenerKey, has_no_effect, is_reloadable, row, undocumented};
 use crate::config::error::{ConfigError, ConfigErrorKind};
-use crate::config::key::{ConfigKey, Effect, Value};
+use crate::config::key::Value;
+use crate::limits::{LISTENER_CONFIGS_MAX, UNKNOWN_CONFIG_BYTES_MAX, UNKNOWN_CONFIGS_MAX};
 
 /// Values by key name.
 pub(in crate::config) type Values = BTreeMap<&'static str, Value>;
+
+/// The values that are set for one broker, or for all.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::config) struct Level {
+    /// The keys without a listener prefix.
+    pub(in crate::config) values: Values,
+    /// The keys with a listener prefix, by lower-case name.
+    pub(in crate::config) per_listener: BTreeMap<String, Value>,
+    /// The unknown keys. Their values may be secrets, and are never described.
+    pub(in crate::config) unknown: BTreeSet<String>,
+}
+
+impl Level {
+    /// Parses the stored values, and adds an error to `rejected` for each invalid one.
+    fn parse(configs: &BTreeMap<String, String>, is_per_broker: bool, rejected: &mut Vec<ConfigError>) -> Self {
+        let mut level = Self::default();
+        for (name, text) in configs {
+            if let Err(error) = level.insert(name, text, is_per_broker) {
+                rejected.push(error);
+            }
+        }
+        level
+    }
+
+    fn insert(&mut self, name: &str, text: &str, is_per_broker: bool) -> Result<(), ConfigError> {
+        let needs_broker = || Err(ConfigError::new(name, "can be updated only for a single broker"));
+        if let Some(row) = row(name) {
+            if is_reloadable(name) {
+                return Err(ConfigError::new(
+                    name,
+                    "can be updated only per listener, with the prefix listener.name.<name>.",
+                ));
+            }
+            if !is_dynamic(name) {
+                if !has_no_effect(row) || !PER_BROKER_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+                    return Err(ConfigError::new(name, ConfigErrorKind::NotDynamic));
+                }
+                if !is_per_broker {
+                    return needs_broker();
+                }
+            }
+            self.values.insert(row.name, row.parse(text)?);
+        } else if let Some(key) = ListenerKey::parse(name) {
+            let is_for_all_brokers = is_listener_limit(key.row.name) || key.row.name == "num.network.threads";
+            if key.is_honoured() && !is_for_all_brokers && !is_tls_store_key(name) {
+                return Err(ConfigError::new(name, ConfigErrorKind::NotDynamic));
+            }
+            if !is_per_broker && !is_for_all_brokers {
+                return needs_broker();
+            }
+            if self.per_listener.len() >= LISTENER_CONFIGS_MAX {
+                return Err(ConfigError::new(
+                    name,
+                    format!("at most {LISTENER_CONFIGS_MAX} keys can have a listener prefix"),
+                ));
+            }
+            let value = key.value(text).map_err(|error| ConfigError::new(name, error.kind))?;
+            self.per_listener.insert(key.name, value);
+        } else {
+            self.check_unknown(name, text)?;
+            self.unknown.insert(name.into());
+        }
+        Ok(())
+    }
+
+    fn check_unknown(&self, name: &str, text: &str) -> Result<(), ConfigError> {
+        // First, because the search for a similar key is slow.
+        if self.unknown.len() >= UNKNOWN_CONFIGS_MAX || name.len() + text.len() > UNKNOWN_CONFIG_BYTES_MAX {
+            let message = format!(
+                "at most {UNKNOWN_CONFIGS_MAX} unknown keys of {UNKNOWN_CONFIG_BYTES_MAX} bytes each can be set"
+            );
+            return Err(ConfigError::new(name, message));
+        }
+        if undocumented::is_accepted(name) {
+            return Ok(());
+        }
+
+        // The metadata log has entries of its own, whose names start with `#`.
+        let is_name = name.starts_with(char::is_alphanumeric) && !name.contains(char::is_control);
+        let error = super::unknown(name);
+        match error.kind {
+            ConfigErrorKind::UnknownKey(_, hint) if is_name && undocumented::tolerates_unknown(name, hint) => Ok(()),
+            _ => Err(error),
+        }
+    }
+}
 
 /// Dynamically set values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::config) struct Dynamic {
     /// For this broker.
-    pub(in crate::config) per_broker: Values,
+    pub(in crate::config) per_broker: Level,
     /// For all brokers.
-    pub(in crate::config) cluster: Values,
-    /// For this broker, by name with a listener prefix.
-    pub(in crate::config) per_listener: BTreeMap<String, Value>,
+    pub(in crate::config) cluster: Level,
 }
 
 impl Dynamic {
-    /// Parses the stored values, and adds an error to `rejected` for each invalid one.
-    fn parse(
-        cluster: &BTreeMap<String, String>,
-        per_broker: &BTreeMap<String, String>,
-        rejected: &mut Vec<ConfigError>,
-    ) -> Self {
-        let mut dynamic = Self::default();
-        let mut parse_into = |values: &mut Values, name: &str, text: &str| match parse(name, text) {
-            Ok((row, value)) => {
-                values.insert(row.name, value);
-            }
-            Err(error) => rejected.push(error),
-        };
-
-        for (name, text) in cluster {
-            parse_into(&mut dynamic.cluster, name, text);
-        }
-        for (name, text) in per_broker {
-            if let Some(key) = tls_store_key(name)
-                && let Ok(value) = key.value(text)
-            {
-                dynamic.per_listener.insert(name.clone(), value);
-            } else {
-                parse_into(&mut dynamic.per_broker, name, text);
-            }
-        }
-        dynamic
-    }
-
     /// Iterates over the keys without a listener prefix. A key may appear twice.
     fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.per_broker.keys().chain(self.cluster.keys()).copied()
+        self.per_broker.values.keys().chain(self.cluster.values.keys()).copied()
     }
 
     /// Whether there is a value for the key.
     fn has(&self, name: &str) -> bool {
-        self.per_broker.contains_key(name) || self.cluster.contains_key(name)
+        self.per_broker.values.contains_key(name) || self.cluster.values.contains_key(name)
     }
 }
 
@@ -73,29 +132,10 @@ pub(in crate::config) fn is_dynamic(name: &str) -> bool {
     DYNAMIC.binary_search(&name).is_ok()
 }
 
-/// Returns the key if it names the key store or trust store of one listener.
-fn tls_store_key(name: &str) -> Option<ListenerKey> {
-    ListenerKey::parse(name).filter(|key| key.name == name && is_reloadable(key.row.name))
-}
-
 /// Whether `name` is a dynamic key such as `listener.name.ssl.ssl.keystore.location`.
 #[must_use]
 pub fn is_tls_store_key(name: &str) -> bool {
-    tls_store_key(name).is_some()
-}
-
-/// Parses the value of a dynamically updatable key.
-fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
-    match row(name) {
-        Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
-        Some(_) if is_reloadable(name) => {
-            Err(ConfigError::new(name, "can be updated only per listener, with the prefix listener.name.<name>."))
-        }
-        None if is_tls_store_key(name) => Err(ConfigError::new(name, "can be updated only for a single broker")),
-        None if ListenerKey::parse(name).is_some() => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
-        Some(_) => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
-        None => Err(ConfigError::unknown(name, "broker", DYNAMIC.iter().copied())),
-    }
+    ListenerKey::parse(name).is_some_and(|key| key.name == name && is_reloadable(key.row.name))
 }
 
 /// Returns the built-in default of a list-valued broker key, or `None` for other keys.
@@ -104,10 +144,13 @@ pub fn broker_list_default(name: &str) -> Option<&'static str> {
     row(name)?.list_default()
 }
 
-/// Returns `true` if the broker key is known but has no effect.
+/// Returns `true` if the broker key is unknown or has no effect.
 #[must_use]
 pub fn is_ignored(name: &str) -> bool {
-    row(name).is_some_and(|row| matches!(row.effect, Effect::Ignored))
+    match ListenerKey::parse(name) {
+        Some(key) => !key.is_honoured(),
+        None => row(name).is_none_or(has_no_effect),
+    }
 }
 
 impl BrokerConfig {
@@ -119,7 +162,10 @@ impl BrokerConfig {
         per_broker: &BTreeMap<String, String>,
     ) -> Vec<ConfigError> {
         let mut rejected = Vec::new();
-        let after = Dynamic::parse(cluster, per_broker, &mut rejected);
+        let after = Dynamic {
+            cluster: Level::parse(cluster, false, &mut rejected),
+            per_broker: Level::parse(per_broker, true, &mut rejected),
+        };
 
         // A key that has lost its dynamic value is applied too, so that it falls back.
         let touched: BTreeSet<&'static str> = self.dynamic.names().chain(after.names()).collect();
@@ -158,13 +204,16 @@ impl BrokerConfig {
 
     /// Removes the dynamic values of a key, and applies its static value.
     fn remove_dynamic(&mut self, name: &'static str) {
-        let per_broker = self.dynamic.per_broker.remove(name);
-        let cluster = self.dynamic.cluster.remove(name);
+        let per_broker = self.dynamic.per_broker.values.remove(name);
+        let cluster = self.dynamic.cluster.values.remove(name);
         if per_broker.is_some() || cluster.is_some() {
             self.apply_key(name).expect("static value was valid at startup");
         }
     }
 }
+
+/// Prefixes of the security keys that Kafka can update for a single broker. Those without an effect are accepted.
+const PER_BROKER_PREFIXES: [&str; 4] = ["sasl.kerberos.", "sasl.login.refresh.", "ssl.provider", "ssl.secure.random."];
 
 /// Dynamically updatable keys, sorted.
 const DYNAMIC: &[&str] = &[
@@ -286,7 +335,7 @@ mod tests {
         let per_broker = map(&[
             ("num.partitions", "3"),
             ("log.retention.ms", "soon"),
-            ("no.such.key", "1"),
+            ("ssl.no.such.key", "1"),
             ("listeners", "PLAINTEXT://:1"),
             ("log.roll.ms", "0"),
             ("log.segment.bytes", "10"),
@@ -296,7 +345,7 @@ mod tests {
         let mut keys = names(&rejected);
         keys.sort_unstable();
         let expected =
-            ["listeners", "log.retention.ms", "log.roll.ms", "log.segment.bytes", "no.such.key", "num.partitions"];
+            ["listeners", "log.retention.ms", "log.roll.ms", "log.segment.bytes", "num.partitions", "ssl.no.such.key"];
         assert_eq!(keys, expected);
         assert!(config.topic_defaults.cleanup_policy.compact, "valid values still apply");
         assert_eq!(config.topic_defaults.segment_bytes, 1 << 30);
@@ -330,15 +379,45 @@ mod tests {
 
     #[test]
     fn errors_suggest_a_fix() {
-        let message = |name: &str| parse(name, "1").err().unwrap().to_string();
+        let message = |name: &str| Level::default().insert(name, "1", false).unwrap_err().to_string();
         assert!(message("num.partitions").contains("cannot be updated dynamically"));
         assert!(message("listener.name.a.ssl.client.auth").contains("set it at startup"));
         assert!(message("ssl.keystore.location").contains("only per listener"));
         assert!(message("listener.name.a.ssl.keystore.location").contains("only for a single broker"));
-        assert_eq!(
-            message("log.retension.ms"),
-            "log.retension.ms: unknown broker config name; did you mean log.retention.ms?"
-        );
-        assert_eq!(message("colour"), "colour: unknown broker config name");
+        assert!(message("ssl.provider").contains("only for a single broker"));
+        assert!(message("corelog.durabilty").ends_with("unknown broker config name; did you mean corelog.durability?"));
+        assert!(message("#log.dirs").contains("unknown broker config name"));
+    }
+
+    #[test]
+    fn unknown_and_ineffective_keys_are_accepted() {
+        let cluster = map(&[
+            ("confluent.balancer.enable", "true"),
+            ("log.message.format.version", "3.0"),
+            ("listener.name.a.num.network.threads", "4"),
+        ]);
+        let per_broker =
+            map(&[("retention.ms", "1"), ("ssl.provider", "SunJSSE"), ("listener.name.a.num.io.threads", "1")]);
+        let mut config = BrokerConfig::default();
+        assert_eq!(config.set_dynamic(&cluster, &per_broker), []);
+        assert!(cluster.keys().chain(per_broker.keys()).all(|name| is_ignored(name)));
+        assert_eq!(config.topic_defaults.retention_ms, 604_800_000);
+
+        let many = (0..=UNKNOWN_CONFIGS_MAX).map(|number| (format!("v.{number}"), String::new())).collect();
+        assert_eq!(config.set_dynamic(&many, &map(&[("v", &"x".repeat(UNKNOWN_CONFIG_BYTES_MAX))])).len(), 2);
+    }
+
+    #[test]
+    fn listener_limits_have_all_levels() {
+        let key = "listener.name.plaintext.max.connections";
+        let mut config = BrokerConfig::default();
+        config.set(key, "1").unwrap();
+        assert_eq!(config.unused().count(), 0);
+        for (cluster, per_broker, expected) in
+            [(&[(key, "2")][..], &[(key, "3")][..], 3), (&[(key, "2")], &[], 2), (&[], &[], 1)]
+        {
+            assert_eq!(config.set_dynamic(&map(cluster), &map(per_broker)), []);
+            assert_eq!(config.connections.listeners[0].total_max, Some(expected));
+        }
     }
 }

@@ -281,15 +281,30 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
             Ok(())
         },
     ),
-    field(
-        "log.cleaner.enable",
-        Kind::Boolean,
-        Some("true"),
-        "Whether compacted topics are cleaned.",
-        |config, value| {
-            config.cleaner.is_enabled = value.boolean();
-            Ok(())
-        },
+    looked_up("log.cleaner.enable", Kind::Boolean, Some("true"), "Whether compacted topics are cleaned."),
+    looked_up(
+        "log.cleaner.threads",
+        Kind::Int(0, I32_MAX),
+        Some("1"),
+        "0 turns compaction off. Otherwise each shard compacts its own partitions.",
+    ),
+    looked_up(
+        "producer.id.expiration.check.interval.ms",
+        Kind::Int(1, I32_MAX),
+        Some("600000"),
+        "Longest interval between checks for expired producers. The same check applies retention.",
+    ),
+    looked_up(
+        "metadata.log.dir",
+        Kind::Text,
+        None,
+        "The log directory that gets the metadata log at the first start, and the default of `log.dirs`.",
+    ),
+    looked_up(
+        "config.providers",
+        Kind::List(&[]),
+        Some(""),
+        "Names of the providers that resolve references in static values.",
     ),
     field(
         "log.cleaner.backoff.ms",

@@ -119,6 +119,12 @@ impl Listeners {
         (host.into(), if endpoint.port == 0 { bound_port } else { endpoint.port })
     }
 
+    /// Whether two listeners have `port`, one in IPv4 and one in IPv6 (KIP-797).
+    #[must_use]
+    pub fn is_port_shared(&self, port: u16) -> bool {
+        port != 0 && self.configured.iter().filter(|listener| listener.endpoint.port == port).count() > 1
+    }
+
     /// Checks that `listeners` can be overridden without silently disabling encryption or authentication.
     ///
     /// # Errors

@@ -10,6 +10,8 @@ use super::BrokerConfig;
 use crate::config::{ConfigError, ConfigErrorKind};
 use crate::limits::LOG_DIRS_MAX;
 
+pub(super) const METADATA_LOG_DIR: &str = "metadata.log.dir";
+
 fn is_same(a: &str, b: &str) -> bool {
     a.trim_end_matches('/') == b.trim_end_matches('/')
 }
@@ -33,6 +35,32 @@ impl BrokerConfig {
         self.data_dir = distinct.remove(0);
         self.other_log_dirs = distinct;
         Ok(())
+    }
+
+    /// Applies `metadata.log.dir`. The first log directory of a new node gets the metadata log, so that one is moved to the
+    /// front. It replaces the others if none is configured, or on a node that holds no partitions.
+    ///
+    /// `has_data` tells whether a directory is in use by a node, which then keeps its directories.
+    pub fn apply_metadata_log_dir(&mut self, has_data: impl Fn(&str) -> bool) {
+        let Some(dir) = self.explicit(METADATA_LOG_DIR).filter(|dir| !dir.is_empty()) else { return };
+        let mut dirs = alloc::vec![dir];
+        if self.has_log_dir(&dirs[0]) {
+            dirs.extend(self.log_dirs().map(String::from));
+        } else {
+            let has_partition_dirs = self.has_role("broker") && (self.is_set("log.dirs") || self.is_set("log.dir"));
+            if has_partition_dirs || self.log_dirs().any(has_data) {
+                return;
+            }
+        }
+
+        self.data_dir = dirs.remove(0);
+        dirs.retain(|dir| !is_same(dir, &self.data_dir));
+        self.other_log_dirs = dirs;
+    }
+
+    /// Whether `metadata.log.dir` names a directory that the node does not use.
+    pub(super) fn has_unused_metadata_log_dir(&self) -> bool {
+        self.explicit(METADATA_LOG_DIR).is_some_and(|dir| !self.has_log_dir(&dir))
     }
 
     /// Returns the paths of the log directories, by number.

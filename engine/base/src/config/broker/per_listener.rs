@@ -36,10 +36,16 @@ impl ListenerKey {
         self.row.kind.parse(text).and_then(check).map_err(|kind| ConfigError::new(&self.name, kind))
     }
 
+    /// Whether a value can be changed at run time, with an effect.
+    pub(in crate::config) fn is_dynamic(&self) -> bool {
+        super::is_reloadable(self.row.name) || super::sockets::is_listener_limit(self.row.name)
+    }
+
     /// Whether the prefix has an effect on this key.
     pub(in crate::config) fn is_honoured(&self) -> bool {
         let prefixes = ["ssl.", "sasl.", "connections.max.reauth.ms", "principal.builder.class"];
-        prefixes.iter().any(|prefix| self.row.name.starts_with(prefix)) && !super::has_no_effect(self.row)
+        let is_security = prefixes.iter().any(|prefix| self.row.name.starts_with(prefix));
+        (is_security && !super::has_no_effect(self.row)) || super::sockets::is_listener_limit(self.row.name)
     }
 }
 
@@ -67,7 +73,8 @@ impl BrokerConfig {
     #[must_use]
     pub fn prefixed_value(&self, name: &str) -> Option<&Value> {
         let name = name.to_ascii_lowercase();
-        self.dynamic.per_listener.get(&name).or_else(|| self.per_listener.get(&name))
+        let levels = [&self.dynamic.per_broker.per_listener, &self.dynamic.cluster.per_listener, &self.per_listener];
+        levels.into_iter().find_map(|values| values.get(&name))
     }
 }
 

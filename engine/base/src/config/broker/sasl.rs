@@ -71,6 +71,12 @@ impl SaslConfig {
         Ok(())
     }
 
+    /// Whether a JAAS file with at least one section was set.
+    #[must_use]
+    pub fn has_jaas_file(&self) -> bool {
+        !self.jaas_file.is_empty()
+    }
+
     /// Returns the secret of the delegation token `id`, unless tokens are disabled. Kafka derives the same.
     #[must_use]
     pub fn token_hmac(&self, id: &str) -> Option<SecretBytes> {

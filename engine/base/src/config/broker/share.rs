@@ -11,6 +11,8 @@ const I32_MAX: i64 = i32::MAX as i64;
 /// Settings of the share coordinator, of `__share_group_state` and of dead-letter topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareConfig {
+    /// `errors.deadletterqueue.auto.create.topics.enable`.
+    pub creates_dead_letter_topics: bool,
     /// `errors.deadletterqueue.topic.name.prefix`.
     pub dead_letter_prefix: String,
     /// `share.coordinator.load.buffer.size`: bytes read at once from the topic.
@@ -40,6 +42,8 @@ macro_rules! keys {
 }
 
 pub(super) const SHARE_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "errors.deadletterqueue.auto.create.topics.enable", Kind::Boolean => "false",
+        "Whether a missing dead-letter topic is created when it is first needed.", creates_dead_letter_topics = boolean;
     "errors.deadletterqueue.topic.name.prefix", Kind::Text => "dlq.",
         "Required name prefix of dead-letter topics.", dead_letter_prefix = text.into;
     "share.coordinator.load.buffer.size", Kind::Int(1, I32_MAX) => "5242880",

@@ -103,7 +103,6 @@ pub(super) const UNUSED: &[&str] = &[
     "log.message.timestamp.difference.max.ms",
     "offsets.commit.required.acks",
     "password.encoder.secret",
-    "producer.id.expiration.check.interval.ms",
     "remote.log.index.file.cache.ttl.ms",
     "remote.log.manager.task.retry.backoff.max.ms",
     "remote.log.manager.task.retry.backoff.ms",

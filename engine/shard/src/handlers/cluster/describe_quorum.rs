@@ -95,7 +95,7 @@ fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult
     let partitions = [PartitionResult {
         partition_index: 0,
         error_code: ErrorCode::NONE,
-        error_message: None,
+        error_message: Some(""),
         leader_id: status.leader,
         leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
         high_watermark: end(status.committed),
@@ -118,7 +118,7 @@ fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult
 
     to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,
-        error_message: None,
+        error_message: Some(""),
         topics: (&topics).into(),
         nodes: (&nodes).into(),
     })
@@ -153,7 +153,7 @@ fn error_response(request_cx: &RequestContext<'_>, request: &DescribeQuorumReque
         .map(|(topic, partitions)| TopicResult { topic_name: topic.topic_name, partitions: partitions.into() })
         .collect();
     request_cx.to.respond(&DescribeQuorumResponse {
-        error_message: None,
+        error_message: Some(""),
         topics: (&topics).into(),
         ..Default::default()
     })
@@ -183,6 +183,7 @@ mod tests {
                 let end = host.image().offset().0 as i64 + 1;
                 assert_eq!((topic.topic_name, partition.leader_id), (METADATA_TOPIC, NODE_ID));
                 assert_eq!((partition.error_code, partition.high_watermark), (ErrorCode::NONE, end));
+                assert!(version < 2 || [response.error_message, partition.error_message] == [Some(""); 2]);
                 assert!(partition.leader_epoch > 0 && partition.observers.is_empty());
                 let voters: Vec<_> = partition.current_voters.iter().collect();
                 assert_eq!((voters.len(), voters[0].replica_id, voters[0].log_end_offset), (1, NODE_ID, end));

@@ -60,6 +60,10 @@ pub(crate) mod consumer {
         request_cx: &RequestContext<'_>,
     ) -> Result<HandlerResult, RequestError> {
         let request: ConsumerGroupHeartbeatRequest<'_> = request_cx.decode()?;
+        if !cx.config.groups.is_consumer_protocol_enabled {
+            return Ok(respond(request_cx.to, &Err(ErrorCode::UNSUPPORTED_VERSION.into())));
+        }
+
         // The number of partitions is bounded by the frame, and they need five times its size.
         let owned = request.topic_partitions.unwrap_or_default();
         request_cx.check_entries(owned.len() + owned.iter().map(|it| it.partitions.len()).sum::<usize>() / 2)?;
@@ -103,11 +107,6 @@ pub(crate) mod consumer {
 
     fn validate(cx: &Context<'_>, request: &ConsumerGroupHeartbeatRequest<'_>) -> Result<(), Rejection> {
         let groups = &cx.config.groups;
-        if !groups.is_consumer_protocol_enabled {
-            let message = "group.coordinator.rebalance.protocols does not include consumer.";
-            return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, message));
-        }
-
         if request.member_epoch == JOIN_EPOCH {
             require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
             require(
@@ -126,8 +125,8 @@ pub(crate) mod consumer {
         }
 
         let Some(regex) = request.subscribed_topic_regex.filter(|regex| !regex.is_empty()) else { return Ok(()) };
-        Pattern::new(regex).map(drop).map_err(|error| {
-            let message = format!("SubscribedTopicRegex `{regex:.100}` is not a valid regular expression: {error}");
+        Pattern::for_topics(regex).map(drop).map_err(|error| {
+            let message = format!("SubscribedTopicRegex `{regex:.100}` is not a valid regular expression: {error}.");
             Rejection::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message)
         })
     }

@@ -57,6 +57,12 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: StreamsGroupHeartbeatRequest<'_> = request_cx.decode()?;
+    if !cx.config.groups.is_streams_protocol_enabled {
+        let refused =
+            DelayedStreamsHeartbeat { to: request_cx.to, outcome: Err(ErrorCode::UNSUPPORTED_VERSION.into()) };
+        return Ok(refused.on_complete(services, cx));
+    }
+
     let owned = [request.active_tasks, request.standby_tasks, request.warmup_tasks].map(Option::unwrap_or_default);
     let subtopologies = request.topology.map(|it| it.subtopologies).unwrap_or_default();
     let attributes = [request.task_offsets, request.task_end_offsets].iter().flatten().map(Array::len).sum::<usize>()
@@ -100,7 +106,7 @@ pub(crate) fn handle(
         }
         Ok(result)
     };
-    let executed = call.execute(&mut services.coordinator, cx, |cx| validate(cx, &request, &topics), apply);
+    let executed = call.execute(&mut services.coordinator, cx, |_| validate(&request, &topics), apply);
     let (mut outcome, status) = match executed {
         Ok(executed) => executed,
         Err(shard) => return Ok(HandlerResult::Forward(shard)),
@@ -140,12 +146,7 @@ fn weight(result: &StreamsResult) -> usize {
     result.member.assignment.as_deref().map_or(0, size_of_val) + topics.map(|(_, it)| 64 + 4 * it.len()).sum::<usize>()
 }
 
-fn validate(cx: &Context<'_>, request: &StreamsGroupHeartbeatRequest<'_>, topics: &[&str]) -> Result<(), Rejection> {
-    if !cx.config.groups.is_streams_protocol_enabled {
-        let message = "group.coordinator.rebalance.protocols does not include streams.";
-        return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, message));
-    }
-
+fn validate(request: &StreamsGroupHeartbeatRequest<'_>, topics: &[&str]) -> Result<(), Rejection> {
     let owned = [request.active_tasks, request.standby_tasks, request.warmup_tasks];
     if request.member_epoch == JOIN_EPOCH {
         require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;

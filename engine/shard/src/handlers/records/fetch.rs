@@ -469,14 +469,26 @@ impl DelayedFetch {
         matches!(self.stage, FetchStage::Reading { outstanding: 0, .. })
     }
 
+    /// Returns how much one shard may read, given `bytes_max` as the fair part of the memory for all of them.
+    ///
+    /// A fetch gets more if `min_bytes` needs it and the memory is free. Any one shard may have all the records, and only
+    /// whole batches are read, so the limit is twice `min_bytes`.
+    #[inline]
+    fn read_limit(&self, bytes_max: usize, budget: ReadBudget) -> usize {
+        let total = self.max_bytes.min(bytes_max);
+        let even = if self.outbound.is_empty() { total } else { self.per_shard_bytes(total) };
+        let needed = 2 * self.min_bytes as usize;
+        if needed <= even { even } else { needed.min(self.max_bytes).min(budget.free_bytes()).max(even) }
+    }
+
     /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and expected size of each
     /// disk read.
-    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize) -> Vec<(ReadId, usize, usize)> {
+    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, budget: ReadBudget) -> Vec<(ReadId, usize, usize)> {
         if self.stage != (FetchStage::Ready { is_fresh: true }) {
             self.resolve_all(cx);
         }
 
-        let mut remaining = self.per_shard_bytes(self.max_bytes.min(bytes_max));
+        let mut remaining = self.read_limit(bytes_max, budget);
         // Read at least one batch. A zero budget means other shards have already returned records.
         let mut min_one_batch = bytes_max > 0;
         let mut reads = Vec::new();
@@ -695,7 +707,7 @@ impl DelayedOperation for DelayedFetch {
     fn poll_read(&mut self, env: &mut Env<'_>, budget: ReadBudget) -> ReadStatus {
         match self.stage {
             FetchStage::Waiting => {
-                self.scatter(env, budget.fair_bytes());
+                self.scatter(env, budget.fair_bytes(), budget);
                 self.report_available(env);
                 return ReadStatus::Idle;
             }
@@ -709,12 +721,12 @@ impl DelayedOperation for DelayedFetch {
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
-        let reads = self.read(&mut env.cx, bytes_max);
+        let reads = self.read(&mut env.cx, bytes_max, budget);
         if self.has_read_all() {
             return ReadStatus::Complete;
         }
 
-        self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES));
+        self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES), budget);
         if self.inbound.is_some() {
             // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
             env.send_response(self.id, ShardResponse::Reading);

@@ -19,7 +19,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
 use crate::handlers::records::fetch::READ_COMMITTED;
-use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition, locate_replica, not_leader_error};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -78,7 +78,7 @@ pub(crate) fn handle(
             } else if !is_supported(partition.timestamp, version) {
                 Err(ErrorCode::UNSUPPORTED_VERSION)
             } else {
-                locate(cx, topic.name, &partition)
+                locate(cx, topic.name, &partition, request.replica_id)
             };
 
             let outcome = match found {
@@ -136,13 +136,25 @@ fn is_supported(timestamp: i64, version: i16) -> bool {
     version >= since
 }
 
-fn locate(cx: &Context<'_>, topic: &str, requested: &ListOffsetsPartition) -> Result<Location, ErrorCode> {
+/// The replica id with which a tool asks a follower for its own offsets.
+const DEBUGGING_REPLICA_ID: i32 = -2;
+
+fn locate(
+    cx: &Context<'_>,
+    topic: &str,
+    requested: &ListOffsetsPartition,
+    replica_id: i32,
+) -> Result<Location, ErrorCode> {
     let image = cx.metadata.image();
     let topic = image.topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let index = PartitionIndex(requested.partition_index);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match locate_partition(cx, topic, assignment) {
-        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+    let location = match replica_id {
+        DEBUGGING_REPLICA_ID => locate_replica(cx, topic, assignment),
+        _ => locate_partition(cx, topic, assignment),
+    };
+    match location {
+        Location::NotLeader => Err(not_leader_error(cx, assignment, requested.current_leader_epoch)),
         found => Ok(found),
     }
 }

@@ -16,7 +16,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition, not_leader_error};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -114,7 +114,7 @@ fn locate(cx: &Context<'_>, topic: &str, requested: &OffsetForLeaderPartition) -
     let index = PartitionIndex(requested.partition);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match locate_partition(cx, topic, assignment) {
-        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        Location::NotLeader => Err(not_leader_error(cx, assignment, requested.current_leader_epoch)),
         found => Ok(found),
     }
 }

@@ -79,7 +79,7 @@ pub(crate) fn handle(
 
 fn describe(credentials: &Credentials, user: &str, is_unique: bool) -> Result<Vec<CredentialInfo>, Rejection> {
     if !is_unique {
-        let message = format!("Cannot describe SCRAM credentials for the same user twice: {user}");
+        let message = format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}");
         return Err(Rejection { code: ErrorCode::DUPLICATE_RESOURCE, message });
     }
 

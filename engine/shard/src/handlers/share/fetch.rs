@@ -682,7 +682,9 @@ impl DelayedOperation for DelayedShareFetch {
                 // Respond with the records that are already locked.
                 None => self.budget.records = 0,
                 Some(bytes) => {
-                    self.budget.bytes = self.budget.bytes.min(bytes);
+                    // As for a Fetch, `min_bytes` may take more than a fair part of the free memory.
+                    let needed = (2 * self.budget.min_bytes as usize).min(memory.free_bytes());
+                    self.budget.bytes = self.budget.bytes.min(bytes.max(needed));
                     let owner = &mut self.owners[index];
                     owner.needs_visit = false;
                     owner.is_watching = true;

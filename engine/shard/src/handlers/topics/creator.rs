@@ -108,6 +108,22 @@ impl TopicCreator {
         result
     }
 
+    /// Proposes the creation of a dead-letter topic, with the same settings as in Kafka.
+    ///
+    /// # Errors
+    /// See [`Self::create_internal_topic`].
+    pub(crate) fn create_dead_letter_topic(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &str,
+    ) -> Result<ProposalId, Rejection> {
+        let configs =
+            vec![("errors.deadletterqueue.group.enable", Some("true")), ("message.timestamp.type", Some("CreateTime"))];
+        let topic = NewTopic { name, num_partitions: -1, replication_factor: -1, configs, ..NewTopic::default() };
+        let (_, result) = self.create_with(cx, &[topic]).pop().expect("one result for each topic");
+        result
+    }
+
     /// Creates topics with the broker's defaults. There is one result per name.
     pub(super) fn create(
         &mut self,

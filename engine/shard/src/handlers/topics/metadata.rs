@@ -242,11 +242,17 @@ impl MetadataQuery {
         let found = self.found(cx);
         let listener = self.to.listener_name(cx.config);
         let online = online_brokers(image, listener);
-        let rows: Vec<Vec<PartitionInfo<'_>>> = found
-            .iter()
-            .map(TopicLookup::partitions)
-            .map(|partitions| partitions.iter().map(|partition| PartitionInfo::of(&online, partition)).collect())
-            .collect();
+        let row = |partition| {
+            let mut row = PartitionInfo::of(&online, partition);
+            // Clients of version 0 expect an address for every replica.
+            if self.to.version == 0 {
+                row.replicas.retain(|id| !row.offline.contains(id));
+                row.in_sync.retain(|id| !row.offline.contains(id));
+            }
+            row
+        };
+        let rows: Vec<Vec<PartitionInfo<'_>>> =
+            found.iter().map(TopicLookup::partitions).map(|partitions| partitions.iter().map(row).collect()).collect();
         let partitions: Vec<Vec<MetadataResponsePartition<'_>>> =
             rows.iter().map(|rows| rows.iter().map(|row| row.response(self.to.version)).collect()).collect();
         let topics: Vec<_> = found
@@ -372,6 +378,7 @@ impl<'a> PartitionInfo<'a> {
     fn response(&self, version: i16) -> MetadataResponsePartition<'_> {
         MetadataResponsePartition {
             error_code: match self.partition.leader {
+                _ if self.leader >= 0 && version == 0 && !self.offline.is_empty() => ErrorCode::REPLICA_NOT_AVAILABLE,
                 _ if self.leader >= 0 => ErrorCode::NONE,
                 Some(_) if version >= FIRST_WITH_LISTENER_ERROR => ErrorCode::LISTENER_NOT_FOUND,
                 _ => ErrorCode::LEADER_NOT_AVAILABLE,

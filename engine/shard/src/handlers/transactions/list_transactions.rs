@@ -48,7 +48,8 @@ pub(crate) fn handle(
 
     let states: BTreeSet<&str> = request.state_filters.iter().collect();
     let producer_ids: BTreeSet<i64> = request.producer_id_filters.iter().collect();
-    let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()).map(Pattern::new).transpose();
+    let pattern =
+        request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()).map(Pattern::for_text).transpose();
     let now_ms = cx.now.wall_ms;
     let found = pattern.map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION).and_then(|pattern| {
         let matching = services.transactions.list(&mut cx.for_coordinator())?.filter(|(id, it)| {

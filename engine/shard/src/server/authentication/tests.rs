@@ -236,6 +236,22 @@ fn failed_login_is_counted_as_an_error() {
 }
 
 #[test]
+fn api_versions_after_the_handshake_is_an_illegal_state() {
+    use corelog_wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+
+    let mut f = Fixture::new(&[]);
+    let id = f.open();
+    assert_eq!(f.handshake(id, "PLAIN"), ErrorCode::NONE);
+    f.host.send(id, 0, &ApiVersionsRequest::default());
+    let reply = f.settle(id).unwrap();
+    assert_eq!(
+        decode::<ApiVersionsResponse<'_>>(ApiKey::ApiVersions, 0, &reply).error_code,
+        ErrorCode::ILLEGAL_SASL_STATE
+    );
+    assert!(f.host.closed.contains(&id));
+}
+
+#[test]
 fn plain_checks_password_and_authorization_id() {
     let mut f = Fixture::new(&[]);
     let (id, reply) = f.begin("PLAIN", "a\0a\0hunter2");

@@ -193,6 +193,25 @@ fn regexes_are_resolved_after_the_first_response() {
 }
 
 #[test]
+fn large_regexes_are_resolved() {
+    let joined =
+        (0..30).map(|number| alloc::format!(r"(^production\.team-{number}\.[a-z]+\.events\..*)|")).collect::<String>()
+            + "(^t)";
+    for regex in [joined.as_str(), r"t|[a-z]{1,64}\.[\w-]{1,249}\.[\w-]{1,249}", r"\p{L}"] {
+        let mut it = Fixture::new();
+        assert_eq!(it.send(&join_regex("a", regex)), assigned(1, &[]));
+        assert_eq!(it.send(&beat("a", 1)), assigned(2, ALL));
+    }
+}
+
+/// Kafka 4.4.0. The check precedes that of the coordinator, which would refuse the empty group id.
+#[test]
+fn disabled_protocol_is_unsupported() {
+    let mut it = Fixture::with(1, &[("group.coordinator.rebalance.protocols", "classic")]);
+    assert_eq!(it.send(&Request { group_id: "", ..join("a") }), Err(ErrorCode::UNSUPPORTED_VERSION));
+}
+
+#[test]
 fn regexes_match_only_topics_that_the_member_may_describe() {
     let authorizer = ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
     let mut it = Fixture::with(1, &[authorizer, ("allow.everyone.if.no.acl.found", "true")]);

@@ -172,3 +172,30 @@ fn share_members_outnumber_partitions() {
     it.advance_ms(45_000);
     assert_eq!(it.states("share"), ["Empty"]);
 }
+
+#[test]
+fn classic_join_is_checked_in_the_order_of_kafka() {
+    let mut it = Fixture::new();
+    it.send(&join("a")).unwrap();
+    let mut old = Member::new(&mut it.host, 2);
+    let mut join_without_subscription = |old: &mut Member| {
+        old.send_join_as(&mut it.host, 5, "g", ("range", b""));
+        it.advance_ms(1);
+        let reply = it.host.reply(old.id);
+        let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 5, &reply);
+        old.member_id = response.member_id.into();
+        (response.error_code, response.member_id.is_empty())
+    };
+    assert_eq!(join_without_subscription(&mut old), (ErrorCode::MEMBER_ID_REQUIRED, false));
+    assert_eq!(join_without_subscription(&mut old), (ErrorCode::INCONSISTENT_GROUP_PROTOCOL, true));
+}
+
+#[test]
+fn refused_upgrade_has_the_words_of_kafka() {
+    let (mut it, _) = classic_group("bidirectional", b"custom");
+    let reply = it.call(1, &join("a"));
+    let response: corelog_wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse<'_> =
+        decode(ApiKey::ConsumerGroupHeartbeat, 1, &reply);
+    let expected = "Cannot upgrade classic group g to consumer group because an unsupported custom assignor is in use.";
+    assert!(response.error_message.unwrap().starts_with(expected), "{response:?}");
+}

@@ -344,6 +344,19 @@ fn statuses_report_tags_stale_topologies_and_shutdown() {
     assert_eq!(codes(send(&mut it, &tagged(join("c")))), [STALE_TOPOLOGY]);
 }
 
+/// Kafka 4.4.0.
+#[test]
+fn group_without_endpoints_lists_none() {
+    assert!(send(&mut fixture(&[]), &join("a")).partitions_by_user_endpoint.is_none());
+}
+
+/// Kafka 4.4.0.
+#[test]
+fn disabled_protocol_is_unsupported() {
+    let mut it = fixture(&[("group.coordinator.rebalance.protocols", "classic")]);
+    assert_eq!(send(&mut it, &Request { group_id: "", ..join("a") }).error_code, ErrorCode::UNSUPPORTED_VERSION);
+}
+
 #[test]
 fn endpoints_are_sent_when_they_change() {
     let mut it = fixture(&[]);

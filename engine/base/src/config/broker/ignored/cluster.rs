@@ -13,8 +13,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Number of threads for background work.";
     "client.quota.callback.class", Class => None,
         "Callback class that resolves client quotas.";
-    "config.providers", List(&[]) => Some(""),
-        "Names of providers of values for other settings.";
     "controller.quorum.append.linger.ms", Int(0, I32_MAX) => Some("25"),
         "Write batching delay of the leader of the quorum.";
     "controller.quorum.auto.join.enable", Kind::Boolean => Some("false"),
@@ -45,8 +43,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Polling interval of legacy metrics reporters.";
     "kafka.metrics.reporters", List(&[]) => Some(""),
         "Legacy metrics reporter classes.";
-    "metadata.log.dir", Text => None,
-        "The directory of the metadata log. It is inside the data directory.";
     "metadata.log.max.record.bytes.between.snapshots", Long(1, i64::MAX) => Some("20971520"),
         "Bytes of metadata records after which a snapshot is made.";
     "metadata.log.max.snapshot.interval.ms", Long(0, i64::MAX) => Some("3600000"),
@@ -81,8 +77,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Number of threads that fetch from each leader.";
     "producer.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
         "Requests between purges of the Produce purgatory.";
-    "queued.max.request.bytes", Long(i64::MIN, i64::MAX) => Some("-1"),
-        "Maximum total size of queued requests.";
     "queued.max.requests", Int(1, I32_MAX) => Some("500"),
         "Maximum number of queued requests.";
     "replica.alter.log.dirs.io.max.bytes.per.second", Long(0, i64::MAX) => None,
@@ -107,10 +101,4 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Sample window length for replication quotas.";
     "socket.connection.setup.timeout.max.ms", Long(i64::MIN, i64::MAX) => Some("30000"),
         "Maximum timeout for outbound connection setup.";
-    "socket.listen.backlog.size", Int(1, I32_MAX) => Some("50"),
-        "Listen backlog. Corelog uses the kernel's maximum.";
-    "socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
-        "Socket receive buffer size. Corelog relies on kernel autotuning.";
-    "socket.send.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
-        "Socket send buffer size. Corelog relies on kernel autotuning.";
 };

@@ -7,8 +7,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Maximum time for broker-side retries of AddPartitionsToTxn.";
     "add.partitions.to.txn.retry.backoff.ms", Int(1, I32_MAX) => Some("20"),
         "Backoff between broker-side retries of AddPartitionsToTxn.";
-    "errors.deadletterqueue.auto.create.topics.enable", Kind::Boolean => Some("false"),
-        "Whether dead-letter topics are created automatically.";
     "group.coordinator.append.linger.ms", Int(-1, I32_MAX) => Some("-1"),
         "Write batching delay of the group coordinator; -1 for adaptive.";
     "group.coordinator.background.threads", Int(1, I32_MAX) => Some("2"),

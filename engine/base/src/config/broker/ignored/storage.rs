@@ -3,8 +3,6 @@
 use super::*;
 
 pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
-    "log.cleaner.threads", Int(0, I32_MAX) => Some("1"),
-        "Number of log cleaner threads. In Corelog each shard compacts its own partitions.";
     "log.dir.failure.timeout.ms", Long(1, i64::MAX) => Some("30000"),
         "How long a broker tries to report a failed directory before it stops.";
     "log.flush.offset.checkpoint.interval.ms", Int(0, I32_MAX) => Some("60000"),

@@ -86,15 +86,19 @@ impl ConsumerGroup {
         gx: &mut GroupContext<'_>,
         params: &JoinParams<'_>,
     ) -> Result<JoinResponse, JoinResponse> {
-        let rejected = |error| JoinResponse::rejected(error, params.member_id);
-        let Some(subscription) = self.classic_subscription(gx, params) else {
+        // The checks are in Kafka's order. Its consumer groups do not echo the member id in an error.
+        let rejected = |error| JoinResponse::rejected(error, "");
+        if !self.supports_classic_member(gx, params) {
+            return Err(rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+        }
+        if params.member_id.is_empty() && params.requires_known_member_id {
+            return Err(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &params.new_member_id.to_string()));
+        }
+        let Ok(subscription) = ConsumerProtocolSubscription::from_bytes(params.protocols[0].1) else {
             return Err(rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
         };
 
         let admitted = match params.member_id {
-            "" if params.requires_known_member_id => {
-                return Err(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &params.new_member_id.to_string()));
-            }
             "" => self.admit(gx, &params.new_member_id.to_string(), params.instance_id, true),
             id if params.instance_id.is_some() => self.find(id, params.instance_id).map(|(id, _)| Arc::clone(id)),
             id => self.admit(gx, id, None, false),
@@ -134,26 +138,17 @@ impl ConsumerGroup {
         })
     }
 
-    /// Returns the subscription of a joining member's preferred protocol, or `None` if the group cannot have the member.
-    fn classic_subscription<'a>(
-        &self,
-        gx: &GroupContext<'_>,
-        params: &JoinParams<'a>,
-    ) -> Option<ConsumerProtocolSubscription<'a>> {
+    /// Whether a classic member with these protocols may join. If so, it has at least one.
+    fn supports_classic_member(&self, gx: &GroupContext<'_>, params: &JoinParams<'_>) -> bool {
         let groups = &gx.cx.config.groups;
         let allows_migration = groups.allows_upgrade || groups.allows_downgrade;
         if !allows_migration && !self.members().contains_key(params.member_id) {
-            return None;
+            return false;
         }
 
         // The classic members need a common protocol in case the group is converted back.
         let has_common_protocol = params.protocols.iter().any(|(name, _)| self.protocol.is_common_protocol(name));
-        if params.protocol_type != PROTOCOL_TYPE || !has_common_protocol {
-            return None;
-        }
-
-        let (_, metadata) = params.protocols.first()?;
-        ConsumerProtocolSubscription::from_bytes(metadata).ok()
+        params.protocol_type == PROTOCOL_TYPE && has_common_protocol
     }
 
     /// Looks up a member that uses the classic protocol and is in `generation`.

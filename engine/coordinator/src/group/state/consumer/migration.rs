@@ -31,17 +31,17 @@ impl ConsumerGroup {
         classic: &classic::Group<T>,
     ) -> Result<Self, Rejection> {
         let refused = |reason: &str| {
-            let message = format!("Cannot upgrade classic group {id} to a consumer group: {reason}.");
+            let message = format!("Cannot upgrade classic group {id} to consumer group because {reason}.");
             Rejection::new(ErrorCode::GROUP_ID_NOT_FOUND, message)
         };
         if !gx.cx.config.groups.allows_upgrade {
-            return Err(refused("group.consumer.migration.policy disables online upgrades"));
+            return Err(refused("online upgrade is disabled"));
         }
         if classic.protocol_type() != Some(PROTOCOL_TYPE) {
-            return Err(refused("its members are not consumers"));
+            return Err(refused("the group does not use the consumer embedded protocol"));
         }
         if classic.size() > gx.cx.config.groups.consumer_members_max {
-            return Err(refused("it exceeds group.consumer.max.size"));
+            return Err(refused("the group size exceeds the consumer group maximum size"));
         }
 
         let stored = classic.stored();
@@ -112,14 +112,19 @@ fn convert(
     is_stable: bool,
 ) -> Result<Member<Consumer>, &'static str> {
     let metadata = classic.protocols.first().map_or_else(Bytes::new, |(_, metadata)| metadata.clone());
-    let subscription =
-        ConsumerProtocolSubscription::from_bytes(&metadata).map_err(|_| "a subscription is malformed")?;
+    let subscription = ConsumerProtocolSubscription::from_bytes(&metadata)
+        .map_err(|_| "the embedded consumer protocol is malformed")?;
     let assignment = match &stored.assignment[..] {
         [] => ConsumerProtocolAssignment::default(),
-        bytes => ConsumerProtocolAssignment::from_bytes(bytes).map_err(|_| "an assignment is malformed")?,
+        bytes => {
+            ConsumerProtocolAssignment::from_bytes(bytes).map_err(|_| "the embedded consumer protocol is malformed")?
+        }
     };
     if assignment.user_data.is_some_and(|data| !data.is_empty()) {
-        return Err("its assignor uses custom user data");
+        return Err(
+            "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+                    assignor before re-attempting the upgrade",
+        );
     }
 
     // During a rebalance, a cooperative member keeps consuming the partitions that it reported.

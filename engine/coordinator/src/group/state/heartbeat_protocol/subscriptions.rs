@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::limits::PATTERN_BYTES_PER_TERM;
 use corelog_base::pattern::Pattern;
 use corelog_base::types::{Instant, Micros, Session};
 use corelog_metadata::{MetadataImage, TopicImage};
@@ -22,6 +23,8 @@ const REGEX_REFRESH_INTERVAL: Micros = Micros::from_secs(1);
 /// Budget units for compiling a regular expression, and for matching one topic.
 const COMPILE_COST: usize = 2_000;
 const MATCH_COST: usize = 4;
+/// A large expression costs a further unit per term to compile, and per this many terms and bytes of a name to match.
+const MATCH_STEPS_PER_UNIT: usize = 256;
 /// Estimated memory per entry of a map, excluding its strings.
 const ENTRY_BYTES: usize = 96;
 
@@ -119,7 +122,9 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     /// Returns the estimated size in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.memory
+        // Searches run in order, so a compiled pattern is rarely anywhere but in the first.
+        let compiled = self.searches.values().next().and_then(|search| search.pattern.as_ref());
+        self.memory + compiled.map_or(0, |pattern| pattern.terms() * PATTERN_BYTES_PER_TERM)
     }
 
     pub(crate) fn contains(&self, topic: &str) -> bool {
@@ -291,8 +296,9 @@ impl Subscriptions {
         while *gx.budget > 0 {
             let Some(mut entry) = self.searches.first_entry() else { break };
             if entry.get().pattern.is_none() {
-                entry.get_mut().pattern = Pattern::new(entry.key()).ok();
-                *gx.budget = gx.budget.saturating_sub(COMPILE_COST);
+                let pattern = Pattern::for_topics(entry.key()).ok();
+                *gx.budget = gx.budget.saturating_sub(COMPILE_COST + pattern.as_ref().map_or(0, Pattern::terms));
+                entry.get_mut().pattern = pattern;
             }
             if !entry.get_mut().advance(gx) {
                 break;
@@ -317,7 +323,8 @@ impl Search {
             if pattern.matches(topic.name()) && gx.cx.may_describe_topic(&self.session, topic.name()) {
                 self.topics.push(topic.name().into());
             }
-            *gx.budget = gx.budget.saturating_sub(MATCH_COST);
+            let steps = pattern.terms() * topic.name().len();
+            *gx.budget = gx.budget.saturating_sub(MATCH_COST + steps / MATCH_STEPS_PER_UNIT);
             if *gx.budget == 0 {
                 self.after = topic.name().into();
                 return false;

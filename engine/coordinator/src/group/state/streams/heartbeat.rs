@@ -156,7 +156,8 @@ impl StreamsGroup {
         }
 
         // A joining member has no endpoint information, whichever epoch it sends.
-        let known_endpoints_epoch = if is_joining { None } else { Some(request.endpoint_information_epoch) };
+        // A joining member knows no endpoints, for which the epoch is 0.
+        let known_endpoints_epoch = if is_joining { 0 } else { request.endpoint_information_epoch };
         Ok(self.response(gx, common.member_id, member, known_endpoints_epoch))
     }
 
@@ -217,7 +218,7 @@ impl StreamsGroup {
         gx: &GroupContext<'_>,
         id: &str,
         mut member: HeartbeatResult<Task>,
-        known_endpoints_epoch: Option<i32>,
+        known_endpoints_epoch: i32,
     ) -> StreamsResult {
         match self.protocol.tasks {
             // The broker creates these topics, so the assignment follows soon.
@@ -228,7 +229,7 @@ impl StreamsGroup {
         }
 
         let endpoints_epoch = self.endpoints_epoch();
-        let is_current = known_endpoints_epoch == Some(endpoints_epoch);
+        let is_current = known_endpoints_epoch == endpoints_epoch;
         let endpoints = if is_current { None } else { Some(self.endpoints(gx.cx.metadata.image())) };
         StreamsResult { member, statuses: self.statuses(gx, id), endpoints_epoch, endpoints }
     }

@@ -18,7 +18,7 @@ use super::sub_request::SubFetch;
 use super::{DelayedFetch, FetchStage, PartitionState};
 use crate::context::Context;
 use crate::fetch_session::{FetchContext, FetchPartitions};
-use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
+use crate::handlers::delayed::{Expired, Gathered, ReadBudget, RemoteBytes, RemoteReading, Status, TryComplete};
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::{Env, HandlerResult, SubResponse};
 
@@ -108,14 +108,14 @@ impl DelayedFetch {
         bytes / (self.outbound.len() + usize::from(has_local)).max(1)
     }
 
-    /// Sends unsent sub-fetches, limited to `bytes_max` in total, and notifies waiting owners if the fetch is due.
-    pub(super) fn scatter(&mut self, env: &mut Env<'_>, bytes_max: usize) {
+    /// Sends unsent sub-fetches, limited by [`Self::read_limit`], and notifies waiting owners if the fetch is due.
+    pub(super) fn scatter(&mut self, env: &mut Env<'_>, bytes_max: usize, budget: ReadBudget) {
         if self.outbound.is_empty() {
             return;
         }
 
         let is_due = self.stage != FetchStage::Waiting;
-        let max_bytes = self.per_shard_bytes(self.max_bytes.min(bytes_max));
+        let max_bytes = self.read_limit(bytes_max, budget);
 
         // `min_bytes` can be reached only if at least one shard has its even share of it.
         let report_from = self.min_bytes.div_ceil(self.outbound.len() as u64 + 1);

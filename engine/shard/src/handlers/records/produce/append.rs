@@ -73,7 +73,7 @@ pub(super) fn append(
         }
     };
 
-    // Batches above the decompression limit are stored as received.
+    // Uncompressed batches above the decompression limit are stored as received.
     let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
     let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
     let uncompressed_bytes_max = config.reencoded_bytes_max();
@@ -192,7 +192,7 @@ fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRule
         decompressed_bytes_max: if config.compression.is_some() || config.cleanup_policy.compact {
             config.reencoded_bytes_max().min(defaults.decompressed_bytes_max)
         } else {
-            defaults.decompressed_bytes_max
+            limits::SCANNED_BATCH_BYTES_MAX
         },
         ..defaults
     }

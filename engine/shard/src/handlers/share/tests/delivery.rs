@@ -435,3 +435,21 @@ fn nothing_is_acquired_without_bytes_or_acknowledged_before_a_fetch() {
     a.request.max_bytes = 1;
     assert_eq!(f.fetch(&mut a, &[]), [(0, 1, 1)]);
 }
+
+#[test]
+fn missing_dead_letter_topic_is_created() {
+    let mut f = Fixture::new(&[("errors.deadletterqueue.topic.name", "dlq.t")]);
+    let key = "errors.deadletterqueue.auto.create.topics.enable".into();
+    f.host.propose(&[MetadataRecord::BrokerConfig { key, value: Some("true".into()) }]);
+    f.produce(1);
+    let mut a = f.member("a");
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 1)]);
+    assert_eq!(f.fetch(&mut a, &[(0, 0, &[REJECT])]), []);
+    for _ in 0..3 {
+        f.host.advance_ms(1_000);
+        f.host.commit();
+    }
+
+    let topic = f.host.image().topic_by_name("dlq.t").unwrap().id();
+    assert_eq!((f.dead_letters(topic, 0).len(), f.describe()), (1, vec![(1, 0)]));
+}

@@ -1,0 +1,54 @@
+//! Stores a chosen cluster id in the data directory, so that only the first start needs the setting.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+
+use corelog_base::config::{BrokerConfig, CLUSTER_ID_KEY};
+
+use super::BrokerError;
+
+/// The file with the id as text. The superblock has a digest of it, against which recovery checks it.
+const FILE: &str = "cluster.id";
+
+/// Sets the cluster id of `config` from the data directory, unless it has one.
+pub(super) fn load(config: &mut BrokerConfig) -> Result<(), BrokerError> {
+    if config.chosen_cluster_id().is_some() {
+        return Ok(());
+    }
+
+    let path = Path::new(&config.data_dir).join(FILE);
+    let loaded = match std::fs::read_to_string(&path) {
+        Ok(text) => config.set(CLUSTER_ID_KEY, &text).map_err(io::Error::other),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    };
+    loaded.map_err(|error| BrokerError::Directory(path, error))
+}
+
+/// Stores the chosen id if it is the cluster's, which is `actual`, and otherwise warns that it has no effect.
+pub(super) fn store(config: &BrokerConfig, actual: &str) -> Result<(), BrokerError> {
+    let Some(chosen) = config.chosen_cluster_id() else { return Ok(()) };
+    if chosen != actual {
+        tracing::warn!(
+            "ignoring the cluster id {chosen}: the cluster was founded without it, and keeps the id {actual}"
+        );
+        return Ok(());
+    }
+
+    let directory = Path::new(&config.data_dir);
+    let path = directory.join(FILE);
+    if std::fs::read_to_string(&path).is_ok_and(|stored| stored.trim() == chosen) {
+        return Ok(());
+    }
+
+    let write = || {
+        let temporary = path.with_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        writeln!(file, "{chosen}")?;
+        file.sync_all()?;
+        std::fs::rename(temporary, &path)?;
+        File::open(directory)?.sync_all()
+    };
+    write().map_err(|error| BrokerError::Directory(path.clone(), error))
+}
