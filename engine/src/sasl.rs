@@ -100,11 +100,12 @@ impl Sasl {
 
         let mut mechanisms = Vec::new();
         let mut providers = BTreeMap::new();
-        for (listener, settings) in config.listeners.iter().zip(listeners) {
+        for (id, settings) in (0..=u8::MAX).zip(listeners) {
             let Some(settings) = settings else {
                 mechanisms.push(Mechanisms::default());
                 continue;
             };
+            let listener = config.listeners.get(ListenerId(id));
             let kerberos = settings.kerberos.as_ref().map(kerberos::Service::start).transpose();
             let kerberos = kerberos.map_err(|error| SaslError::Kerberos(listener.name.clone(), error))?;
             let oauth = settings.oauth.map(jwks::Provider::start).transpose()?;

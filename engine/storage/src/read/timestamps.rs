@@ -12,8 +12,8 @@ use crate::log::segment::Segment;
 use crate::log::tail::Batch;
 use crate::read::LOOKUP_BYTES_PER_ITERATION;
 
-/// Decompression limit per batch.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+/// Decompression limit per batch. It covers every batch that Produce admits.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = corelog_base::limits::SCANNED_BATCH_BYTES_MAX;
 
 /// Finds the first cached record below `end` with a timestamp of at least `at_ms`. Adds the cost to `searched_bytes`.
 pub(super) fn find_in_tail(

@@ -92,8 +92,8 @@ impl BrokerConfig {
         };
 
         let text = self.listener_value(name, key).expect("the key has a default");
-        let Some(mechanism) = Mechanism::from_name(text.text()) else {
-            let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
+        let Some(mechanism) = Mechanism::from_name(text.text()).filter(|it| Mechanism::CLIENT.contains(it)) else {
+            let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
             return Err(unusable(format!("{} is not supported; use one of {supported}", text.text())));
         };
         let Some(module) = self.login_module(name, mechanism)? else {
