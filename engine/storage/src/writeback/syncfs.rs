@@ -92,7 +92,7 @@ mod tests {
     fn written(id: u32) -> SegmentWrite {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
-        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0), bytes: plan.to - plan.from }
+        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0), bytes: 4096 }
     }
 
     #[test]

@@ -99,6 +99,11 @@ impl<'a> ScramChallenge<'a> {
     }
 }
 
+fn unsupported(name: &str) -> SecurityError {
+    let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
+    SecurityError::new(MECHANISM, format!("{name} is not supported; use one of {supported}"))
+}
+
 impl Sasl {
     /// Creates the settings. Nonces are derived from `entropy`, which must be random outside simulations.
     pub fn new(credential: Credential, entropy: [u8; 32]) -> Self {
@@ -108,11 +113,7 @@ impl Sasl {
     /// Reads `sasl.mechanism` and `sasl.jaas.config`, or librdkafka's `sasl.username` and `sasl.password`.
     pub(super) fn from_properties(properties: &Properties) -> Result<Self, SecurityError> {
         let name = properties.get(MECHANISM).or(properties.get("sasl.mechanisms")).map_or("GSSAPI", |it| it.trim());
-        let unsupported = || {
-            let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
-            SecurityError::new(MECHANISM, format!("{name} is not supported; use one of {supported}"))
-        };
-        let mechanism = Mechanism::from_name(name).ok_or_else(unsupported)?;
+        let mechanism = Mechanism::from_name(name).ok_or_else(|| unsupported(name))?;
 
         let options = match properties.get(JAAS) {
             Some(text) => jaas::parse_module(text).map_err(|error| SecurityError::new(JAAS, error))?.options,
@@ -137,7 +138,7 @@ impl Sasl {
         let password = || option("password").map(SecretBytes::new);
 
         let credential = match mechanism {
-            Mechanism::Gssapi => return Err(unsupported()),
+            Mechanism::Gssapi => return Err(unsupported(mechanism.name())),
             Mechanism::Plain => Credential::Plain(option("username")?, password()?),
             Mechanism::Scram(hash) if option("tokenauth").is_ok_and(|it| it.eq_ignore_ascii_case("true")) => {
                 Credential::DelegationToken(hash, option("username")?, password()?)
