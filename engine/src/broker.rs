@@ -133,6 +133,14 @@ pub enum BrokerError {
     /// This log directory belongs to a set of which another is not configured, or is empty.
     #[error("{0} is one of several log directories, and another is missing or empty; check log.dirs and the mounts")]
     IncompleteLogDirs(String),
+    /// A log directory failed while the node ran. The caller must replace the process, which then starts without it.
+    #[error("log directory {path} has failed: {message}")]
+    LogDirFailed {
+        /// The directory.
+        path: String,
+        /// The error that stopped the node.
+        message: String,
+    },
     /// Two log directories claim the same number.
     #[error("log directories {0} and {1} belong to different brokers, or one is a copy of the other")]
     ConflictingLogDirs(String, String),
@@ -204,9 +212,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         }
     };
 
-    let lock = |dir| lock_directory(Path::new(dir));
-    let _locks = stop.run_interruptible(|| options.config.log_dirs().map(lock).collect::<Result<Vec<_>, _>>())?;
-    log_dirs::arrange(&mut options.config)?;
+    let _locks = stop.run_interruptible(|| log_dirs::open(&mut options.config))?;
     let directory = PathBuf::from(&options.config.data_dir);
     cluster_id::load(&mut options.config)?;
     log_start(&options.config, cores);
@@ -255,6 +261,18 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     };
     let listeners = config.listener_names.iter().cloned().zip(bound).collect();
     let peer_address = peers.as_ref().and_then(|peers| peers.address());
+    let offline_log_dirs = report.offline_log_dirs;
+    let is_stopping = stop.watch_signals();
+    let conclude = |exit: Result<Exit, ReactorError>| {
+        let exit = exit.map_err(BrokerError::Reactor)?;
+        if let Exit::Fatal { message } = &exit
+            && !is_stopping()
+            && let Some(path) = log_dirs::find_new_failure(&options.config, offline_log_dirs)
+        {
+            return Err(BrokerError::LogDirFailed { path: path.to_owned(), message: message.clone() });
+        }
+        Ok(exit)
+    };
     let on_ready = |address| {
         enter(Phase::Serving);
         systemd::report(Phase::Serving);
@@ -265,14 +283,14 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         ready(&summary);
     };
     let Some(peers) = peers else {
-        return node::run(config, sockets, specs, stop, on_ready).map_err(BrokerError::Reactor);
+        return conclude(node::run(config, sockets, specs, stop, on_ready));
     };
     let (cluster_id, directory_id) = membership::directory_ids(&directory)?.expect("recovery wrote the superblock");
     peers.set_identity(cluster_id, directory_id);
     enter(Phase::Joining);
     systemd::report(Phase::Joining);
     let address = sockets.first().map(Listener::address).or(peers.address()).expect("a node has a listener");
-    node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)).map_err(BrokerError::Reactor)
+    conclude(node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)))
 }
 
 fn log_start(config: &BrokerConfig, cores: u32) {
@@ -453,9 +471,12 @@ fn recover(
     let directory_id = random_uuid().map_err(no_random)?;
 
     let deadline = Instant::now() + LOCK_WAIT;
+    let unusable = |error| BrokerError::Directory(directory.to_owned(), error);
+    let count = options.config.log_dir_count();
     loop {
-        let disk = DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(options.config.log_dir_count()));
-        let mut disk = disk.map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
+        let disk =
+            DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(count, options.config.offline_log_dirs));
+        let mut disk = disk.map_err(unusable)?;
         let start_options = StartOptions {
             now: clock::now(),
             seed,
@@ -476,7 +497,12 @@ fn recover(
             config.syncfs_partitions_min = usize::MAX;
         }
         match recovery::start_node(&mut disk, config, &start_options) {
-            Ok((shards, report)) => return Ok((shards, report, disk.into_files())),
+            Ok((shards, report)) => {
+                if report.offline_log_dirs != options.config.offline_log_dirs {
+                    disk = disk.with_log_dirs(count, report.offline_log_dirs).map_err(unusable)?;
+                }
+                return Ok((shards, report, disk.into_files()));
+            }
             Err(error) if error.kind == StartErrorKind::Locked && Instant::now() < deadline => {
                 thread::sleep(LOCK_RETRY);
             }

@@ -103,11 +103,13 @@ pub enum StorageTask {
     Close,
     /// Opening, growing and closing the segment files that commits write to.
     Placement,
+    /// Moving a replica to another log directory.
+    Move,
 }
 
 impl OpOwner {
     /// The inverse of [`Self::tag`].
-    pub(crate) const BY_TAG: [Self; 13] = [
+    pub(crate) const BY_TAG: [Self; 14] = [
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::Preparation),
         Self::Storage(StorageTask::WriteBack),
@@ -119,6 +121,7 @@ impl OpOwner {
         Self::Storage(StorageTask::Scrub),
         Self::Storage(StorageTask::Close),
         Self::Storage(StorageTask::Placement),
+        Self::Storage(StorageTask::Move),
         Self::Metadata,
         Self::Superblock,
     ];
@@ -127,8 +130,8 @@ impl OpOwner {
     #[inline]
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 11,
-            Self::Superblock => 12,
+            Self::Metadata => 12,
+            Self::Superblock => 13,
             Self::Storage(task) => task as u64,
         }
     }
@@ -654,6 +657,8 @@ pub enum Mark {
     TransactionIndexRebuilt,
     /// A journal returned the disk space of a file.
     JournalFileRetired,
+    /// A replica was moved to another log directory.
+    ReplicaMoved,
 }
 
 /// The severity of an [`Action::Log`].

@@ -350,6 +350,8 @@ delayed_operations! {
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
     DescribeLogDirs(DelayedGather<PerShard<cluster::describe_log_dirs::PartitionsByTopic>>): []
         gathers cluster::describe_log_dirs::PartitionsByTopic;
+    AlterReplicaLogDirs(DelayedGather<PerShard<cluster::alter_replica_log_dirs::MoveResults>>): []
+        gathers cluster::alter_replica_log_dirs::MoveResults;
     TlsCheck(configs::config_changes::tls_check::DelayedTlsCheck): [TlsChecked];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;

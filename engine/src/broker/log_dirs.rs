@@ -1,22 +1,86 @@
 //! Numbers the configured log directories by their contents, and links the others from the data directory.
 //!
-//! The order in `log.dirs` does not matter. Recovery verifies each directory and refuses a missing one.
+//! The order in `log.dirs` does not matter. Recovery verifies each directory, and takes a failed or empty one offline.
 
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, LogDirSet};
+use corelog_base::io::{IoError, is_transient};
 use corelog_storage::log_dirs::{LogDirMarker, MARKER};
 use corelog_storage::{paths, superblock};
 
-use super::BrokerError;
+use super::{BrokerError, lock_directory};
+
+/// The file with which a directory is tested.
+const PROBE: &str = ".probe";
+
+/// Locks and numbers the log directories, and marks those that have failed. They stay locked while the files are open.
+pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> {
+    let has_several = config.log_dir_count() > 1;
+    let mut locks = Vec::new();
+    let mut failed = Vec::new();
+    for dir in config.log_dirs().map(Path::new) {
+        let probed = |lock| match if has_several { probe(dir) } else { Ok(()) } {
+            Ok(()) => Ok(lock),
+            Err(error) => Err(BrokerError::Directory(dir.to_owned(), error)),
+        };
+        match lock_directory(dir).and_then(probed) {
+            Ok(lock) => locks.push(lock),
+            Err(BrokerError::Directory(path, error)) if is_failure(&error) => failed.push((path, error)),
+            Err(error) => return Err(error),
+        }
+    }
+
+    // The node cannot run without the directory that has the metadata log, and a new node needs all of them.
+    let is_failed = |dir: &Path| failed.iter().any(|(path, _)| path == dir);
+    let has_metadata = config.log_dirs().map(Path::new).any(|dir| !is_failed(dir) && number_of(dir) == Some(0));
+    if !has_metadata && let Some((path, error)) = failed.drain(..).next() {
+        return Err(BrokerError::Directory(path, error));
+    }
+
+    arrange(config)?;
+    for (path, error) in failed {
+        tracing::error!("log directory {} has failed: {error}", path.display());
+        let number = config.log_dir_number(&absolute(&path.to_string_lossy()));
+        let number = number.filter(|number| *number > 0).ok_or(BrokerError::Directory(path, error))?;
+        config.offline_log_dirs.insert(number);
+    }
+    Ok(locks)
+}
+
+/// Returns a log directory that has failed and is not among the `offline` ones, if the node can run without it.
+pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Option<&str> {
+    let has_failed = |dir: &str| probe(Path::new(dir)).is_err() || number_of(Path::new(dir)).is_none();
+    let mut others = config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
+    let (dir, _) = others.find(|(dir, _)| has_failed(dir))?;
+    (!has_failed(&config.data_dir)).then_some(dir)
+}
+
+/// Tests whether a directory can store data. A full one passes.
+fn probe(dir: &Path) -> io::Result<()> {
+    let path = dir.join(PROBE);
+    let written = File::create(&path).and_then(|mut file| file.write_all(b"probe").and_then(|()| file.sync_all()));
+    let removed = fs::remove_file(path);
+    written.and(removed).or_else(|error| if is_failure(&error) { Err(error) } else { Ok(()) })
+}
+
+/// Returns whether an error is due to the directory, and not to a lack of space or of other resources.
+fn is_failure(error: &io::Error) -> bool {
+    !is_transient(&IoError { step: 0, errno: error.raw_os_error().unwrap_or(0), what: String::new() })
+}
+
+fn absolute(dir: &str) -> String {
+    let path = std::path::absolute(dir).ok().and_then(|path| path.into_os_string().into_string().ok());
+    path.unwrap_or_else(|| dir.to_owned())
+}
 
 /// Puts the log directories of `config` in the order of their numbers, as absolute paths, and updates the links. The
 /// directories must be locked.
-pub(super) fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
+fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     // DescribeLogDirs reports the paths to clients.
-    let absolute = |dir: &str| std::path::absolute(dir).ok().and_then(|path| path.into_os_string().into_string().ok());
-    let dirs: Vec<String> = config.log_dirs().map(|dir| absolute(dir).unwrap_or_else(|| dir.to_owned())).collect();
+    let dirs: Vec<String> = config.log_dirs().map(absolute).collect();
 
     let mut slots = vec![None; dirs.len()];
     let mut unnumbered = Vec::new();
@@ -58,14 +122,14 @@ fn number_of(dir: &Path) -> Option<u8> {
     if superblock::PATHS.iter().any(|name| dir.join(name).exists()) {
         return Some(0);
     }
-    Some(LogDirMarker::decode(&std::fs::read(dir.join(MARKER)).ok()?)?.number)
+    Some(LogDirMarker::decode(&fs::read(dir.join(MARKER)).ok()?)?.number)
 }
 
 /// Needs no sync, because every start repeats it.
 fn link(path: &Path, target: &Path) -> io::Result<()> {
     match path.read_link() {
         Ok(current) if current == target => return Ok(()),
-        Ok(_) => std::fs::remove_file(path)?,
+        Ok(_) => fs::remove_file(path)?,
         Err(_) => {}
     }
     std::os::unix::fs::symlink(target, path)

@@ -9,6 +9,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use bytes::Bytes;
+use corelog_base::config::LogDirSet;
 use corelog_base::io::{DirEntry, Disk, IoError, Step};
 use corelog_storage::log_dirs::MARKER;
 use corelog_storage::paths::{is_partition_dir, log_dir};
@@ -57,10 +58,12 @@ impl DirectDisk {
     }
 
     /// Opens the linked log directories, `count` with the data directory, and adopts the strictest alignment of all.
-    pub(crate) fn with_log_dirs(mut self, count: u8) -> io::Result<Self> {
+    /// The data directory stands in for the `offline` ones, so that they are neither synced nor measured.
+    pub(crate) fn with_log_dirs(mut self, count: u8, offline: LogDirSet) -> io::Result<Self> {
         let files = &mut self.files;
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let open = |number| nix::fcntl::openat(&files.directory, log_dir(number).as_str(), flags, Mode::empty());
+        let path = |number| if offline.contains(number) { String::from(".") } else { log_dir(number) };
+        let open = |number| nix::fcntl::openat(&files.directory, path(number).as_str(), flags, Mode::empty());
         files.other_log_dirs = (1..count).map(open).collect::<Result<_, _>>()?;
         for directory in files.other_log_dirs.iter() {
             let direct = direct_io(directory)?;

@@ -385,6 +385,7 @@ fn dispatch_of(op: OpId) -> Dispatch {
         | StorageTask::Removal
         | StorageTask::Truncation
         | StorageTask::Scrub
+        | StorageTask::Move
         | StorageTask::Close => Dispatch::BACKGROUND,
     }
 }

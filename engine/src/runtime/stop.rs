@@ -110,6 +110,12 @@ impl Stop {
         StopHandle(Arc::clone(&self.event))
     }
 
+    /// Returns a function that tells whether a signal has requested shutdown.
+    pub(crate) fn watch_signals(&self) -> impl Fn() -> bool + use<> {
+        let signals = Arc::clone(&self.signals);
+        move || lock(&signals).first.is_some()
+    }
+
     /// The descriptor that becomes readable with the request.
     pub(crate) fn descriptor(&self) -> BorrowedFd<'_> {
         self.event.as_fd()

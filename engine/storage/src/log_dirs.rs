@@ -1,7 +1,7 @@
 //! Several log directories (`log.dirs`): their marker files, and the placement of new partitions.
 //!
 //! Directory 0 has the superblock, which records the number of directories. Every other one has a marker. A partition
-//! stays in the directory where recovery finds it, so neither the shard count nor a new directory moves any data.
+//! stays in the directory where recovery finds it until it is moved, so neither the shard count nor a new directory moves any data.
 
 use alloc::format;
 use alloc::string::String;
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use corelog_base::types::ShardTopology;
 use corelog_wire::ids::TopicId;
 
-use crate::Volume;
+use crate::{MoveThrottle, Volume};
 
 /// The name of the marker file.
 pub const MARKER: &str = "log-dir.metadata";
@@ -51,6 +51,8 @@ pub struct LogDirs {
     pub usable: Vec<u8>,
     /// The last measurement of each directory. Empty if there is only one.
     pub volumes: Vec<Volume>,
+    /// The node's limit on moves between them.
+    pub move_throttle: MoveThrottle,
 }
 
 impl LogDirs {

@@ -4,6 +4,10 @@ use alloc::format;
 use alloc::string::String;
 
 use corelog_base::types::Offset;
+use corelog_wire::ids::TopicId;
+
+use crate::log::aborted;
+use crate::log::partition_log::PartitionLog;
 
 /// The parent of all partition directories.
 pub const TOPICS: &str = "topics";
@@ -13,6 +17,15 @@ pub const METADATA: &str = "metadata";
 
 /// Suffix of a partition directory that is scheduled for removal.
 pub const DELETED_SUFFIX: &str = "-delete";
+
+/// Suffix of the directory to which a move copies a replica.
+pub const FUTURE_SUFFIX: &str = "-future";
+
+/// Suffix of the empty directory that marks the commit of a move, once the future directory is gone.
+pub const MOVED_SUFFIX: &str = "-moved";
+
+/// The extensions of a segment's files, beginning with that of its records.
+pub const SEGMENT_EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"];
 
 /// Returns the path of a log directory. Directory 0 is the data directory, which has symbolic links to the others.
 pub fn log_dir(number: u8) -> String {
@@ -32,6 +45,47 @@ pub fn topics(log_dir: u8) -> String {
 /// Returns the directory of a partition, relative to its log directory.
 pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{TOPICS}/{topic}-{partition}")
+}
+
+/// Returns the path of a partition's directory with a special purpose. It has the topic id, since the name may be too long
+/// to extend.
+pub fn special_dir(log_dir: u8, topic_id: TopicId, partition: i32, suffix: &str) -> String {
+    format!("{}/{:032x}-{partition}{suffix}", topics(log_dir), u128::from_be_bytes(topic_id.0))
+}
+
+/// Parses the name of a [`special_dir`] into topic id, partition and suffix.
+pub fn parse_special_dir(name: &str) -> Option<(TopicId, i32, &str)> {
+    let (id, rest) = name.split_once('-').filter(|(id, _)| id.len() == 32 && !is_partition_dir(name))?;
+    let (partition, suffix) = rest.split_at(rest.find('-')?);
+    Some((TopicId(u128::from_str_radix(id, 16).ok()?.to_be_bytes()), partition.parse().ok()?, suffix))
+}
+
+/// The directories of a move, in the target log directory.
+#[derive(Debug)]
+pub(crate) struct MovePaths {
+    topic_id: TopicId,
+    partition: i32,
+    pub(crate) future: String,
+    pub(crate) marker: String,
+    /// The partition directory.
+    pub(crate) target: String,
+}
+
+impl MovePaths {
+    pub(crate) fn new(log_dir: u8, log: &PartitionLog) -> Self {
+        Self {
+            topic_id: log.topic_id,
+            partition: log.index,
+            future: special_dir(log_dir, log.topic_id, log.index, FUTURE_SUFFIX),
+            marker: special_dir(log_dir, log.topic_id, log.index, MOVED_SUFFIX),
+            target: in_log_dir(log_dir, partition_dir(&log.topic, log.index)),
+        }
+    }
+
+    /// Returns the name under which the obsolete copy in `log_dir` is removed. It differs from that of a dropped replica.
+    pub(crate) fn obsolete(&self, log_dir: u8) -> String {
+        special_dir(log_dir, self.topic_id, self.partition, &format!("{MOVED_SUFFIX}-0{DELETED_SUFFIX}"))
+    }
 }
 
 /// Returns whether `name` is the directory name of a live or deleted partition.
@@ -74,6 +128,13 @@ mod tests {
     #[test]
     fn names_round_trip() {
         assert_eq!((partition_dir("a.b", 3).as_str(), topics(2).as_str()), ("topics/a.b-3", "log-dir-2/topics"));
+        let future = special_dir(0, TopicId([1; 16]), 3, FUTURE_SUFFIX);
+        assert_eq!(parse_special_dir(&future["topics/".len()..]), Some((TopicId([1; 16]), 3, FUTURE_SUFFIX)));
+        assert_eq!(
+            parse_special_dir(&format!("{}-0", &future["topics/".len()..])),
+            None,
+            "a topic may have such a name"
+        );
         let path = file("topics/a-0", Offset(42), "log");
         assert_eq!(path, "topics/a-0/00000000000000000042.log");
         assert_eq!(parse_name("00000000000000000042.log"), Some((Offset(42), "log")));

@@ -217,7 +217,7 @@ impl Placement {
     fn request_file(&mut self, log: &mut PartitionLog, size: u64, mode: PlacementMode, journal: &Journal) {
         let commit_bytes = log.placement.last_commit.add(journal.open_sequence(), size);
         let is_busy = commit_bytes >= self.run_bytes_min(mode, self.files.len() + 1, journal) as u64;
-        if !is_busy || self.files.len() >= self.files_max {
+        if !is_busy || self.files.len() >= self.files_max || log.placement.is_suspended {
             return;
         }
 

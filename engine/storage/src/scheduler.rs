@@ -48,7 +48,7 @@ enum Class {
     WriteBack,
     /// Zero-filling of journal files.
     Preparation,
-    /// Compaction, scrubbing and index repair.
+    /// Compaction, scrubbing, index repair and moves.
     Maintenance,
 }
 
@@ -61,7 +61,9 @@ impl Class {
         match task {
             StorageTask::WriteBack => Some(Self::WriteBack),
             StorageTask::Preparation => Some(Self::Preparation),
-            StorageTask::Compaction | StorageTask::IndexRepair | StorageTask::Scrub => Some(Self::Maintenance),
+            StorageTask::Compaction | StorageTask::IndexRepair | StorageTask::Scrub | StorageTask::Move => {
+                Some(Self::Maintenance)
+            }
             StorageTask::Journal
             | StorageTask::Placement
             | StorageTask::Read

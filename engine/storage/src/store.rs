@@ -26,6 +26,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerBatch;
 use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
+use crate::moves::{FutureReplica, MoveContext, Moves};
 use crate::partitions::Partitions;
 use crate::placement::{Placement, PlacementContext};
 use crate::producer_limit::ProducerLimit;
@@ -82,6 +83,7 @@ pub struct LogStore {
     repairs: Repairs,
     compactor: Compactor,
     truncations: Truncations,
+    moves: Moves,
     events: LogEvents,
     counts: LogCounts,
     commits: CommitStats,
@@ -117,6 +119,9 @@ macro_rules! context {
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
     (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
+    (Move, $($args:tt)*) => {
+        context!(MoveContext { partitions, slots, removals, reads, compactor, placement, log_dirs }, $($args)*)
+    };
     (Placement, $($args:tt)*) => {
         context!(PlacementContext { partitions, journal, tails, disk, removals, write_back }, $($args)*)
     };
@@ -175,6 +180,7 @@ impl LogStore {
             reads: Reads::new(limits.read_bytes, limits.segment_reads == SegmentReads::Splice),
             repairs: Repairs::new(limits.scrub, limits.seed),
             truncations: Truncations::default(),
+            moves: Moves::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
             counts: LogCounts::default(),
@@ -871,6 +877,24 @@ impl LogStore {
         Ok(())
     }
 
+    /// Starts moving a replica to the log directory with this number (KIP-113), and cancels any earlier move of it. The log
+    /// stays fully usable. A move that fails is logged, and leaves the replica where it is.
+    pub fn move_replica(&mut self, id: PartitionId, log_dir: u8) {
+        if !self.slots.is_stopping {
+            self.moves.add(&self.partitions[id], log_dir);
+        }
+    }
+
+    /// Iterates over the moves in progress.
+    pub fn future_replicas(&self) -> impl Iterator<Item = FutureReplica> {
+        self.moves.futures(&self.partitions)
+    }
+
+    /// Sets `replica.alter.log.dirs.io.max.bytes.per.second`, which limits the moves of all shards together.
+    pub fn set_move_rate(&mut self, bytes_per_second: Option<u64>) {
+        self.moves.set_rate(bytes_per_second, &self.log_dirs.move_throttle);
+    }
+
     /// Removes a partition. Its directory is deleted once no I/O is in flight on it.
     pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
         let Some(mut partition) = self.partitions.remove(id) else { return };
@@ -932,6 +956,7 @@ impl LogStore {
             StorageTask::Placement => {
                 self.placement.handle_completion(op, result, context!(Placement, self, actions))?
             }
+            StorageTask::Move => self.moves.handle_completion(now.monotonic, result, context!(Move, self, actions))?,
             StorageTask::Close => {}
         }
         Ok(())
@@ -959,6 +984,9 @@ impl LogStore {
         self.retention.trim_deferred(now, context!(Retention, self, actions));
         self.placement.poll(now.monotonic, self.scheduler.stalled(), context!(Placement, self, actions));
         self.poll_truncations(now, actions);
+        if !self.moves.is_idle() {
+            self.moves.poll(now.monotonic, context!(Move, self, actions));
+        }
         self.removals.poll(&mut context!(Io, self, actions));
 
         // Write-back precedes the journal, so that the entries that it carries are part of this iteration's commit.
@@ -1037,6 +1065,7 @@ impl LogStore {
             && self.reads.is_idle()
             && self.placement.file_count() == 0
             && self.truncations.is_idle()
+            && self.moves.is_idle()
     }
 
     /// Submits the entries of this iteration, with a sync if `flush.ms` requires one.
@@ -1082,6 +1111,7 @@ impl LogStore {
     pub fn begin_stop(&mut self) {
         self.slots.is_stopping = true;
         self.retention.stop();
+        self.moves.wake_at = None;
         self.placement.begin_stop();
         self.write_back.begin_stop();
     }
@@ -1136,6 +1166,7 @@ impl LogStore {
             self.appender.flush_due,
             self.reads.next_deadline(),
             self.truncations.retry_at,
+            self.moves.wake_at,
             self.scheduler.next_deadline(),
         ];
         Instant::earliest(deadlines)

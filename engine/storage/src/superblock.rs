@@ -13,6 +13,7 @@ use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
 use crate::journal::format::COUNT_MAX;
+use crate::offline::HeldLayout;
 use crate::paths;
 use crate::paths::TOPICS;
 
@@ -69,6 +70,8 @@ pub struct Contents {
     pub clean_incarnation: u64,
     /// Whether the node joined a running cluster, so that its metadata quorum starts without members.
     pub has_joined: bool,
+    /// Whether the layout has an [`crate::offline::OfflineState`].
+    pub has_offline_state: bool,
 }
 
 /// Parameters of a new data directory.
@@ -179,6 +182,7 @@ impl Superblock {
             metadata_files: 0,
             clean_incarnation: 0,
             has_joined: new.has_joined,
+            has_offline_state: false,
         };
         let mut this = Self { contents, first: 0, repaired: None };
         this.write(disk, ids)?;
@@ -234,13 +238,24 @@ impl Superblock {
         ids: &mut Ids,
         shards: u32,
         log_dirs: u8,
+        has_offline_state: bool,
     ) -> Result<(), SuperblockError> {
         self.contents.layout_generation += 1;
         self.contents.shards = shards;
         self.contents.log_dirs = log_dirs;
+        self.contents.has_offline_state = has_offline_state;
         // The new shards have no journals yet.
         self.contents.journal_files = 0;
         self.write(disk, ids)
+    }
+
+    /// Returns a copy with which the shards of an earlier layout are validated. It must not be written.
+    #[must_use]
+    pub fn for_layout(&self, held: &HeldLayout) -> Self {
+        let mut copy = self.clone();
+        copy.contents.journal_files = held.journal_files;
+        copy.contents.clean_incarnation = held.clean_incarnation;
+        copy
     }
 
     /// Returns the steps that record a clean shutdown. Run them in order, after everything else is durable.
@@ -361,6 +376,7 @@ impl Contents {
         bytes[96] = u8::from(self.clean);
         bytes[97] = u8::from(self.has_joined);
         bytes[98] = self.log_dirs - 1;
+        bytes[99] = u8::from(self.has_offline_state);
         put(&mut bytes, 100, self.journal_files.to_le_bytes());
         put(&mut bytes, 104, self.metadata_files.to_le_bytes());
         put(&mut bytes, 112, self.clean_incarnation.to_le_bytes());
@@ -404,6 +420,7 @@ impl Contents {
             metadata_files: u32::from_le_bytes(at(bytes, 104)),
             clean_incarnation: u64::from_le_bytes(at(bytes, 112)),
             has_joined: bytes[97] == 1,
+            has_offline_state: bytes[99] == 1,
         })
     }
 }
@@ -443,6 +460,7 @@ mod tests {
             metadata_files: 3,
             clean_incarnation: 2,
             has_joined: true,
+            has_offline_state: false,
         }
     }
 

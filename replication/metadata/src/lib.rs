@@ -20,6 +20,7 @@ mod error;
 pub mod ids;
 pub mod image;
 pub mod limits;
+mod offline_replicas;
 pub mod partition;
 pub mod placement;
 pub mod quorum;

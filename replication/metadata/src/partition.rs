@@ -71,6 +71,12 @@ impl PartitionAssignment {
         self.assigned.iter().find(|(id, _)| *id == broker).map_or(0, |(_, offset)| *offset)
     }
 
+    /// Returns whether `broker` still has the replica whose [`Self::assigned_at`] was `identity`.
+    #[must_use]
+    pub fn has_replica(&self, broker: BrokerId, identity: u64) -> bool {
+        self.replicas.contains(&broker) && self.assigned_at(broker) == identity
+    }
+
     /// Returns whether a reassignment is in progress.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {

@@ -11,8 +11,8 @@ use corelog_base::io::Action;
 use corelog_base::types::{Now, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
-    AbortedTransaction, AckPoint, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner, ReadRequest, RefusedTopic,
-    TimestampTarget, Volume,
+    AbortedTransaction, AckPoint, FutureReplica, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner,
+    ReadRequest, RefusedTopic, TimestampTarget, Volume,
 };
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -142,6 +142,17 @@ impl<'a> Partitions<'a> {
     ) -> Lookup {
         let end = high_watermark(self.logs.partition(id));
         self.logs.lookup_timestamp(id, owner, target, end, actions)
+    }
+
+    /// Starts moving a replica to the log directory with this number, and cancels any earlier move of it (KIP-113).
+    pub fn move_replica(&mut self, id: PartitionId, log_dir: u8) {
+        assert!(!self.replicas.is_in_offline_dir(id), "a placeholder has no files");
+        self.logs.move_replica(id, log_dir);
+    }
+
+    /// Iterates over the moves in progress.
+    pub fn future_replicas(&self) -> impl Iterator<Item = FutureReplica> {
+        self.logs.future_replicas()
     }
 
     /// Returns the event that completes a producer's write, given whether it asked for `acks=all`.

@@ -6,9 +6,11 @@
 //! - A replica is offline while its log is truncated, emptied or dropped.
 //! - A corrupt replica is emptied only after another in-sync replica has verified all its segments. So if all replicas are
 //!   corrupt, each keeps the records that the others may lack.
+//! - A replica that needs an offline log directory has an empty log as a placeholder, which is never read or written. It is
+//!   replaced only after another in-sync replica has confirmed that it is online.
 //! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -63,6 +65,8 @@ pub struct Replicas {
     is_isolated: bool,
     /// The replicas that wait for their repair.
     corrupt: BTreeMap<PartitionId, Repair>,
+    /// The replicas that need an offline log directory.
+    offline: BTreeSet<PartitionId>,
     /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
     unsent_checks: Vec<(PartitionId, BrokerId)>,
     /// The next check of all partitions for lag. `None` in a standalone broker.
@@ -138,6 +142,11 @@ impl Replicas {
     #[inline]
     pub(crate) fn is_online(&self, id: PartitionId) -> bool {
         self.table.get(id).is_some_and(|replica| !matches!(replica.role, Role::Offline))
+    }
+
+    /// Returns whether a replica needs an offline log directory.
+    pub(crate) fn is_in_offline_dir(&self, id: PartitionId) -> bool {
+        self.offline.contains(&id)
     }
 
     /// Returns whether a new leader's high watermark may still be below that of its predecessor (KIP-207).
@@ -245,7 +254,15 @@ impl Replicas {
 
         let log = cx.logs.partition(id);
         let name = format!("{}-{}", log.topic(), log.index());
-        if code.is_none() {
+        if self.offline.contains(&id) {
+            // The other replica need not finish its verification, since nothing can be read from this one.
+            if code.is_none() || code == ErrorCode::OFFSET_NOT_AVAILABLE {
+                repair.source = Some(broker);
+                self.resubmit_at = Some(Instant::ZERO);
+                let message = format!("{name} needs an offline log directory: fetching it again from broker {broker}");
+                cx.log(LogLevel::Warn, message);
+            }
+        } else if code.is_none() {
             repair.source = Some(broker);
             self.resubmit_at = Some(Instant::ZERO);
             cx.actions.push(Action::Mark(Mark::CorruptReplicaRepaired));
@@ -264,7 +281,8 @@ impl Replicas {
         let mut stats = ReplicationStats {
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
-            corrupt_replicas: self.corrupt.len() as u64,
+            corrupt_replicas: self.corrupt.keys().filter(|id| !self.offline.contains(id)).count() as u64,
+            offline_replicas: self.offline.len() as u64,
             bytes_in: self.fetchers.bytes_in(),
             bytes_out: self.sessions.sent.total,
             reassignment_bytes_in: self.fetchers.reassignment_bytes_in(),
@@ -306,6 +324,7 @@ impl Replicas {
     /// Removes the log of a deleted partition.
     pub fn remove(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
         self.table.remove(id);
+        self.offline.remove(&id);
         cx.logs.remove(id, cx.actions);
     }
 
@@ -316,6 +335,15 @@ impl Replicas {
         }
         let Some(id) = self.find_or_create(cx, topic, partition) else { return };
         let node = BrokerId(cx.config.node_id);
+
+        if let Some(&identity) = cx.config.offline_replicas.get(&(topic.id(), partition.index.0)) {
+            if partition.has_replica(node, identity) {
+                return self.keep_offline(cx, id, identity, partition);
+            }
+            if self.offline.remove(&id) {
+                self.corrupt.remove(&id);
+            }
+        }
 
         let previous_epoch = cx.logs.leader_epoch(id);
         let is_obsolete = self.discard_if_obsolete(cx, id, partition);
@@ -338,6 +366,23 @@ impl Replicas {
         }
         if let Some(following) = self.table.following_mut(id) {
             following.is_adding = partition.adding.contains(&node);
+        }
+    }
+
+    /// Gives no role to the placeholder of a replica that needs an offline log directory. If the partition has other
+    /// replicas, requests a new one in its place.
+    fn keep_offline(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        identity: u64,
+        partition: &PartitionAssignment,
+    ) {
+        assert!(!self.is_online(id) && cx.logs.log_end_offset(id) == Offset(0), "a placeholder is never used");
+        self.offline.insert(id);
+        if self.is_clustered() && cx.broker_epoch.is_some() && partition.replicas.len() > 1 {
+            self.report_corruption(id);
+            self.corrupt.get_mut(&id).expect("reported above").assigned_at = Some(identity);
         }
     }
 

@@ -45,6 +45,7 @@ pub(super) fn mark_label(mark: Mark) -> &'static str {
         Mark::TransactionTimedOut => "transaction: timed out",
         Mark::TransactionIndexRebuilt => "transaction: index rebuilt",
         Mark::JournalFileRetired => "journal: file retired",
+        Mark::ReplicaMoved => "log directories: replica moved",
     }
 }
 

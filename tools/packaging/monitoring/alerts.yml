@@ -85,6 +85,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of free disk space."
+      - alert: CorelogLogDirectoryOffline
+        expr: kafka_log_logmanager_offlinelogdirectorycount{job=~"corelog.*"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} offline log directories."
       - alert: CorelogCorruptFiles
         expr: sum by (job, instance) (corelog_shard_scrub_corrupt_files{job=~"corelog.*"}) > 0
         labels: { severity: critical }

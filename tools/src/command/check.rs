@@ -9,6 +9,7 @@ use corelog_engine::config;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_storage::log_dirs::MARKER;
+use corelog_storage::superblock;
 
 use super::start::cores;
 use crate::exit::{Failure, HELP};
@@ -63,7 +64,16 @@ impl Check {
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
     let is_initialized = |dir: &str| Path::new(dir).join(MARKER).exists();
     let has_journals = has_journals(config, cores) || config.log_dirs().any(is_initialized);
-    let missing: Vec<String> = run_checks(config, cores, backend)
+
+    // A node that has run before can do without the directories other than that of its superblock.
+    let mut config = config.clone();
+    let first = config.log_dirs().find(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
+    if let Some(first) = first.map(str::to_owned) {
+        config.data_dir = first;
+        config.other_log_dirs.clear();
+    }
+
+    let missing: Vec<String> = run_checks(&config, cores, backend)
         .into_iter()
         .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals))
         .map(|CheckResult { name, observed, remediation, .. }| format!("{name}: {observed} (fix: {remediation})"))

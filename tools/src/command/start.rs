@@ -1,7 +1,9 @@
 //! `corelog start`: runs a broker until it receives a shutdown signal.
 
 use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 use clap::Args;
@@ -16,7 +18,9 @@ use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::shard::StartErrorKind;
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 
 use super::check;
 use crate::exit::{CORRUPT, Failure, HELP};
@@ -207,6 +211,21 @@ fn exit_with_parent(parent: u32) -> Result<(), Failure> {
     }
 }
 
+/// Replaces this process by a new run of the same command, with the `cpus` that it had at first. Returns only on failure.
+fn restart(cpus: Option<CpuSet>) -> std::io::Error {
+    // This thread may have been pinned to the core of a shard.
+    if let Some(Err(errno)) = cpus.map(|cpus| sched_setaffinity(Pid::from_raw(0), &cpus)) {
+        return errno.into();
+    }
+
+    // The operator's consent was for the first start only.
+    let arguments = std::env::args_os().skip(1).filter(|it| it != "--accept-loss" && it != "--force-new-quorum");
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(arguments).exec(),
+        Err(error) => error,
+    }
+}
+
 /// Value of `--metrics`.
 #[derive(Clone, Debug)]
 enum Metrics {
@@ -376,12 +395,18 @@ impl Start {
             console: !self.no_console,
             io_backend: self.io_backend,
         };
+        let cpus = sched_getaffinity(Pid::from_raw(0)).ok();
         match broker::run(options, stop, |ready| print_ready_line(ready, &summary)) {
             Ok(Exit::Stopped(_)) => {
                 tracing::info!("stopped");
                 Ok(())
             }
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),
+            Err(error @ BrokerError::LogDirFailed { .. }) => {
+                tracing::error!("{error}; restarting without it");
+                let cause = restart(cpus);
+                Err(Failure::with_status(EXIT_FATAL as u8, format!("{error}; cannot restart: {cause}")))
+            }
             Err(BrokerError::Start(error)) if error.kind == StartErrorKind::Corrupt => {
                 Err(Failure::with_status(CORRUPT, error.message))
             }

@@ -38,6 +38,7 @@ pub use cluster::{ClusterConfig, Secret};
 use cluster_id::CLUSTER_ID_KEYS;
 pub use cluster_id::{CLUSTER_ID_KEY, ClusterIdError};
 use corelog_metadata::MetadataRecord;
+use corelog_wire::ids::TopicId;
 use dynamic::Dynamic;
 pub(super) use dynamic::{Values, is_dynamic};
 pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
@@ -48,6 +49,7 @@ pub use internal_listeners::{InternalListeners, NodeLogin};
 pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
+pub use log_dirs::LogDirSet;
 pub(super) use per_listener::ListenerKey;
 pub use roles::ControllerDefaults;
 use sasl::SASL_KEYS;
@@ -256,6 +258,13 @@ pub struct BrokerConfig {
     pub data_dir: String,
     /// The other `log.dirs`. After startup, log directory N is element N - 1.
     pub other_log_dirs: Vec<String>,
+    /// The log directories that have failed. Recovery adds those that it finds empty. Never has the first.
+    pub offline_log_dirs: LogDirSet,
+    /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
+    /// since a later replica of the same partition is not offline.
+    pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
+    /// `replica.alter.log.dirs.io.max.bytes.per.second`, for the whole node.
+    pub move_throttle: Option<u64>,
     /// The levels of the broker's loggers. Clones of the configuration share them.
     pub loggers: Arc<Loggers>,
     /// `num.partitions`.
@@ -349,6 +358,9 @@ impl Default for BrokerConfig {
             listeners: Listeners::default(),
             data_dir: String::new(),
             other_log_dirs: Vec::new(),
+            offline_log_dirs: LogDirSet::default(),
+            offline_replicas: BTreeMap::new(),
+            move_throttle: None,
             loggers: Arc::default(),
             num_partitions: 0,
             default_replication_factor: 0,
@@ -680,6 +692,8 @@ impl BrokerConfig {
             self.effective_value("leader.replication.throttled.rate").map(Value::unsigned);
         self.replication.follower_throttle =
             self.effective_value("follower.replication.throttled.rate").map(Value::unsigned);
+        self.move_throttle =
+            self.effective_value("replica.alter.log.dirs.io.max.bytes.per.second").map(Value::unsigned);
 
         let files =
             (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);

@@ -131,6 +131,10 @@ pub struct ReplicationStats {
     pub late_transactions: u64,
     /// Corrupt replicas that wait for repair.
     pub corrupt_replicas: u64,
+    /// Replicas that need an offline log directory.
+    pub offline_replicas: u64,
+    /// Offline log directories. Only the first shard counts them.
+    pub offline_log_dirs: u64,
     /// Producer ids that the replicas track, counted per replica.
     pub producer_ids: u64,
     /// ISR changes that removed a follower.

@@ -1,30 +1,34 @@
 //! Shard directory layout.
 //!
 //! The superblock alone determines the current layout. Directories of other generations belong to the previous layout
-//! or to an interrupted change, and can be removed.
+//! or to an interrupted change, and can be removed, unless they are [held](super::offline) for offline replicas.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::config::LogDirSet;
 use corelog_base::io::{ENOENT, OpenMode, Step};
 use corelog_base::types::{SHARDS_MAX, ShardId, ShardTopology};
 use corelog_storage::journal::format::FileHeader;
+use corelog_storage::offline::HeldLayout;
 use corelog_storage::paths;
 use corelog_storage::superblock::{Contents, Superblock};
 
 use super::{Recovery, StartError, run_chain, start_error};
 
-/// The numbers of shards and log directories, and a generation incremented whenever one changes.
+/// The number of shards, the log directories, and a generation incremented whenever one changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) generation: u64,
     pub(super) shards: u32,
     pub(super) log_dirs: u8,
+    /// The log directories that the layout does not use.
+    pub(super) offline_dirs: LogDirSet,
 }
 
 impl Layout {
-    pub(super) fn of(contents: &Contents) -> Result<Self, StartError> {
+    pub(super) fn of(contents: &Contents, offline_dirs: LogDirSet) -> Result<Self, StartError> {
         let shards = contents.shards;
         if !(1..=SHARDS_MAX).contains(&shards) {
             return Err(start_error(format!(
@@ -32,7 +36,18 @@ impl Layout {
                  version that wrote it"
             )));
         }
-        Ok(Self { generation: contents.layout_generation, shards, log_dirs: contents.log_dirs })
+        Ok(Self { generation: contents.layout_generation, shards, log_dirs: contents.log_dirs, offline_dirs })
+    }
+
+    /// Returns an earlier layout. No log directory is added while one is held.
+    pub(super) fn held(self, held: &HeldLayout) -> Self {
+        Self { generation: held.generation, shards: held.shards, offline_dirs: held.offline_dirs, ..self }
+    }
+
+    /// Returns the number of the log directory that has a shard's directory. Shards take turns over those in use.
+    pub(super) fn log_dir(self, shard: ShardId) -> u8 {
+        let used: Vec<u8> = self.offline_dirs.complement(self.log_dirs).collect();
+        used[usize::from(shard.0) % used.len()]
     }
 
     /// Returns the topology of each shard.
@@ -40,13 +55,13 @@ impl Layout {
         ShardTopology::all(self.shards)
     }
 
-    /// Returns a shard's directory, relative to the data directory. Shards take turns over the log directories.
+    /// Returns a shard's directory, relative to the data directory.
     pub(super) fn dir(self, shard: ShardId) -> String {
         let name = match self.generation {
             0 => format!("shard-{}", shard.0),
             generation => format!("shard-{}.{generation}", shard.0),
         };
-        paths::in_log_dir((shard.0 % u16::from(self.log_dirs)) as u8, name)
+        paths::in_log_dir(self.log_dir(shard), name)
     }
 
     /// Returns whether the path `name` is a shard directory of another layout.
@@ -65,10 +80,10 @@ impl Layout {
 }
 
 impl Recovery<'_> {
-    /// Returns the paths of the directories in all log directories.
+    /// Returns the paths of the directories in the online log directories.
     fn list_log_dirs(&mut self) -> Result<Vec<String>, StartError> {
         let mut dirs = Vec::new();
-        for number in 0..self.log_dirs {
+        for number in self.online_log_dirs() {
             let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
             dirs.extend(
                 entries.iter().filter(|entry| entry.is_dir).map(|entry| paths::in_log_dir(number, &entry.name)),
@@ -79,7 +94,7 @@ impl Recovery<'_> {
 
     /// Makes the creation and removal of shard directories durable.
     pub(super) fn sync_log_dirs(&mut self) -> Result<(), StartError> {
-        let steps = (0..self.log_dirs).map(|number| Step::SyncDir { path: paths::log_dir(number) });
+        let steps = self.online_log_dirs().map(|number| Step::SyncDir { path: paths::log_dir(number) });
         run_chain(self.disk, steps).map(drop).map_err(start_error)
     }
 
@@ -110,12 +125,16 @@ impl Recovery<'_> {
     /// and `layout` durable in both superblock copies.
     pub(super) fn remove_other_layouts(&mut self, layout: Layout) -> Result<bool, StartError> {
         let mut removed = false;
-        for path in self.list_log_dirs()?.into_iter().filter(|dir| layout.is_foreign(dir)) {
+        let kept: Vec<_> = self.offline.held.iter().map(|held| layout.held(held)).chain([layout]).collect();
+        for path in self.list_log_dirs()?.into_iter().filter(|dir| kept.iter().all(|layout| layout.is_foreign(dir))) {
             self.disk.run(Step::RemoveDir { path }).map_err(start_error)?;
             removed = true;
         }
         if removed {
             self.sync_log_dirs()?;
+        }
+        if self.log_dirs > 1 {
+            self.remove_other_offline_states(layout.generation)?;
         }
         Ok(removed)
     }
@@ -127,8 +146,8 @@ mod tests {
 
     #[test]
     fn recognizes_dirs_of_other_layouts() {
-        let first = Layout { generation: 0, shards: 2, log_dirs: 1 };
-        let third = Layout { generation: 2, shards: 3, log_dirs: 2 };
+        let first = Layout { generation: 0, shards: 2, log_dirs: 1, offline_dirs: LogDirSet::default() };
+        let third = Layout { generation: 2, shards: 3, log_dirs: 2, ..first };
         assert_eq!((first.dir(ShardId(1)).as_str(), third.dir(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
         for (name, of_first, of_third) in [
             ("shard-0", false, true),

@@ -1,7 +1,7 @@
 //! Verifies the log directories, and initializes new ones.
 //!
 //! A directory that the superblock counts must have its marker. An empty one is most likely an unmounted disk, so it is
-//! never initialized without `--accept-loss`. A new directory holds no records until a layout change has counted it.
+//! offline, and never initialized without `--accept-loss`. A new directory holds no records until a layout change has counted it.
 //!
 //! The other directories also record the last incarnation. If only the first were restored from a backup, recovery would
 //! otherwise discard their newer records and topics.
@@ -17,7 +17,7 @@ use corelog_storage::paths;
 use corelog_storage::superblock::{self, Contents};
 use corelog_storage::writeback::steps::write_small_file;
 
-use super::{Recovery, StartError, StartErrorKind, data_loss, run_chain, start_error};
+use super::{Recovery, StartError, StartErrorKind, run_chain, start_error};
 
 impl Recovery<'_> {
     /// Call before anything is created in a log directory.
@@ -29,6 +29,10 @@ impl Recovery<'_> {
             )));
         }
         for (path, number) in config.log_dirs().zip(0..=u8::MAX).skip(1) {
+            if self.offline_dirs.contains(number) {
+                continue;
+            }
+
             let expected = LogDirMarker { directory_id: contents.directory_id, number };
             let file = read_file(self.disk, &paths::in_log_dir(number, MARKER), &mut self.ids, false);
             let found = file.map_err(start_error)?.and_then(|bytes| LogDirMarker::decode(&bytes));
@@ -44,23 +48,43 @@ impl Recovery<'_> {
                 return Err(StartError { message, kind: StartErrorKind::Corrupt });
             }
 
-            let is_known = number < contents.log_dirs;
-            if is_known && found.is_some() {
-                continue;
-            }
-
-            if is_known {
-                let line = format!("log directory {path} has no valid {MARKER} (is its file system mounted?)");
-                if !self.options.accept_loss {
-                    return Err(data_loss(line));
-                }
-                self.report.warn(line);
-            } else {
+            if number >= contents.log_dirs {
                 self.check_unused(number, path)?;
+                self.write_marker(number, expected)?;
+            } else if found.is_none() {
+                self.report.warn(format!("log directory {path} has no valid {MARKER} (is its file system mounted?)"));
+                if self.options.accept_loss && self.find_data(number)?.is_some() {
+                    // Only the marker is lost.
+                    self.write_marker(number, expected)?;
+                } else {
+                    self.offline_dirs.insert(number);
+                }
             }
-            self.write_marker(number, expected)?;
+        }
+
+        let is_degraded = !self.offline_dirs.is_empty() || contents.has_offline_state;
+        if is_degraded && self.log_dirs > contents.log_dirs {
+            return Err(start_error("cannot add a log directory until the broker has started with all others online"));
+        }
+
+        // It is unknown which offline directory has a replica, so none is given up while a failed one may come back.
+        self.is_replacing = self.options.accept_loss && !self.offline_dirs.is_empty();
+        if self.is_replacing && !config.offline_log_dirs.is_empty() {
+            self.is_replacing = false;
+            if self.offline_dirs != config.offline_log_dirs {
+                self.report.warn("no empty log directory is initialized while another one has failed".into());
+            }
         }
         Ok(())
+    }
+
+    /// Initializes the empty directories that replace lost ones. Call once the layout needs nothing from those.
+    pub(super) fn initialize_replacements(&mut self, contents: &Contents) -> Result<(), StartError> {
+        for number in core::mem::take(&mut self.offline_dirs).iter() {
+            self.write_marker(number, LogDirMarker { directory_id: contents.directory_id, number })?;
+        }
+        self.is_replacing = false;
+        self.record_incarnation()
     }
 
     /// Initializes a log directory and makes that durable.
@@ -74,7 +98,7 @@ impl Recovery<'_> {
 
     /// Records this incarnation in the other log directories. Call once it is durable in the superblock.
     pub(super) fn record_incarnation(&mut self) -> Result<(), StartError> {
-        for number in 1..self.log_dirs {
+        for number in self.online_log_dirs().skip(1) {
             let path = |incarnation: u64| paths::in_log_dir(number, format!("{INCARNATION_PREFIX}{incarnation}"));
             let file = self.ids.file();
             let to = path(self.incarnation);
@@ -104,13 +128,20 @@ impl Recovery<'_> {
         // The engine links the directory. Other disks have it as a subdirectory.
         self.disk.run(Step::CreateDir { path: paths::log_dir(number), is_new: false }).map_err(start_error)?;
         self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
+        match self.find_data(number)? {
+            Some(name) => Err(start_error(format!("cannot add log directory {path}: it already has {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the name of an entry which shows that a broker has used a log directory.
+    fn find_data(&mut self, number: u8) -> Result<Option<String>, StartError> {
         let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
         let partitions = self.disk.list(&paths::topics(number)).map_err(start_error)?;
         let is_used = |name: &str| name == superblock::KAFKA_MARKER_FILE || superblock::PATHS.contains(&name);
-        let found = entries.iter().find(|entry| is_used(&entry.name));
-        match found.or_else(|| partitions.iter().find(|entry| paths::is_partition_dir(&entry.name))) {
-            Some(entry) => Err(start_error(format!("cannot add log directory {path}: it already has {}", entry.name))),
-            None => Ok(()),
-        }
+        let found =
+            entries.into_iter().find(|entry| is_used(&entry.name) || entry.name.starts_with(INCARNATION_PREFIX));
+        let found = found.or_else(|| partitions.into_iter().find(|entry| paths::is_partition_dir(&entry.name)));
+        Ok(found.map(|entry| entry.name))
     }
 }

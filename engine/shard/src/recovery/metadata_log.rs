@@ -60,6 +60,7 @@ impl Recovery<'_> {
 
         let mut records = config.initial_user_records.clone();
         records.extend(changed_facts(metadata, config));
+        records.extend(metadata.image().offline_replica_facts(&broker, &config.offline_replicas));
 
         let mut registration = None;
         if config.cluster.is_none() {

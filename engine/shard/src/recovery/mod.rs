@@ -15,6 +15,8 @@ mod flush;
 mod layout;
 mod log_dirs;
 mod metadata_log;
+mod moves;
+mod offline;
 mod partition_dirs;
 mod placed;
 mod recovery_point;
@@ -26,14 +28,14 @@ mod shard_files;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, Disk, IoError, LogLevel, Step};
 use corelog_base::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
@@ -44,10 +46,12 @@ use corelog_metadata::{CORDONED_LOG_DIRS, MetadataImage};
 use corelog_storage::compaction::replacement;
 use corelog_storage::journal::{Files, Journal, JournalKind, OpenError};
 use corelog_storage::log::producer_snapshot;
+use corelog_storage::offline::OfflineState;
 use corelog_storage::paths::TOPICS;
 use corelog_storage::superblock::{NewDirectory, Superblock};
 use corelog_storage::writeback::WriteBack;
-use corelog_storage::{Device, LogLimits, LogStore};
+use corelog_storage::{Device, LogLimits, LogStore, MoveThrottle};
+use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
 use layout::Layout;
@@ -107,6 +111,8 @@ pub struct StartReport {
     /// Whether this or an earlier start accepted data loss that no registration has reported yet. Cluster mode only.
     /// See [`corelog_storage::repair_marker`].
     pub needs_repair: bool,
+    /// The log directories that the node does not use, because they have failed or are empty.
+    pub offline_log_dirs: LogDirSet,
     /// Whether the data directory was created.
     pub is_new: bool,
     /// Cluster id, as shown to clients.
@@ -217,6 +223,11 @@ fn recover_directory(
         ids: Ids::of_shard(NO_SHARD),
         report: StartReport::default(),
         log_dirs: config.log_dir_count(),
+        offline_dirs: config.offline_log_dirs,
+        offline: OfflineState::default(),
+        offline_replicas: BTreeMap::new(),
+        is_replacing: false,
+        move_throttle: MoveThrottle::default(),
         incarnation: 0,
         is_metadata_lost: false,
         has_stale_shard: false,
@@ -230,7 +241,8 @@ fn recover_directory(
     let contents = *superblock.contents();
     recovery.report.cluster_id = config.public_cluster_id(ClusterId(contents.cluster_id)).map_err(start_error)?;
     recovery.open_log_dirs(&config, &contents)?;
-    let layout = Layout::of(&contents)?;
+    recovery.read_offline_state(&contents)?;
+    let layout = Layout::of(&contents, recovery.offline.dirs)?;
     let journal = &config.journal;
     if contents.journal_file_len != journal.file_bytes || contents.metadata_file_len != journal.metadata_file_bytes {
         config.adopt_journal_files(contents.journal_file_len, contents.metadata_file_len).map_err(start_error)?;
@@ -242,13 +254,15 @@ fn recover_directory(
     let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
     let mut control_ids = config.cluster.is_some().then(|| Ids::of_shard(recovery.metadata_owner(&config)));
     let metadata_files = Files::open(recovery.disk, metadata_geometry, control_ids.as_mut().unwrap_or(&mut ids[0]))?;
-    let mut files = Vec::new();
-    let needs_relayout = layout.shards != options.shards || layout.log_dirs != recovery.log_dirs;
-    for topology in layout.topologies() {
-        // Files of a layout being replaced are closed before recovery ends.
-        let ids = if needs_relayout { &mut recovery.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
-        files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
-    }
+    let needs_relayout = layout.shards != options.shards
+        || layout.log_dirs != recovery.log_dirs
+        || layout.offline_dirs != recovery.offline_dirs
+        || recovery.is_replacing;
+    let mut files = if needs_relayout {
+        recovery.open_old_shards(layout, &superblock, &config)?
+    } else {
+        recovery.open_shards(layout, &superblock, &config, &mut ids)?
+    };
 
     let mut superblock = recovery.reopen_superblock(&config, layout)?;
     recovery.begin_incarnation(&mut superblock, layout, &metadata_files)?;
@@ -262,15 +276,23 @@ fn recover_directory(
         recovery.report.warn(rejection);
     }
 
+    recovery.find_offline_replicas(&image, node);
+    recovery.discard_stale_dirs(&image, node)?;
+    recovery.complete_moves(&image)?;
+
     let mut layout = layout;
     if needs_relayout {
         recovery.report.events.insert(RecoveryEvent::ShardCountChanged);
         layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
-        files = Vec::new();
-        for (topology, ids) in layout.topologies().zip(&mut ids) {
-            files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
+        if recovery.is_replacing {
+            recovery.initialize_replacements(&contents)?;
+            files = recovery.open_old_shards(layout, &superblock, &config)?;
+            layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
         }
+        files = recovery.open_shards(layout, &superblock, &config, &mut ids)?;
     }
+    recovery.hide_held_dirs(&image, node)?;
+    recovery.publish_offline_dirs(&mut config);
 
     // Validate all shards, and only then restore their partitions.
     let shards = recovery.read_shards(files, layout, &superblock, &image, &config, &mut ids)?;
@@ -302,7 +324,10 @@ fn recover_directory(
         .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal().files())
         .map_err(start_error)?;
     recovery.remove_orphaned_files(&mut logs)?;
-    recovery.remove_unused_salvage()?;
+    recovery.restart_moves(&mut logs)?;
+    if recovery.offline_replicas.is_empty() {
+        recovery.remove_unused_salvage()?;
+    }
     metadata.discard_updates();
     Ok((RecoveredNode { logs, metadata, registration, superblock, config }, recovery.report))
 }
@@ -320,6 +345,15 @@ struct Recovery<'a> {
     report: StartReport,
     /// Number of configured log directories.
     log_dirs: u8,
+    /// The log directories that this start cannot use.
+    offline_dirs: LogDirSet,
+    /// The offline state of the current layout.
+    offline: OfflineState,
+    /// The held replicas that the metadata still has, each with its identity.
+    offline_replicas: BTreeMap<(TopicId, i32), u64>,
+    /// The offline directories are empty, and the operator accepts the loss of their contents.
+    is_replacing: bool,
+    move_throttle: MoveThrottle,
     /// Number of starts of this data directory, including this one.
     incarnation: u64,
     /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
@@ -338,6 +372,37 @@ impl Recovery<'_> {
         format!("{topics}/stray.{}", self.incarnation)
     }
 
+    /// Opens and locks the journals of the layout in which the node will run.
+    fn open_shards(
+        &mut self,
+        layout: Layout,
+        superblock: &Superblock,
+        config: &BrokerConfig,
+        ids: &mut [Ids],
+    ) -> Result<Vec<ShardFiles>, StartError> {
+        let open = |(topology, ids)| ShardFiles::open(self.disk, superblock, layout, topology, config, ids);
+        layout.topologies().zip(ids).map(open).collect()
+    }
+
+    /// Passes the offline log directories and replicas on to the shards and the operator.
+    fn publish_offline_dirs(&mut self, config: &mut BrokerConfig) {
+        config.offline_log_dirs = self.offline_dirs;
+        config.offline_replicas = self.offline_replicas.clone();
+        self.report.offline_log_dirs = self.offline_dirs;
+
+        let paths: Vec<_> =
+            self.offline_dirs.iter().filter_map(|number| config.log_dirs().nth(number.into())).collect();
+        if !paths.is_empty() {
+            let line = format!(
+                "log directory {} is offline, with {} replicas; repair it and restart, or replace it with an empty one \
+                 and start once with --accept-loss",
+                paths.join(" and "),
+                self.offline_replicas.len()
+            );
+            self.report.lines.push((LogLevel::Error, line));
+        }
+    }
+
     /// Reads the superblock again, now that the journals are locked.
     fn reopen_superblock(&mut self, config: &BrokerConfig, layout: Layout) -> Result<Superblock, StartError> {
         // The first read has already reported any invalid copy.
@@ -345,7 +410,7 @@ impl Recovery<'_> {
         let superblock = self.open_superblock(config)?;
         self.report.lines = lines;
 
-        if Layout::of(superblock.contents())? != layout {
+        if Layout::of(superblock.contents(), layout.offline_dirs)? != layout {
             let message = String::from("another process changed the shard count during startup; try again");
             return Err(StartError { message, kind: StartErrorKind::Locked });
         }
@@ -431,6 +496,8 @@ impl Recovery<'_> {
             LogStore::new(contents.block as usize, ids, journal, limits, write_back, Arc::clone(&self.device));
         logs.set_metadata_offset(image.offset().0);
         logs.log_dirs.usable = config.usable_log_dirs();
+        logs.log_dirs.move_throttle = self.move_throttle.clone();
+        logs.set_move_rate(config.move_throttle);
         let mut actions = Vec::new();
         for topic in image.topics() {
             // Only one shard reports invalid topic configs.

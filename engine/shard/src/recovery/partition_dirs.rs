@@ -5,7 +5,7 @@
 //! before its directory. Other directories are quarantined, as are all unknown ones after data loss, when deleted topics
 //! cannot be told from lost ones.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -37,8 +37,12 @@ pub(super) struct UnclaimedDirs {
 impl UnclaimedDirs {
     /// Lists the partition directories, ignoring other entries such as `lost+found`.
     pub(super) fn list(recovery: &mut Recovery<'_>) -> Result<Self, StartError> {
+        Self::list_in(recovery, recovery.online_log_dirs())
+    }
+
+    fn list_in(recovery: &mut Recovery<'_>, log_dirs: impl IntoIterator<Item = u8>) -> Result<Self, StartError> {
         let mut paths = BTreeSet::new();
-        for topics in (0..recovery.log_dirs).map(paths::topics) {
+        for topics in log_dirs.into_iter().map(paths::topics) {
             let entries = list(recovery.disk, &topics)?.into_iter();
             let partitions = entries.filter(|e| e.is_dir && paths::is_partition_dir(&e.name));
             paths.extend(partitions.map(|e| format!("{topics}/{}", e.name)));
@@ -46,12 +50,53 @@ impl UnclaimedDirs {
         Ok(Self { paths, needs_sync: false, strays: 0, missing: 0 })
     }
 
+    /// Discards the partition directories in a log directory that was offline. `held` has those of held replicas, each with
+    /// whether it is still needed.
+    pub(super) fn discard_stale(
+        recovery: &mut Recovery<'_>,
+        log_dir: u8,
+        held: &BTreeMap<String, bool>,
+        image: &MetadataImage,
+    ) -> Result<(), StartError> {
+        let mut stale = Self::list_in(recovery, [log_dir])?;
+        for (path, is_needed) in held {
+            // A replaced replica is removed, as it would have been in an online directory.
+            if stale.paths.remove(path) && !is_needed {
+                stale.discard(recovery, path.clone(), path.clone())?;
+            }
+        }
+        stale.needs_sync = true;
+        stale.finish(recovery, image)
+    }
+
+    /// Moves a directory that is no partition's into the stray directory.
+    pub(super) fn quarantine_one(recovery: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
+        Self::list_in(recovery, [])?.quarantine(recovery, path)
+    }
+
+    /// Returns whether a partition that [`Self::locate`] has placed has segments there.
+    pub(super) fn has_segments(recovery: &mut Recovery<'_>, p: &PartitionLog) -> Result<bool, StartError> {
+        let is_own = read_topic_id(recovery.disk, &p.dir(), &mut recovery.ids)? == Some(p.topic_id());
+        Ok(is_own && has_records(recovery.disk, &p.dir())?)
+    }
+
+    /// Leaves the directories of an offline replica as they are.
+    pub(super) fn keep(&mut self, recovery: &mut Recovery<'_>, p: &PartitionLog) -> Result<(), StartError> {
+        for log_dir in recovery.online_log_dirs() {
+            let path = paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
+            if read_topic_id(recovery.disk, &path, &mut recovery.ids)? == Some(p.topic_id()) {
+                self.paths.remove(&path);
+            }
+        }
+        Ok(())
+    }
+
     /// Points a partition that is not yet restored to the log directory that has it, if any.
     ///
     /// The name may also exist elsewhere, left by a deleted topic or, without records, by a dropped replica.
     pub(super) fn locate(&self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<(), StartError> {
         let path = |log_dir| paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
-        let candidates: Vec<u8> = (0..recovery.log_dirs).filter(|dir| self.paths.contains(&path(*dir))).collect();
+        let candidates: Vec<u8> = recovery.online_log_dirs().filter(|dir| self.paths.contains(&path(*dir))).collect();
         if candidates.iter().all(|log_dir| *log_dir == p.log_dir()) {
             return Ok(());
         }
@@ -261,7 +306,7 @@ fn has_records(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
 }
 
 /// Reads the topic id from `partition.metadata`. Syncing the file is left to `UnclaimedDirs::finish`.
-fn read_topic_id(disk: &mut dyn Disk, dir: &str, ids: &mut Ids) -> Result<Option<TopicId>, StartError> {
+pub(super) fn read_topic_id(disk: &mut dyn Disk, dir: &str, ids: &mut Ids) -> Result<Option<TopicId>, StartError> {
     let path = format!("{dir}/partition.metadata");
     let Some(bytes) = read_file(disk, &path, ids, false).map_err(start_error)? else { return Ok(None) };
     let text = core::str::from_utf8(&bytes).unwrap_or_default();

@@ -168,6 +168,12 @@ impl Replay {
         topic.partitions().iter().filter(is_local).collect()
     }
 
+    /// Returns whether a partition has records that are only in its segments.
+    pub(super) fn needs_segments(&self, key: (TopicId, i32)) -> bool {
+        let is_flushed = |state: &PartitionCheckpoint| state.flushed_position > 0 || !state.sealed.is_empty();
+        self.checkpointed.get(&key).is_some_and(is_flushed) || self.references.contains_key(&key)
+    }
+
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
     pub(super) fn has_unclaimed_records(&self) -> bool {
         !self.records.is_empty()

@@ -172,6 +172,7 @@ impl Shard {
         }
 
         self.logs.log_dirs.usable = self.config.usable_log_dirs();
+        self.logs.set_move_rate(self.config.move_throttle);
         self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
         self.logs.set_cleaner(self.config.cleaner);
 

@@ -5,6 +5,7 @@
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 
+use corelog_base::metrics::ReplicationStats;
 use corelog_base::metrics::{
     ClusterStats, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
 };
@@ -59,7 +60,14 @@ impl Shard {
         let mut metrics = MetricsSnapshot {
             requests: self.services.requests.clone(),
             server: self.server_stats(),
-            replication: self.replicas.stats(&self.logs),
+            replication: ReplicationStats {
+                offline_log_dirs: if self.topology.is_metadata_shard() {
+                    self.config.offline_log_dirs.iter().count() as u64
+                } else {
+                    0
+                },
+                ..self.replicas.stats(&self.logs)
+            },
             logs: self.logs().stats(),
             commits: self.logs().commits().clone(),
             total: self.logs().counts().removed,

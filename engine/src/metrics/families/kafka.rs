@@ -245,7 +245,9 @@ const REPLICATION_GAUGES: [ReplicationFamily; 8] = [
         it.at_min_isr
     }),
     ("replicamanager_reassigningpartitions", "Led partitions that are being reassigned.", |it| it.reassigning),
-    ("replicamanager_offlinereplicacount", "Corrupt replicas that wait for repair.", |it| it.corrupt_replicas),
+    ("replicamanager_offlinereplicacount", "Replicas that are corrupt or need an offline log directory.", |it| {
+        it.corrupt_replicas + it.offline_replicas
+    }),
     ("replicamanager_produceridcount", "Producer ids, counted per replica.", |it| it.producer_ids),
     ("replicamanager_partitionswithlatetransactionscount", "Led partitions with a hanging transaction.", |it| {
         it.late_transactions
@@ -280,6 +282,8 @@ fn replication(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in REPLICATION_COUNTERS {
         out.counter(&format!("kafka_server_{name}"), help)?.sample(&[], shards().map(value).sum())?;
     }
+    out.gauge("kafka_log_logmanager_offlinelogdirectorycount", "Log directories that have failed or are empty.")?
+        .sample(&[], shards().map(|it| it.offline_log_dirs).sum())?;
     out.gauge("kafka_server_replicafetchermanager_failedpartitionscount", "Followers whose last append failed.")?
         .sample(&[("clientId", "Replica")], shards().map(|it| it.failed_partitions).sum())?;
     let help = "Largest lag of a follower of this node, in offsets. Kafka reports it on the follower instead.";

@@ -147,6 +147,9 @@ impl CompactionJob {
         if !pacer.config.is_enabled || cx.slots.is_stopping || !p.config.cleanup_policy.compact || p.is_truncating {
             return StepResult::Aborted;
         }
+        if p.is_moving {
+            return StepResult::Aborted;
+        }
 
         if let Some(at) = pacer.throttle.wait_until(now.monotonic) {
             pacer.wake_at(at);

@@ -8,7 +8,6 @@
 //!   transactions are exact, because replay derives the aborted transactions from them.
 
 use alloc::collections::VecDeque;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -83,6 +82,8 @@ pub struct PartitionLog {
     pub(crate) busy: bool,
     /// Whether a truncation, reset, assignment or drop is running.
     pub(crate) is_truncating: bool,
+    /// Whether the files are being copied to another log directory, which pauses compaction.
+    pub(crate) is_moving: bool,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
     pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
@@ -338,6 +339,7 @@ impl PartitionLog {
             has_partial_dir: false,
             busy: false,
             is_truncating: false,
+            is_moving: false,
             assigned_at: 0,
             replicated_end: Offset::MAX,
             is_replicated: false,
@@ -420,13 +422,7 @@ impl PartitionLog {
 
     /// Returns the directory's name while it awaits removal. It uses the topic id, since the name may be too long to extend.
     pub fn deleted_dir(&self) -> String {
-        format!(
-            "{}/{:032x}-{}{}",
-            paths::topics(self.log_dir),
-            u128::from_be_bytes(self.topic_id.0),
-            self.index,
-            paths::DELETED_SUFFIX
-        )
+        paths::special_dir(self.log_dir, self.topic_id, self.index, paths::DELETED_SUFFIX)
     }
 
     /// Returns the path of a segment's `.log` file.

@@ -41,6 +41,8 @@ pub(crate) struct PlacementState {
     pub(crate) wants_dir: bool,
     /// Whether placement is extending a segment file, which must not be cut to its length meanwhile.
     pub(crate) is_allocating: bool,
+    /// Whether no file may be opened, because a move is about to change the directory.
+    pub(crate) is_suspended: bool,
 }
 
 /// The bytes that one log has in one commit.
@@ -90,6 +92,11 @@ impl PlacedRanges {
             }
         }
         end
+    }
+
+    /// Returns the end of the last range of a segment, or 0.
+    pub(crate) fn end_of(&self, segment: Offset) -> u64 {
+        self.of(segment).last().map_or(0, |range| range.end)
     }
 
     /// Iterates over the ranges of a segment.

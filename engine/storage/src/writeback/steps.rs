@@ -127,7 +127,7 @@ pub fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
     let dir = p.dir();
     let mut steps = Vec::new();
     for segment in deleted {
-        for extension in ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"] {
+        for extension in paths::SEGMENT_EXTENSIONS {
             steps.push(Step::RemoveFile { path: paths::file(&dir, segment.base_offset, extension) });
         }
     }
@@ -226,6 +226,11 @@ fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>)
     // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
     steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
     steps.push(Step::SyncDir { path: paths::topics(p.log_dir) });
+    write_partition_metadata(p, dir, ids, steps);
+}
+
+/// Adds the steps that write the file by which recovery identifies a partition directory.
+pub(crate) fn write_partition_metadata(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
     let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
     write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }

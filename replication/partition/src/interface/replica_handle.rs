@@ -63,6 +63,11 @@ impl<'a> ReplicaHandle<'a> {
         self.log.log_dir()
     }
 
+    /// Returns whether the replica needs an offline log directory. Its log is then an empty placeholder.
+    pub fn is_in_offline_dir(self) -> bool {
+        self.replicas.is_in_offline_dir(self.log.id())
+    }
+
     /// Returns the size of the log in bytes.
     pub fn size_bytes(self) -> u64 {
         self.log.size_bytes()

@@ -20,6 +20,7 @@ tests:
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 0x40 }
       - { series: 'corelog_volume_free_bytes{job="corelog", instance="a"}', values: 16x40 }
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
+      - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 0x40 }
       - { series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="0.262144"}', values: 0+1000x40 }
@@ -60,6 +61,7 @@ tests:
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 1x40 }
       - { series: 'corelog_volume_free_bytes{job="corelog", instance="a"}', values: 14x40 }
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
+      - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 1x40 }
       - { series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="0.262144"}', values: 0+900x40 }
@@ -90,6 +92,7 @@ tests:
           - { labels: '{alertname="CorelogUnderMinIsr"}', value: 1 }
           - { labels: '{alertname="CorelogUncleanElection"}', value: 1 }
           - { labels: '{alertname="CorelogDiskFull"}', value: 1 }
+          - { labels: '{alertname="CorelogLogDirectoryOffline"}', value: 1 }
           - { labels: '{alertname="CorelogCorruptFiles"}', value: 1 }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 40m
@@ -107,6 +110,7 @@ tests:
           - { labels: '{alertname="CorelogUncleanElection"}', value: 1 }
           - { labels: '{alertname="CorelogDiskFull"}', value: 1 }
           - { labels: '{alertname="CorelogDiskSpaceLow"}', value: 1 }
+          - { labels: '{alertname="CorelogLogDirectoryOffline"}', value: 1 }
           - { labels: '{alertname="CorelogCorruptFiles"}', value: 1 }
           - { labels: '{alertname="CorelogCompactionStopped"}', value: 1 }
           - { labels: '{alertname="CorelogSlowDisk"}', value: 1 }

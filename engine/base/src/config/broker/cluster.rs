@@ -480,6 +480,13 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Bytes per second that throttled replicas may fetch.",
         |_, _| Ok(()),
     ),
+    field(
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+        Kind::Long(0, i64::MAX),
+        None,
+        "Bytes per second at which replicas move between log directories.",
+        |_, _| Ok(()),
+    ),
 ];
 
 #[cfg(test)]

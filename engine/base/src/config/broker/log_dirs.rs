@@ -12,6 +12,49 @@ use crate::limits::LOG_DIRS_MAX;
 
 pub(super) const METADATA_LOG_DIR: &str = "metadata.log.dir";
 
+/// A set of log directories, by number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogDirSet([u64; 4]);
+
+impl LogDirSet {
+    /// Adds a directory.
+    pub fn insert(&mut self, number: u8) {
+        self.0[usize::from(number / 64)] |= 1 << (number % 64);
+    }
+
+    /// Returns whether the set has a directory.
+    #[must_use]
+    pub fn contains(self, number: u8) -> bool {
+        self.0[usize::from(number / 64)] & 1 << (number % 64) != 0
+    }
+
+    /// Returns whether the set has no directory.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Iterates over the numbers in ascending order.
+    pub fn iter(self) -> impl Iterator<Item = u8> {
+        (0..=u8::MAX).filter(move |number| self.contains(*number))
+    }
+
+    /// Iterates over the numbers below `count` that the set does not have.
+    pub fn complement(self, count: u8) -> impl Iterator<Item = u8> {
+        (0..count).filter(move |number| !self.contains(*number))
+    }
+}
+
+impl FromIterator<u8> for LogDirSet {
+    fn from_iter<T: IntoIterator<Item = u8>>(numbers: T) -> Self {
+        let mut set = Self::default();
+        for number in numbers {
+            set.insert(number);
+        }
+        set
+    }
+}
+
 fn is_same(a: &str, b: &str) -> bool {
     a.trim_end_matches('/') == b.trim_end_matches('/')
 }
@@ -76,7 +119,12 @@ impl BrokerConfig {
 
     /// Returns whether `path` is one of the log directories.
     pub fn has_log_dir(&self, path: &str) -> bool {
-        self.log_dirs().any(|dir| is_same(dir, path))
+        self.log_dir_number(path).is_some()
+    }
+
+    /// Returns the number of the log directory at `path`.
+    pub fn log_dir_number(&self, path: &str) -> Option<u8> {
+        self.log_dirs().position(|dir| is_same(dir, path)).map(|number| number as u8)
     }
 
     /// Returns whether the log directory at `path` gets no new partitions.
@@ -85,11 +133,12 @@ impl BrokerConfig {
         cordoned.iter().any(|dir| dir == "*" || is_same(dir, path))
     }
 
-    /// Returns the numbers of the log directories for new partitions: those not cordoned, or else all.
+    /// Returns the numbers of the log directories for new partitions: those online and not cordoned, or else all that
+    /// are online.
     pub fn usable_log_dirs(&self) -> Vec<u8> {
-        let has_choice = !self.log_dirs().all(|path| self.is_cordoned(path));
-        let numbered = self.log_dirs().zip(0..=u8::MAX);
-        numbered.filter(|(path, _)| !has_choice || !self.is_cordoned(path)).map(|(_, number)| number).collect()
+        let online = || self.log_dirs().zip(0..=u8::MAX).filter(|(_, number)| !self.offline_log_dirs.contains(*number));
+        let has_choice = !online().all(|(path, _)| self.is_cordoned(path));
+        online().filter(|(path, _)| !has_choice || !self.is_cordoned(path)).map(|(_, number)| number).collect()
     }
 
     /// Checks a value of `cordoned.log.dirs`.

@@ -1,7 +1,8 @@
-//! AlterReplicaLogDirs handler (KIP-113). Replicas are not moved while the broker runs: with one log directory, a move to
-//! it is a no-op, and with several, every move is rejected.
+//! AlterReplicaLogDirs handler (KIP-113). Each shard starts the moves of its own replicas, and the response does not wait
+//! for them. DescribeLogDirs shows their progress.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
@@ -12,67 +13,101 @@ use corelog_wire::api::alter_replica_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::gather::Collector;
+use crate::handlers::subrequest::PerShard;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// If a partition is listed under several directories, the last one determines its result.
+/// Error codes by topic name and partition.
+pub(crate) type MoveResults = BTreeMap<String, BTreeMap<i32, ErrorCode>>;
+
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    respond(request_cx, |path, topic, index| check_path(cx, path).and_then(|()| check_replica(cx, topic, index)))
+    let local = for_each_entry(request_cx, |path, topic, index| start_move(cx, path, topic, index))?;
+    let to = request_cx.to;
+    if cx.config.log_dir_count() == 1 {
+        return Ok(respond(to, [local].into()));
+    }
+
+    let weight = request_cx.body.remaining() * 2;
+    let shards = PerShard::new(cx, request_cx.is_subrequest, local);
+    Ok(shards.respond_when_done(cx, weight, move |_, shards| respond(to, shards)))
 }
 
 pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
-    respond(request_cx, |_, _, _| Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))
+    let results = for_each_entry(request_cx, |_, _, _| Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))?;
+    Ok(respond(request_cx.to, [results].into()))
 }
 
-/// `check` gets the directory, topic and partition of each entry.
-fn respond(
+/// Calls `run` with the directory, topic and index of each partition. Of several directories, the last one counts.
+fn for_each_entry(
     request_cx: &RequestContext<'_>,
-    check: impl Fn(&str, &str, i32) -> Result<(), ErrorCode>,
-) -> Result<HandlerResult, RequestError> {
+    mut run: impl FnMut(&str, &str, i32) -> Result<(), ErrorCode>,
+) -> Result<MoveResults, RequestError> {
     let request: AlterReplicaLogDirsRequest<'_> = request_cx.decode()?;
     let topics = || request.dirs.iter().flat_map(|dir| dir.topics.iter().map(move |topic| (dir.path, topic)));
     request_cx.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
 
-    let mut found: BTreeMap<&str, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
+    let mut targets: BTreeMap<&str, BTreeMap<i32, &str>> = BTreeMap::new();
     for (path, topic) in topics() {
-        let partitions = found.entry(topic.name).or_default();
-        for index in topic.partitions {
-            partitions.insert(index, check(path, topic.name, index).err().unwrap_or(ErrorCode::NONE));
-        }
+        targets.entry(topic.name).or_default().extend(topic.partitions.iter().map(|index| (index, path)));
     }
 
-    let rows: Vec<(&str, Vec<_>)> = found
-        .into_iter()
-        .map(|(name, partitions)| {
-            let row = |(partition_index, error_code)| AlterReplicaLogDirPartitionResult { partition_index, error_code };
-            (name, partitions.into_iter().map(row).collect())
-        })
-        .collect();
-    let results: Vec<_> = rows
-        .iter()
-        .map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions: partitions.into() })
-        .collect();
-    Ok(request_cx.to.respond(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() }))
-}
-
-fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
-    match (cx.config.has_log_dir(path), cx.config.log_dir_count()) {
-        (false, _) => Err(ErrorCode::LOG_DIR_NOT_FOUND),
-        (true, 1) => Ok(()),
-        (true, _) => Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT),
+    let mut results = MoveResults::new();
+    for (topic, partitions) in targets {
+        let code = |(index, path)| (index, run(path, topic, index).err().unwrap_or(ErrorCode::NONE));
+        results.insert(topic.into(), partitions.into_iter().map(code).collect());
     }
+    Ok(results)
 }
 
-fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorCode> {
+/// Validates one entry, and starts its move if this shard has the replica.
+fn start_move(cx: &mut Context<'_>, path: &str, topic: &str, index: i32) -> Result<(), ErrorCode> {
+    let log_dir = cx.config.log_dir_number(path).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
+    if cx.config.offline_log_dirs.contains(log_dir) {
+        return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+    if cx.config.is_cordoned(path) {
+        return Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT);
+    }
+
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if !assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
         return Err(ErrorCode::REPLICA_NOT_AVAILABLE);
     }
+
+    let Some(id) = cx.partitions.find(topic.id(), index) else { return Ok(()) };
+    if cx.partitions.replica(id).is_in_offline_dir() {
+        return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+    cx.partitions.move_replica(id, log_dir);
     Ok(())
+}
+
+/// Responds with the first error that any shard has for each partition.
+fn respond(to: ReplyTo, shards: Vec<MoveResults>) -> HandlerResult {
+    let mut merged = MoveResults::new();
+    for (topic, partitions) in shards.into_iter().flatten() {
+        let codes = merged.entry(topic).or_default();
+        for (index, code) in partitions {
+            let first = codes.entry(index).or_insert(code);
+            if first.is_none() {
+                *first = code;
+            }
+        }
+    }
+
+    let row = |(&partition_index, &error_code)| AlterReplicaLogDirPartitionResult { partition_index, error_code };
+    let rows: Vec<(&str, Vec<_>)> =
+        merged.iter().map(|(name, codes)| (&**name, codes.iter().map(row).collect())).collect();
+    let results: Vec<_> = rows
+        .iter()
+        .map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions: partitions.into() })
+        .collect();
+    to.respond(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() })
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! DescribeLogDirs handler.
 //!
 //! As in Kafka, it lists the local leaders and followers. A partition's size is the sum of its segment sizes, including
-//! batches not yet written back. There are no future replicas, and the offset lag is always 0.
+//! batches not yet written back. A replica that is being moved is also listed in its target, as a future replica. Only
+//! that entry has an offset lag.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -52,7 +53,20 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
         request.topics.is_none() || requested.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
     let mut found = PartitionsByTopic::new();
-    for partition in cx.partitions.iter().filter(|partition| is_requested(partition.topic(), partition.index())) {
+    for future in cx.partitions.future_replicas() {
+        let partition = cx.partitions.replica(future.id);
+        if is_requested(partition.topic(), partition.index()) {
+            found.entry((future.log_dir, partition.topic().into())).or_default().push(DescribeLogDirsPartition {
+                partition_index: partition.index(),
+                partition_size: bytes(future.size_bytes),
+                offset_lag: future.offset_lag,
+                is_future_key: true,
+            });
+        }
+    }
+
+    let online = cx.partitions.iter().filter(|partition| !partition.is_in_offline_dir());
+    for partition in online.filter(|partition| is_requested(partition.topic(), partition.index())) {
         found.entry((partition.log_dir(), partition.topic().into())).or_default().push(DescribeLogDirsPartition {
             partition_index: partition.index(),
             partition_size: bytes(partition.size_bytes()),
@@ -78,9 +92,10 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
     }
 
     let describe = |(number, log_dir): (usize, _)| {
-        let volume = cx.partitions.volume(number, topics.len());
+        let is_offline = cx.config.offline_log_dirs.contains(number as u8);
+        let volume = cx.partitions.volume(number, topics.len()).filter(|_| !is_offline);
         DescribeLogDirsResult {
-            error_code: ErrorCode::NONE,
+            error_code: if is_offline { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NONE },
             log_dir,
             topics: (&topics[number]).into(),
             total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),

@@ -7,7 +7,6 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_topic_partitions::{
@@ -15,10 +14,11 @@ use corelog_wire::api::describe_topic_partitions::{
     DescribeTopicPartitionsResponseTopic,
 };
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::handlers::topics::metadata::{
-    NodeIds, PartitionInfo, is_internal, node_ids, online_brokers, unknown_topic_error,
+    NodeIds, OnlineReplicas, PartitionInfo, is_internal, node_ids, unknown_topic_error,
 };
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
@@ -48,7 +48,7 @@ pub(crate) fn handle(
         topics: Vec::new(),
         next: None,
     };
-    let online = online_brokers(image, request_cx.to.listener_name(cx.config));
+    let online = OnlineReplicas::new(image, request_cx.to.listener_name(cx.config));
     if request.topics.is_empty() {
         let topics = image.topics().skip_while(|topic| topic.name() < first);
         let visible =
@@ -100,10 +100,10 @@ struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn of(online: &[BrokerId], partition: &'a PartitionAssignment) -> Self {
+    fn of(online: &OnlineReplicas, topic_id: TopicId, partition: &'a PartitionAssignment) -> Self {
         let elr = node_ids(&partition.elr);
         let last_known_elr = node_ids(&partition.last_known_elr);
-        Self { info: PartitionInfo::of(online, partition), elr, last_known_elr }
+        Self { info: PartitionInfo::of(online, topic_id, partition), elr, last_known_elr }
     }
 }
 
@@ -120,7 +120,7 @@ struct Page<'a> {
 
 impl<'a> Page<'a> {
     /// Adds topics until the page is full, and sets the cursor of the next page.
-    fn fill(&mut self, online: &[BrokerId], topics: impl Iterator<Item = TopicLookup<'a>>) {
+    fn fill(&mut self, online: &OnlineReplicas, topics: impl Iterator<Item = TopicLookup<'a>>) {
         for found in topics {
             let topic_name = found.name();
             if self.remaining == 0 {
@@ -138,7 +138,7 @@ impl<'a> Page<'a> {
             let partitions = topic.partitions();
             let rest = partitions.get(begin..).unwrap_or_default();
             let rows: Vec<Row<'a>> =
-                rest.iter().take(self.remaining).map(|partition| Row::of(online, partition)).collect();
+                rest.iter().take(self.remaining).map(|partition| Row::of(online, topic.id(), partition)).collect();
             self.remaining -= rows.len();
             let next = rest.get(rows.len()).map(|partition| partition.index.0);
             self.topics.push((found, rows));

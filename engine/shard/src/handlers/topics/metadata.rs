@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::types::{METADATA_SHARD, Session};
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::{
@@ -241,9 +241,9 @@ impl MetadataQuery {
         let image = cx.metadata.image();
         let found = self.found(cx);
         let listener = self.to.listener_name(cx.config);
-        let online = online_brokers(image, listener);
-        let row = |partition| {
-            let mut row = PartitionInfo::of(&online, partition);
+        let online = OnlineReplicas::new(image, listener);
+        let row = |topic_id, partition| {
+            let mut row = PartitionInfo::of(&online, topic_id, partition);
             // Clients of version 0 expect an address for every replica.
             if self.to.version == 0 {
                 row.replicas.retain(|id| !row.offline.contains(id));
@@ -252,7 +252,7 @@ impl MetadataQuery {
             row
         };
         let rows: Vec<Vec<PartitionInfo<'_>>> =
-            found.iter().map(TopicLookup::partitions).map(|partitions| partitions.iter().map(row).collect()).collect();
+            found.iter().map(|topic| topic.partitions().iter().map(|it| row(topic.id(), it)).collect()).collect();
         let partitions: Vec<Vec<MetadataResponsePartition<'_>>> =
             rows.iter().map(|rows| rows.iter().map(|row| row.response(self.to.version)).collect()).collect();
         let topics: Vec<_> = found
@@ -347,9 +347,19 @@ pub(super) fn node_ids(brokers: &[BrokerId]) -> NodeIds {
     brokers.iter().map(|id| id.0).collect()
 }
 
-/// Returns the brokers that a client of this listener can reach, sorted.
-pub(super) fn online_brokers(image: &MetadataImage, listener: &str) -> Vec<BrokerId> {
-    image.endpoints(listener).map(|(id, _)| id).collect()
+/// The replicas that a client can use.
+pub(super) struct OnlineReplicas {
+    /// The brokers that the client can reach, sorted.
+    brokers: Vec<BrokerId>,
+    /// The replicas that need an offline log directory.
+    failed: BTreeSet<(TopicId, PartitionIndex, BrokerId)>,
+}
+
+impl OnlineReplicas {
+    /// Returns the view of a client of this listener.
+    pub(super) fn new(image: &MetadataImage, listener: &str) -> Self {
+        Self { brokers: image.endpoints(listener).map(|(id, _)| id).collect(), failed: image.offline_replicas() }
+    }
 }
 
 /// Leader and replica state of a partition. Owns the arrays that a response borrows.
@@ -357,30 +367,34 @@ pub(super) struct PartitionInfo<'a> {
     pub(super) partition: &'a PartitionAssignment,
     /// -1 if there is no leader or the client cannot reach it.
     pub(super) leader: i32,
+    has_leader: bool,
     pub(super) replicas: NodeIds,
     pub(super) in_sync: NodeIds,
     pub(super) offline: NodeIds,
 }
 
 impl<'a> PartitionInfo<'a> {
-    /// `online` is the result of [`online_brokers`].
-    pub(super) fn of(online: &[BrokerId], partition: &'a PartitionAssignment) -> Self {
-        let is_online = |id: &BrokerId| online.binary_search(id).is_ok();
+    pub(super) fn of(online: &OnlineReplicas, topic_id: TopicId, partition: &'a PartitionAssignment) -> Self {
+        // The controller does not know of failed replicas, so it may have them as leaders or in the ISR.
+        let is_intact = |id: &BrokerId| !online.failed.contains(&(topic_id, partition.index, *id));
+        let is_online = |id: &BrokerId| online.brokers.binary_search(id).is_ok() && is_intact(id);
+        let leader = partition.leader.filter(is_intact);
         Self {
             partition,
-            leader: partition.leader.filter(is_online).map_or(-1, |id| id.0),
+            leader: leader.filter(is_online).map_or(-1, |id| id.0),
+            has_leader: leader.is_some(),
             replicas: node_ids(&partition.replicas),
-            in_sync: node_ids(&partition.isr),
+            in_sync: partition.isr.iter().filter(|id| is_intact(id)).map(|id| id.0).collect(),
             offline: partition.replicas.iter().filter(|id| !is_online(id)).map(|id| id.0).collect(),
         }
     }
 
     fn response(&self, version: i16) -> MetadataResponsePartition<'_> {
         MetadataResponsePartition {
-            error_code: match self.partition.leader {
+            error_code: match self.has_leader {
                 _ if self.leader >= 0 && version == 0 && !self.offline.is_empty() => ErrorCode::REPLICA_NOT_AVAILABLE,
                 _ if self.leader >= 0 => ErrorCode::NONE,
-                Some(_) if version >= FIRST_WITH_LISTENER_ERROR => ErrorCode::LISTENER_NOT_FOUND,
+                true if version >= FIRST_WITH_LISTENER_ERROR => ErrorCode::LISTENER_NOT_FOUND,
                 _ => ErrorCode::LEADER_NOT_AVAILABLE,
             },
             partition_index: self.partition.index.0,

@@ -79,8 +79,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Requests between purges of the Produce purgatory.";
     "queued.max.requests", Int(1, I32_MAX) => Some("500"),
         "Maximum number of queued requests.";
-    "replica.alter.log.dirs.io.max.bytes.per.second", Long(0, i64::MAX) => None,
-        "Bytes per second at which replicas move between directories.";
     "replica.fetch.backoff.ms", Int(0, I32_MAX) => Some("1000"),
         "Backoff after a failed follower fetch.";
     "replica.fetch.max.bytes", Int(0, I32_MAX) => Some("1048576"),

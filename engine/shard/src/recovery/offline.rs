@@ -1,0 +1,165 @@
+//! Replicas that need an offline log directory.
+//!
+//! A directory goes offline, and comes back, by a layout change. The new layout has its shards in the online directories,
+//! and the state of every replica that can be recovered from those. The other replicas are *held*: the old layout is kept
+//! for them, and a later change recovers them from it.
+//!
+//! Invariants:
+//! - No file of a held replica is written or removed until the metadata shows that the replica was deleted or replaced, or
+//!   the operator accepts its loss.
+//! - A replica is held by at most one layout, and no later layout has state for it.
+//! - A directory that was offline during a layout has nothing valid for the replicas of that layout.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::io::Step;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_storage::ab_file::read_file;
+use corelog_storage::offline::{OfflineState, PREFIX};
+use corelog_storage::paths;
+use corelog_storage::superblock::Contents;
+use corelog_storage::writeback::steps::write_small_file;
+use corelog_wire::ids::TopicId;
+
+use super::partition_dirs::{UnclaimedDirs, read_topic_id};
+use super::{Recovery, StartError, StartErrorKind, run_chain, start_error};
+
+/// With the generation of its layout appended, the suffix of the partition directory of a held replica. That frees the
+/// name for a later replica or topic.
+const HELD_SUFFIX: &str = "-offline.";
+
+/// Returns whether the metadata still has the replica with this identity.
+pub(super) fn is_current(
+    image: &MetadataImage,
+    node: BrokerId,
+    (topic_id, index): (TopicId, i32),
+    identity: u64,
+) -> bool {
+    image.partition(topic_id, PartitionIndex(index)).is_some_and(|partition| partition.has_replica(node, identity))
+}
+
+/// Returns the usual path of a partition directory, unless the topic is deleted.
+fn partition_path(image: &MetadataImage, log_dir: u8, (topic_id, index): (TopicId, i32)) -> Option<String> {
+    Some(paths::in_log_dir(log_dir, paths::partition_dir(image.topic_by_id(topic_id)?.name(), index)))
+}
+
+impl Recovery<'_> {
+    /// Iterates over the numbers of the log directories that this start uses.
+    pub(super) fn online_log_dirs(&self) -> impl Iterator<Item = u8> + use<> {
+        self.offline_dirs.complement(self.log_dirs)
+    }
+
+    /// Reads the offline state of the current layout, if it has one.
+    pub(super) fn read_offline_state(&mut self, contents: &Contents) -> Result<(), StartError> {
+        if !contents.has_offline_state {
+            return Ok(());
+        }
+        let path = format!("{PREFIX}{}", contents.layout_generation);
+        let bytes = read_file(self.disk, &path, &mut self.ids, false).map_err(start_error)?;
+        self.offline = bytes.and_then(|bytes| OfflineState::decode(&bytes)).ok_or_else(|| StartError {
+            message: format!("{path} is missing or corrupt; restore the data directory from a backup"),
+            kind: StartErrorKind::Corrupt,
+        })?;
+        Ok(())
+    }
+
+    /// Stores the offline state of the next layout durably.
+    pub(super) fn write_offline_state(&mut self, state: &OfflineState, generation: u64) -> Result<(), StartError> {
+        let mut steps = Vec::new();
+        write_small_file(format!("{PREFIX}{generation}"), state.encode().into(), &mut self.ids, &mut steps);
+        steps.push(Step::SyncDir { path: String::new() });
+        run_chain(self.disk, steps).map(drop).map_err(start_error)
+    }
+
+    /// Removes the offline state of all layouts but the current one.
+    pub(super) fn remove_other_offline_states(&mut self, generation: u64) -> Result<(), StartError> {
+        for entry in self.disk.list("").map_err(start_error)? {
+            let other = entry.name.strip_prefix(PREFIX).and_then(|number| number.parse::<u64>().ok());
+            if other.is_some_and(|other| other != generation) {
+                self.disk.run(Step::RemoveFile { path: entry.name }).map_err(start_error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Determines the held replicas that the metadata still has.
+    pub(super) fn find_offline_replicas(&mut self, image: &MetadataImage, node: BrokerId) {
+        let held = self.offline.held.iter().flat_map(|held| &held.replicas);
+        let current = held.filter(|(key, identity)| is_current(image, node, **key, **identity));
+        self.offline_replicas = current.map(|(key, identity)| (*key, *identity)).collect();
+    }
+
+    /// Discards the partition directories that became obsolete while their log directory was offline.
+    pub(super) fn discard_stale_dirs(&mut self, image: &MetadataImage, node: BrokerId) -> Result<(), StartError> {
+        let returned: Vec<u8> = self.online_log_dirs().filter(|number| self.offline.dirs.contains(*number)).collect();
+        for log_dir in returned {
+            // For each directory of a held replica, whether it is still needed.
+            let mut held_paths = BTreeMap::new();
+            for held in self.offline.held.iter().filter(|held| !held.offline_dirs.contains(log_dir)) {
+                for (&key, &identity) in &held.replicas {
+                    let Some(path) = partition_path(image, log_dir, key) else { continue };
+                    *held_paths.entry(path).or_default() |= is_current(image, node, key, identity);
+                }
+            }
+            UnclaimedDirs::discard_stale(self, log_dir, &held_paths, image)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the directories of held replicas their usual names, for a layout change.
+    pub(super) fn reveal_held_dirs(&mut self, image: &MetadataImage, node: BrokerId) -> Result<(), StartError> {
+        for dir in self.special_dirs()? {
+            let key = (dir.topic_id, dir.index);
+            if self.is_held(&dir.suffix, key, image, node) == Some(true) {
+                let to = partition_path(image, dir.log_dir, key).expect("the replica is current");
+                self.disk.run(Step::Rename { from: dir.path(), to }).map_err(start_error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Renames the directories that held replicas have in online log directories, and removes those of replaced ones.
+    pub(super) fn hide_held_dirs(&mut self, image: &MetadataImage, node: BrokerId) -> Result<(), StartError> {
+        let mut steps = Vec::new();
+        for dir in self.special_dirs()? {
+            if self.is_held(&dir.suffix, (dir.topic_id, dir.index), image, node) != Some(false) {
+                continue;
+            }
+            if self.is_metadata_lost {
+                UnclaimedDirs::quarantine_one(self, dir.path())?;
+            } else {
+                steps.push(Step::RemoveDir { path: dir.path() });
+            }
+        }
+
+        for held in &self.offline.held {
+            let suffix = format!("{HELD_SUFFIX}{}", held.generation);
+            for (&key, _) in held.replicas.iter().filter(|(key, id)| is_current(image, node, **key, **id)) {
+                for log_dir in self.offline_dirs.complement(self.log_dirs) {
+                    let from = partition_path(image, log_dir, key).expect("the replica is current");
+                    if read_topic_id(self.disk, &from, &mut self.ids)? == Some(key.0) {
+                        steps.push(Step::Rename { from, to: paths::special_dir(log_dir, key.0, key.1, &suffix) });
+                    }
+                }
+            }
+        }
+
+        // Also covers the renames of a killed process. A later replica of the partition must not find these files.
+        if !steps.is_empty() || !self.offline.held.is_empty() {
+            steps.extend(self.online_log_dirs().map(|number| Step::SyncDir { path: paths::topics(number) }));
+        }
+        run_chain(self.disk, steps).map(drop).map_err(start_error)
+    }
+
+    /// Returns whether the directory with this suffix is needed, or `None` if it was never that of a held replica.
+    fn is_held(&self, suffix: &str, key: (TopicId, i32), image: &MetadataImage, node: BrokerId) -> Option<bool> {
+        let generation: u64 = suffix.strip_prefix(HELD_SUFFIX)?.parse().ok()?;
+        let held = self.offline.held.iter().find(|held| held.generation == generation);
+        let identity = held.and_then(|held| held.replicas.get(&key));
+        Some(identity.is_some_and(|identity| is_current(image, node, key, *identity)))
+    }
+}
