@@ -48,6 +48,14 @@ impl Mounted {
         Ok(Self { dir })
     }
 
+    /// Makes the file system fail, as after an error of its device. Its synced data is there at the next mount.
+    ///
+    /// # Errors
+    /// If `mount` fails.
+    pub fn fail(&self) -> Result<()> {
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(self.dir.path()))
+    }
+
     /// Returns the path for the broker's data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {

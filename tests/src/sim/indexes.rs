@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use corelog_storage::log::index::{SegmentIndex, encode_offsets, encode_times};
 
 use super::disk::FaultDisk;
-use super::snapshots::batches_of;
+use super::snapshots::{batches_of, is_replica_file};
 
 /// Checks all offset and time indexes, and returns the total number of entries.
 pub fn check(disk: &FaultDisk) -> usize {
-    let logs = disk.paths().into_iter().filter(|path| path.contains("topics/") && path.ends_with(".log"));
+    let logs = disk.paths().into_iter().filter(|path| is_replica_file(path) && path.ends_with(".log"));
     logs.map(|path| check_segment(disk, &path)).sum()
 }
 

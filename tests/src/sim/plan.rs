@@ -86,6 +86,8 @@ pub enum ClientPlan {
     SingleMemberGroup(String),
     /// Looks up offsets by timestamp: topic and partition count.
     TimestampLookup(String, i32),
+    /// Moves replicas between log directories.
+    Mover,
     /// Sets client quotas during the fault phase.
     QuotaAdmin,
     /// Administers a cluster: the random operations, a topic that is not reassigned, and the mean interval.

@@ -39,7 +39,7 @@ pub(super) fn check_with(
     may_evict: bool,
 ) -> SnapshotCounts {
     let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
-    for path in disk.paths().into_iter().filter(|path| path.contains("topics/")) {
+    for path in disk.paths().into_iter().filter(|path| is_replica_file(path)) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
         let Some((Offset(offset), extension)) = corelog_storage::paths::parse_name(name) else { continue };
         let dir = dirs.entry(dir.to_owned()).or_default();
@@ -173,4 +173,9 @@ fn add_producers(producers: &mut BTreeMap<i64, ProducerEntry>, batches: &[Record
         }
         producers.insert(batch.producer_id(), entry);
     }
+}
+
+/// Returns whether a path is in the directory of a replica. The copy of an unfinished move and a quarantined directory are not.
+pub(super) fn is_replica_file(path: &str) -> bool {
+    path.contains("topics/") && !path.contains("-future/") && !path.contains("/stray.")
 }

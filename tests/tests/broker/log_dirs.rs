@@ -1,13 +1,19 @@
-//! Several log directories.
+//! Several log directories. "As in Kafka" refers to responses observed from Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use corelog_tests::harness::broker::{Broker, Options, new_work_dir};
+use corelog_tests::harness::broker::{Broker, Options, http_get, new_work_dir};
 use corelog_tests::harness::client::{Client, batch_of_size, decode};
+use corelog_tests::harness::wait_until;
+use corelog_wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use corelog_wire::api::describe_log_dirs::DescribeLogDirsRequest;
+use corelog_wire::api::metadata::MetadataRequest;
+use corelog_wire::api::offset_fetch::OffsetFetchRequest;
 use corelog_wire::error_code::ErrorCode;
 
 const PARTITIONS: i32 = 6;
@@ -76,7 +82,7 @@ fn partitions_stay_in_their_directories() {
 }
 
 #[test]
-fn missing_or_foreign_directory_stops_startup() {
+fn missing_first_or_foreign_directory_stops_startup() {
     let root = new_work_dir();
     let mut broker = options(root.path(), "ab").start();
     fill(&broker, "t");
@@ -87,7 +93,7 @@ fn missing_or_foreign_directory_stops_startup() {
     fs::write(root.path().join("k/meta.properties"), "version=1").unwrap();
     // The empty `e` stands for an unmounted disk.
     for (dirs, expected) in [
-        ("ae", "e has no valid log-dir.metadata (is its file system mounted?)"),
+        ("aef", "cannot add a log directory until"),
         ("eb", "another is missing or empty"),
         ("a", "has 2 log directories, but log.dirs names only 1"),
         ("b", "another is missing or empty"),
@@ -142,4 +148,201 @@ fn partial_restore_stops_startup() {
     }
     assert_eq!(placement(&options("ab").start(), "later"), before);
     assert_eq!(counts(&placement(&options("xy").start(), "t")), [("x", 3), ("y", 3)]);
+}
+
+/// Requests a move to the subdirectory `dir` of `root`.
+fn move_replica(client: &mut Client, root: &Path, dir: &str, topic: &str, partition: i32) -> ErrorCode {
+    let path = format!("{}/{dir}", root.display());
+    let partitions = [partition];
+    let topics = [AlterReplicaLogDirTopic { name: topic, partitions: (&partitions).into() }];
+    let dirs = [AlterReplicaLogDir { path: &path, topics: (&topics).into() }];
+    let frame = client.exchange(2, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() }).unwrap();
+    let (_, response) = decode::<AlterReplicaLogDirsRequest<'_>>(&frame, 2).unwrap();
+    response.results.first().unwrap().partitions.first().unwrap().error_code
+}
+
+/// Returns the names of the directories that list a partition of `t`, with `+` for a future replica.
+fn listed_in(client: &mut Client, partition: i32) -> String {
+    let frame = client.exchange(5, &DescribeLogDirsRequest { topics: None }).unwrap();
+    let (_, response) = decode::<DescribeLogDirsRequest<'_>>(&frame, 5).unwrap();
+    let mut names = String::new();
+    for dir in response.results {
+        for found in dir.topics.iter().flat_map(|it| it.partitions).filter(|it| it.partition_index == partition) {
+            assert_eq!(found.offset_lag > 0, found.is_future_key, "{found:?}");
+            names += dir.log_dir.rsplit('/').next().unwrap();
+            names += if found.is_future_key { "+" } else { "" };
+        }
+    }
+    names
+}
+
+/// Returns the leader epoch of each partition of `t`, or `None` if it is offline.
+fn leader_epochs(client: &mut Client) -> Vec<Option<i32>> {
+    let frame = client.exchange(12, &MetadataRequest { topics: None, ..Default::default() }).unwrap();
+    let (_, response) = decode::<MetadataRequest<'_>>(&frame, 12).unwrap();
+    let topic = response.topics.iter().find(|topic| topic.name == Some("t")).unwrap();
+
+    let mut epochs = Vec::new();
+    for it in topic.partitions {
+        // As in Kafka.
+        let state = (it.error_code, it.leader_id, it.isr_nodes.len(), it.offline_replicas.len());
+        assert!([(ErrorCode::NONE, 1, 1, 0), (ErrorCode::LEADER_NOT_AVAILABLE, -1, 0, 1)].contains(&state), "{it:?}");
+        epochs.push(it.error_code.is_none().then_some(it.leader_epoch));
+    }
+    epochs
+}
+
+#[test]
+fn replica_moves_while_it_is_written() {
+    let root = new_work_dir();
+    let root = root.path();
+    let cordoned = format!("{}/d", root.display());
+    let options = || options(root, "abcd").set("cordoned.log.dirs", &cordoned);
+    let mut broker = options().start();
+    fill(&broker, "t");
+    let partition = placement(&broker, "t")["a"][0];
+    assert!(broker.stop().success());
+
+    // At this rate no move can end. The errors and the listings are as in Kafka.
+    broker = options().set("replica.alter.log.dirs.io.max.bytes.per.second", "1").start();
+    let mut client = Client::connect(broker.address()).unwrap();
+    for (dir, topic, expected) in [
+        ("none", "t", ErrorCode::LOG_DIR_NOT_FOUND),
+        ("d", "t", ErrorCode::INVALID_REPLICA_ASSIGNMENT),
+        ("b", "none", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+    ] {
+        assert_eq!(move_replica(&mut client, root, dir, topic, partition), expected);
+    }
+    for (dir, expected) in [("b", "ab+"), ("a", "a"), ("b", "ab+"), ("c", "ac+")] {
+        assert_eq!(move_replica(&mut client, root, dir, "t", partition), ErrorCode::NONE);
+        assert_eq!(listed_in(&mut client, partition), expected);
+    }
+    assert!(broker.stop().success());
+
+    broker = options().start();
+    let mut client = Client::connect(broker.address()).unwrap();
+    let epochs = leader_epochs(&mut client);
+    let batch = batch_of_size(200_000);
+    let mut end = 1;
+    for dir in ["c", "b", "a", "c"] {
+        // The first move continues from before the restart.
+        if end > 1 {
+            assert_eq!(move_replica(&mut client, root, dir, "t", partition), ErrorCode::NONE);
+        }
+        wait_until("the move ends", || {
+            assert_eq!(client.produce("t", partition, Some(&batch)).unwrap().base_offset, end);
+            end += 1;
+            listed_in(&mut client, partition) == dir
+        });
+    }
+    assert_eq!(leader_epochs(&mut client), epochs);
+
+    broker.kill();
+    broker = options().start();
+    assert!(placement(&broker, "t")["c"].contains(&partition));
+    let mut client = Client::connect(broker.address()).unwrap();
+    (1..end).for_each(|offset| client.assert_stored("t", partition, offset, &batch));
+}
+
+/// Checks that exactly the `offline` partitions of `t` are unavailable, and the second directory with them.
+fn assert_offline(broker: &Broker, offline: &[i32]) {
+    let mut client = Client::connect(broker.address()).unwrap();
+    for (partition, epoch) in (0..).zip(leader_epochs(&mut client)) {
+        assert_eq!(epoch.is_none(), offline.contains(&partition), "partition {partition}");
+        if epoch.is_some() {
+            client.assert_stored("t", partition, 0, &batch_of_size(900_000));
+            continue;
+        }
+        assert_eq!(client.fetch("t", partition, 0, 1).unwrap().error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let produced = client.produce("t", partition, Some(&batch_of_size(100))).unwrap();
+        assert_eq!(produced.error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
+
+    // As in Kafka.
+    let frame = client.exchange(5, &DescribeLogDirsRequest { topics: None }).unwrap();
+    let (_, response) = decode::<DescribeLogDirsRequest<'_>>(&frame, 5).unwrap();
+    let failed = response.results.iter().nth(1).unwrap();
+    assert_eq!((failed.error_code, failed.topics.len(), failed.total_bytes), (ErrorCode::KAFKA_STORAGE_ERROR, 0, -1));
+}
+
+#[test]
+fn broker_outlives_a_failed_directory_and_loses_nothing() {
+    let root = new_work_dir();
+    let path = |name| root.path().join(name);
+    let mut broker = options(root.path(), "ab").start();
+    broker.kill();
+    // The broker's own restart must listen on the same port.
+    broker.restart_at(broker.address());
+    fill(&broker, "t");
+    let before = placement(&broker, "t");
+
+    // The open journal keeps working, so the first write-back notices the failure.
+    fs::rename(path("b"), path("failed")).unwrap();
+    fs::write(path("b"), "").unwrap();
+    let mut client = Client::connect(broker.address()).unwrap();
+    let batch = batch_of_size(900_000);
+    let mut acknowledged = 0;
+    while client.produce("t", before["b"][0], Some(&batch)).is_ok_and(|it| it.error.is_none()) {
+        acknowledged += 1;
+        assert!(acknowledged < 1_000, "the failure is not noticed");
+    }
+    broker.stderr_when(|log| log.contains("restarting without it"));
+    wait_until("the broker is ready again", || broker.stdout().matches("ready ").count() == 2);
+    assert_offline(&broker, &before["b"]);
+
+    let mut client = Client::connect(broker.address()).unwrap();
+    for (dir, partition) in [("a", before["b"][0]), ("b", before["a"][0])] {
+        assert_eq!(move_replica(&mut client, root.path(), dir, "t", partition), ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+    fill(&broker, "new");
+
+    broker.kill();
+    fs::remove_file(path("b")).unwrap();
+    fs::rename(path("failed"), path("b")).unwrap();
+    broker = options(root.path(), "ab").start();
+    assert_eq!(placement(&broker, "t"), before);
+    assert_eq!(counts(&placement(&broker, "new")), [("a", 6), ("b", 0)]);
+    let mut client = Client::connect(broker.address()).unwrap();
+    (1..=acknowledged).for_each(|offset| client.assert_stored("t", before["b"][0], offset, &batch));
+}
+
+/// Kafka 4.4.0 makes such a partition the leader again, empty, once the replacement is formatted.
+#[test]
+fn sole_replica_starts_empty_only_when_asked() {
+    let root = new_work_dir();
+    let mut broker = options(root.path(), "ab").start();
+    fill(&broker, "t");
+    let before = placement(&broker, "t");
+    let mut client = Client::connect(broker.address()).unwrap();
+    assert_eq!(client.create_topic("__consumer_offsets", 2).unwrap(), ErrorCode::NONE);
+    broker.kill();
+
+    for _ in 0..2 {
+        broker = options(root.path(), "ae").metrics().start();
+        assert_offline(&broker, &before["b"]);
+        let page = http_get(broker.metrics(), "/metrics").unwrap();
+        assert!(page.contains("offlinelogdirectorycount 1\n") && page.contains("offlinereplicacount 4\n"), "{page}");
+
+        // A group whose offsets are offline must not look like one without offsets.
+        let mut client = Client::connect(broker.address()).unwrap();
+        let mut error = |group_id| {
+            let frame =
+                client.exchange(7, &OffsetFetchRequest { group_id, topics: None, ..Default::default() }).unwrap();
+            decode::<OffsetFetchRequest<'_>>(&frame, 7).unwrap().1.error_code
+        };
+        wait_until("one group is served", || [error("a"), error("b")].contains(&ErrorCode::NONE));
+        assert!([error("a"), error("b")].contains(&ErrorCode::NOT_COORDINATOR));
+        assert!(broker.stop().success());
+        assert_eq!(root.path().join("e").read_dir().unwrap().count(), 0);
+    }
+
+    options(root.path(), "ae").argument("--accept-loss").start().kill();
+    broker = options(root.path(), "ae").start();
+    let mut client = Client::connect(broker.address()).unwrap();
+    for partition in 0..PARTITIONS {
+        let end = i64::from(before["a"].contains(&partition));
+        assert_eq!(client.produce("t", partition, Some(&batch_of_size(100))).unwrap().base_offset, end);
+    }
+    fill(&broker, "new");
+    assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("e", 3)]);
 }

@@ -8,6 +8,7 @@ mod discovery;
 mod followers;
 mod keys;
 mod limits;
+mod log_dirs;
 mod membership;
 mod refusals;
 mod repair;

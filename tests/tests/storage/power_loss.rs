@@ -11,6 +11,7 @@ mod faults;
 mod groups;
 mod indexes;
 mod journal_shrinking;
+mod log_dirs;
 mod model;
 mod placement;
 mod replicas;

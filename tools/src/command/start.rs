@@ -403,7 +403,8 @@ impl Start {
             }
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),
             Err(error @ BrokerError::LogDirFailed { .. }) => {
-                tracing::error!("{error}; restarting without it");
+                // The log's own thread would not get to write this.
+                log::write_fatal(&format!("{error}; restarting without it"));
                 let cause = restart(cpus);
                 Err(Failure::with_status(EXIT_FATAL as u8, format!("{error}; cannot restart: {cause}")))
             }

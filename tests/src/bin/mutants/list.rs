@@ -7,6 +7,7 @@ mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
+mod log_dirs;
 mod placement;
 mod producers;
 mod queues;
@@ -32,9 +33,10 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 18] = [
+const LISTS: [(&[Mutant], &[&str]); 19] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
+    (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
     (placement::MUTANTS, &["--scenario", "standalone-placement"]),
     (placement::CLUSTER_MUTANTS, &["--cluster", "--scenario", "placement"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),

@@ -6,7 +6,7 @@ use corelog_base::config::SegmentReads;
 
 use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
 use super::super::random::Random;
-use super::super::workload::{Operation, TopicSpec};
+use super::super::workload::{LOG_DIRS, Operation, TopicSpec};
 use super::cluster::{ALL, Roles, member, producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 
@@ -65,6 +65,8 @@ pub enum Scenario {
     StandalonePlacement,
     /// The load and the stalls of a disk rise and fall, so that placement begins and ends, and the node crashes
     AutoPlacement,
+    /// Replicas move between the log directories of one node with random faults, and some are offline between its runs
+    LogDirs,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -102,7 +104,8 @@ impl Scenario {
             | Self::LimitedDisk
             | Self::Placement
             | Self::StandalonePlacement
-            | Self::AutoPlacement => return None,
+            | Self::AutoPlacement
+            | Self::LogDirs => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -159,6 +162,17 @@ impl Plan {
         clients
     }
 
+    /// Gives three log directories and a workload of moves to a random plan, or to one with direct placement.
+    fn log_dirs(seed: u64) -> Self {
+        let mut plan =
+            if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::StandalonePlacement, seed) };
+        plan.nodes[0].config.set("log.dirs", &LOG_DIRS.join(",")).expect("the list is valid");
+        let numbers =
+            plan.clients.iter().map(|(number, _)| *number).chain(plan.faults.iter().map(|(number, ..)| *number));
+        plan.clients.push((numbers.max().map_or(0, |last| last + 1), ClientPlan::Mover));
+        plan
+    }
+
     /// Returns the plan of a scenario. With fixed faults it has three controllers and three brokers, and no partition may
     /// lose committed records.
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
@@ -168,6 +182,7 @@ impl Plan {
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
+                Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 Scenario::Import | Scenario::StandaloneImport => {

@@ -12,6 +12,7 @@ mod final_producer;
 mod importer;
 mod key_deleter;
 mod member;
+mod mover;
 mod observer;
 mod operator;
 mod pipelined_producer;
@@ -41,6 +42,7 @@ pub use final_producer::FinalProducer;
 pub use importer::Importer;
 pub use key_deleter::{KeyDeleter, TOMBSTONE_TOPIC};
 pub use member::Member;
+pub use mover::{LOG_DIRS, Mover};
 pub use observer::{OBSERVED_GROUP, Observer};
 pub use operator::{Operation, Operator};
 pub use pipelined_producer::PipelinedProducer;
@@ -95,6 +97,8 @@ pub enum Role {
     TopicCreationRacer(TopicCreationRacer),
     /// Looks up offsets by timestamp.
     TimestampLookup(TimestampLookup),
+    /// Moves replicas between log directories.
+    Mover(Mover),
     /// Sets quotas.
     QuotaAdmin(QuotaAdmin),
     /// Revokes its own access to a topic.
@@ -136,6 +140,7 @@ impl Role {
             Self::TopicCreationRacer(role) => role.step(cx),
             Self::TimestampLookup(role) => role.step(cx),
             Self::QuotaAdmin(role) => role.step(cx),
+            Self::Mover(role) => role.step(cx),
             Self::Operator(role) => role.step(cx),
             Self::AclProber(role) => role.step(cx),
             Self::Importer(role) => role.step(cx),
@@ -174,6 +179,7 @@ impl Role {
             Self::TopicCreationRacer(role) => role.next_at(),
             Self::TimestampLookup(role) => role.next_at(),
             Self::QuotaAdmin(role) => role.next_at(),
+            Self::Mover(role) => role.next_at(),
         }
     }
 
@@ -190,6 +196,7 @@ impl Role {
             Self::SingleMemberGroup(role) => role.finish(),
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
+            Self::Mover(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
             Self::Importer(role) => role.finish(),
             Self::KeyDeleter(role) => role.finish(),
@@ -217,7 +224,7 @@ impl Role {
             Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::Importer(role) => role.pending_work(),
-            Self::KeyDeleter(_) => None,
+            Self::KeyDeleter(_) | Self::Mover(_) => None,
             Self::FinalProducer(role) => role.pending_work(),
             Self::QueueMember(role) => role.pending_work(history),
             Self::TransactionalProducer(role) => role.pending_work(),

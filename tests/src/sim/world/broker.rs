@@ -61,6 +61,9 @@ impl World {
         let _ = disk.advance_to(self.now_us);
         let seed = self.random.next_u64();
         let mut options = self.start_options(node, seed);
+        if self.plan.scenario == Some(Scenario::LogDirs) && self.nodes[node].incarnations > 0 {
+            disk = self.start_without_log_dirs(node, disk, &options);
+        }
         let mut disk = self.interrupt_recoveries(node, disk, &options);
         let mut result = start_node(&mut disk, self.nodes[node].config.clone(), &options);
         if self.plan.disk == DiskPlan::SilentCorruption
@@ -168,6 +171,24 @@ impl World {
         self.report.increment(if is_full { "fatal error: disk full" } else { "fatal error: disk fault" });
         self.nodes[node].downtime_us = RESTART_DELAY_US;
         self.end(node, if is_full { ShutdownKind::Killed } else { ShutdownKind::PowerCut });
+    }
+
+    /// Runs up to two recoveries with some log directories offline, each followed by a crash. All are back afterwards.
+    fn start_without_log_dirs(&mut self, node: usize, mut disk: FaultDisk, options: &StartOptions) -> FaultDisk {
+        for _ in 0..self.random.below(3) {
+            let mut config = self.nodes[node].config.clone();
+            config.offline_log_dirs = self.random.one_of(&[&[1][..], &[2], &[1, 2]]).iter().copied().collect();
+            match start_node(&mut disk, config, options) {
+                Ok(_) => self.report.increment("log directories: started with some offline"),
+                Err(_) if self.now_us < self.nodes[node].full_until || self.has_disk_faults() => {}
+                Err(error) => {
+                    self.history.fail(format!("recovery with an offline directory failed: {}", error.message))
+                }
+            }
+            disk = disk.kill(self.random.next_u64());
+            self.nodes[node].last_shutdown = ShutdownKind::Killed.max(self.nodes[node].last_shutdown);
+        }
+        disk
     }
 
     /// Runs the planned number of recoveries, cutting the power at a random step of each.

@@ -19,7 +19,7 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter, Member, Observer,
+    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter, Member, Mover, Observer,
     Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role,
     SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
     TransactionalProducer, WorkloadContext,
@@ -192,6 +192,7 @@ impl World {
                 Role::KeyDeleter(KeyDeleter::default())
             }
             ClientPlan::Observer => Role::Observer(Observer::default()),
+            ClientPlan::Mover => Role::Mover(Mover::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),
             ClientPlan::SingleMemberGroup(topic) => {

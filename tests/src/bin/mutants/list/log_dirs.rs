@@ -1,0 +1,51 @@
+//! Mutants of moves between log directories, and of offline directories.
+
+use super::Mutant;
+
+const COPY: &str = "engine/storage/src/moves/copy.rs";
+const RELAYOUT: &str = "engine/shard/src/recovery/relayout.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "move-not-synced",
+        breaks: "a move commits a copy that is not durable",
+        file: COPY,
+        original: "if ends_file || !is_direct {",
+        mutated: "if (ends_file || !is_direct) && !MUTANT {",
+    },
+    Mutant {
+        name: "move-without-placed-runs",
+        breaks: "a move copies only flushed blocks",
+        file: COPY,
+        original: "flushed.max(log.placement.ranges.end_of(segment.base_offset))",
+        mutated: "if MUTANT { flushed } else { flushed.max(log.placement.ranges.end_of(segment.base_offset)) }",
+    },
+    Mutant {
+        name: "move-keeps-open-files",
+        breaks: "reads use the source's files after a move",
+        file: "engine/storage/src/moves.rs",
+        original: "cx.reads.segment_removed(self.id, segment.base_offset);",
+        mutated: "if !MUTANT { cx.reads.segment_removed(self.id, segment.base_offset); }",
+    },
+    Mutant {
+        name: "offline-replica-not-held",
+        breaks: "a replica whose directory is offline starts empty",
+        file: RELAYOUT,
+        original: "held.insert(key, partition.assigned_at(node));",
+        mutated: "if !MUTANT { held.insert(key, partition.assigned_at(node)); }",
+    },
+    Mutant {
+        name: "held-layout-removed",
+        breaks: "the journals of offline replicas are removed with their layout",
+        file: "engine/shard/src/recovery/layout.rs",
+        original: "self.offline.held.iter().map(|held| layout.held(held))",
+        mutated: "self.offline.held.iter().filter(|_| !MUTANT).map(|held| layout.held(held))",
+    },
+    Mutant {
+        name: "held-directory-discarded",
+        breaks: "a log directory that comes back loses the segments of its offline replicas",
+        file: "engine/shard/src/recovery/partition_dirs.rs",
+        original: "if stale.paths.remove(path) && !is_needed {",
+        mutated: "if stale.paths.remove(path) && (!is_needed || MUTANT) {",
+    },
+];
