@@ -229,11 +229,11 @@ fn replica_moves_while_it_is_written() {
         if end > 1 {
             assert_eq!(move_replica(&mut client, root, dir, "t", partition), ErrorCode::NONE);
         }
-        wait_until("the move ends", || {
+        for _ in 0..20 {
             assert_eq!(client.produce("t", partition, Some(&batch)).unwrap().base_offset, end);
             end += 1;
-            listed_in(&mut client, partition) == dir
-        });
+        }
+        wait_until("the move ends", || listed_in(&mut client, partition) == dir);
     }
     assert_eq!(leader_epochs(&mut client), epochs);
 

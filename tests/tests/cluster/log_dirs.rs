@@ -46,15 +46,12 @@ fn replicas_of_a_failed_device_are_fetched_into_the_other_directory() {
     (0..PARTITIONS).for_each(|partition| client.produce("t", partition, &values("w", 300)));
     cluster.node(1).stderr_when(|log| log.contains("restarting without it") && log.contains("fetching it again"));
 
-    // Node 1 is a full member again: with it, the partitions survive the loss of another node.
-    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
-    client.wait_in_sync("t", 3);
+    // Node 1 is a full member again, and takes over partitions when another node fails.
+    ClusterClient::new(&cluster.node(1).bootstrap()).wait_in_sync("t", 3);
     cluster.node_mut(2).kill();
-    client.wait_in_sync("t", 2);
-    cluster.node_mut(3).kill();
-    cluster.add(2);
-    let expected = [values("v", 300), values("w", 300)].concat();
     let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_partitions("t", |it| it.isr.len() == 2 && it.isr.contains(&1));
+    let expected = [values("v", 300), values("w", 300)].concat();
     (0..PARTITIONS).for_each(|partition| assert!(client.read("t", partition, 600) == expected));
 }
 

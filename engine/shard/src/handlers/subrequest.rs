@@ -44,9 +44,10 @@ pub(crate) fn locate_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &
     locate(cx, topic, assignment, is_complete, |id| cx.partitions.is_online(id))
 }
 
-/// Locates this node's replica, whatever its role and progress.
+/// Locates this node's replica, whatever its role and progress, unless it needs an offline log directory.
 pub(crate) fn locate_any_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
-    locate(cx, topic, assignment, assignment.replicas.contains(&BrokerId(cx.config.node_id)), |_| true)
+    let is_assigned = assignment.replicas.contains(&BrokerId(cx.config.node_id));
+    locate(cx, topic, assignment, is_assigned, |id| !cx.partitions.replica(id).is_in_offline_dir())
 }
 
 #[inline]

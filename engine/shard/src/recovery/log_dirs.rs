@@ -53,7 +53,8 @@ impl Recovery<'_> {
                 self.write_marker(number, expected)?;
             } else if found.is_none() {
                 self.report.warn(format!("log directory {path} has no valid {MARKER} (is its file system mounted?)"));
-                if self.options.accept_loss && self.find_data(number)?.is_some() {
+                let has_data = self.recorded_incarnation(number)?.is_some() || self.find_data(number)?.is_some();
+                if self.options.accept_loss && has_data {
                     // Only the marker is lost.
                     self.write_marker(number, expected)?;
                 } else {
@@ -139,8 +140,7 @@ impl Recovery<'_> {
         let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
         let partitions = self.disk.list(&paths::topics(number)).map_err(start_error)?;
         let is_used = |name: &str| name == superblock::KAFKA_MARKER_FILE || superblock::PATHS.contains(&name);
-        let found =
-            entries.into_iter().find(|entry| is_used(&entry.name) || entry.name.starts_with(INCARNATION_PREFIX));
+        let found = entries.into_iter().find(|entry| is_used(&entry.name));
         let found = found.or_else(|| partitions.into_iter().find(|entry| paths::is_partition_dir(&entry.name)));
         Ok(found.map(|entry| entry.name))
     }

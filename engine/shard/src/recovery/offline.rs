@@ -25,7 +25,7 @@ use corelog_storage::superblock::Contents;
 use corelog_storage::writeback::steps::write_small_file;
 use corelog_wire::ids::TopicId;
 
-use super::partition_dirs::{UnclaimedDirs, read_topic_id};
+use super::partition_dirs::{UnclaimedDirs, may_belong_to};
 use super::{Recovery, StartError, StartErrorKind, run_chain, start_error};
 
 /// With the generation of its layout appended, the suffix of the partition directory of a held replica. That frees the
@@ -141,7 +141,7 @@ impl Recovery<'_> {
             for (&key, _) in held.replicas.iter().filter(|(key, id)| is_current(image, node, **key, **id)) {
                 for log_dir in self.offline_dirs.complement(self.log_dirs) {
                     let from = partition_path(image, log_dir, key).expect("the replica is current");
-                    if read_topic_id(self.disk, &from, &mut self.ids)? == Some(key.0) {
+                    if may_belong_to(self.disk, &from, key.0, &mut self.ids)? {
                         steps.push(Step::Rename { from, to: paths::special_dir(log_dir, key.0, key.1, &suffix) });
                     }
                 }

@@ -84,7 +84,7 @@ impl UnclaimedDirs {
     pub(super) fn keep(&mut self, recovery: &mut Recovery<'_>, p: &PartitionLog) -> Result<(), StartError> {
         for log_dir in recovery.online_log_dirs() {
             let path = paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
-            if read_topic_id(recovery.disk, &path, &mut recovery.ids)? == Some(p.topic_id()) {
+            if may_belong_to(recovery.disk, &path, p.topic_id(), &mut recovery.ids)? {
                 self.paths.remove(&path);
             }
         }
@@ -303,6 +303,19 @@ fn list(disk: &mut dyn Disk, dir: &str) -> Result<Vec<DirEntry>, StartError> {
 /// Returns whether the directory has a non-empty segment.
 fn has_records(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
     Ok(list(disk, dir)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
+}
+
+/// Returns whether a directory has this topic id, or has records and no readable id.
+pub(super) fn may_belong_to(
+    disk: &mut dyn Disk,
+    dir: &str,
+    topic_id: TopicId,
+    ids: &mut Ids,
+) -> Result<bool, StartError> {
+    match read_topic_id(disk, dir, ids)? {
+        Some(found) => Ok(found == topic_id),
+        None => has_records(disk, dir),
+    }
 }
 
 /// Reads the topic id from `partition.metadata`. Syncing the file is left to `UnclaimedDirs::finish`.

@@ -236,8 +236,8 @@ impl LayoutChange<'_> {
         let node = BrokerId(self.config.node_id);
         let lacks_dirs = recovery.offline_dirs.iter().any(|number| !layout.offline_dirs.contains(number));
 
-        // A new log directory gets no records before the superblock counts it, nor does one that was offline.
-        let is_usable = |number: &u8| *number < self.old.log_dirs && !self.old.offline_dirs.contains(*number);
+        // A new log directory gets no records before the superblock counts it, nor does one that `layout` did not use.
+        let is_usable = |number: &u8| *number < self.old.log_dirs && !layout.offline_dirs.contains(*number);
         let log_dirs = LogDirs { usable: recovery.online_log_dirs().filter(is_usable).collect(), ..LogDirs::default() };
 
         let mut held = BTreeMap::new();

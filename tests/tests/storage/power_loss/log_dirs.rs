@@ -20,7 +20,6 @@ use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::{Node, decode};
 use corelog_tests::sim::random::Random;
-use corelog_wire::api::Request;
 use corelog_wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
 };
@@ -29,6 +28,7 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::message::Request;
 use corelog_wire::primitives::Records;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 

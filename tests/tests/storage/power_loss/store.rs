@@ -117,6 +117,16 @@ impl Store {
         Self::with_config(config, seed, segment_bytes, false)
     }
 
+    /// Like [`Self::new`], with three log directories. Odd seeds have direct placement.
+    pub(super) fn with_log_dirs(seed: u64, segment_bytes: u64) -> Self {
+        let mut config = Self::config();
+        config.set("log.dirs", "/a,/b,/c").unwrap();
+        if seed % 2 == 1 {
+            config.placement = PlacementPolicy::Always;
+        }
+        Self::with_config(config, seed, segment_bytes, false)
+    }
+
     pub(super) fn with_config(config: BrokerConfig, seed: u64, segment_bytes: u64, is_replicated: bool) -> Self {
         let mut world = World::new(config.clone(), seed, 0);
         let local = BrokerId(world.model.config.node_id);

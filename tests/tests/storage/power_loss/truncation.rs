@@ -1,6 +1,7 @@
 //! Power loss during random scripts that append as a follower, truncate, reset, drop and re-create replicas.
 //!
-//! The scripts drive the log store directly, with write-back, reads and compaction running. A recovered log must equal
+//! The scripts drive the log store directly, with write-back, reads, compaction and, in some, moves running.
+//! A recovered log must equal
 //! its last acknowledged state or a later one, even where the metadata does not assign the replica to this node.
 //! `CORELOG_SEEDS=n` runs n scripts and checks every I/O boundary.
 
@@ -218,11 +219,15 @@ impl Script {
     }
 
     fn run(seed: u64, stride: usize, is_placing: bool) -> BTreeSet<&'static str> {
-        println!("CORELOG_SEED={seed}");
         let (store, size_max) = match is_placing {
             true => (Store::placing(seed, [64 << 10, 1 << 20][seed as usize % 2]), 14_000),
             false => (Store::new(seed, [16 << 10, 1 << 20][seed as usize % 2]), 3_000),
         };
+        Self::run_on(store, size_max, seed, stride)
+    }
+
+    fn run_on(store: Store, size_max: usize, seed: u64, stride: usize) -> BTreeSet<&'static str> {
+        println!("CORELOG_SEED={seed}");
         let ids = std::array::from_fn(|index| store.id(index));
         let states = std::array::from_fn(|_| vec![(Some(AckPoint::NOW), Model::default())]);
         let mut script =
@@ -230,6 +235,10 @@ impl Script {
         for number in 1..=500 {
             let index = script.random.below(PARTITIONS);
             script.request(index, number);
+            if script.store.config.log_dir_count() > 1 && script.random.chance(8) {
+                let log_dir = script.random.below(3) as u8;
+                script.store.logs.move_replica(script.ids[index], log_dir);
+            }
             script.store.now.monotonic = script.store.now.monotonic.saturating_add(Micros::from_millis(30));
             for _ in 0..script.random.below(30) {
                 script.step();
@@ -274,6 +283,16 @@ fn scripts_with_placement_survive_power_loss() {
     }
     let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, true)).collect();
     assert!(coverage.contains("placed run") && (count < 4 || coverage.len() == 8), "{coverage:?}");
+}
+
+#[test]
+fn scripts_with_moves_survive_power_loss() {
+    let (count, stride) =
+        env_number("CORELOG_SEEDS").map_or((by_tier(2, 4, 32), by_tier(97, 47, 7)), |count| (count, 11));
+    for seed in env_number("CORELOG_SEED").map_or(0..count, |seed| seed..seed + 1) {
+        let size_max = [3_000, 14_000][seed as usize % 2];
+        Script::run_on(Store::with_log_dirs(seed, 32 << 10), size_max, seed, stride);
+    }
 }
 
 #[test]

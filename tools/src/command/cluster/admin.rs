@@ -103,7 +103,7 @@ impl Admin {
             let action = format!("describe the log directories of broker {id}");
             let directories =
                 self.request(&action, || admin::describe_log_dirs(id), admin::decode_describe_log_dirs)?;
-            for replica in directories.into_iter().flat_map(|directory| directory.replicas) {
+            for replica in directories.into_iter().flat_map(|it| it.replicas).filter(|it| !it.is_future) {
                 let bytes = u64::try_from(replica.bytes).unwrap_or(0);
                 sizes.entry((replica.topic, replica.partition)).or_default().insert(id, bytes);
             }
