@@ -165,7 +165,7 @@ impl Moves {
         self.jobs.push_back(MoveJob {
             id: log.id,
             target,
-            paths: MovePaths::new(target, log),
+            paths: MovePaths::new(target, &log.topic, log.topic_id, log.index),
             stage: MoveStage::Preparing,
             copier: FileCopier::default(),
             file_generation: 0,

@@ -6,9 +6,6 @@ use alloc::string::String;
 use corelog_base::types::Offset;
 use corelog_wire::ids::TopicId;
 
-use crate::log::aborted;
-use crate::log::partition_log::PartitionLog;
-
 /// The parent of all partition directories.
 pub const TOPICS: &str = "topics";
 
@@ -25,7 +22,7 @@ pub const FUTURE_SUFFIX: &str = "-future";
 pub const MOVED_SUFFIX: &str = "-moved";
 
 /// The extensions of a segment's files, beginning with that of its records.
-pub const SEGMENT_EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"];
+pub const SEGMENT_EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
 /// Returns the path of a log directory. Directory 0 is the data directory, which has symbolic links to the others.
 pub fn log_dir(number: u8) -> String {
@@ -72,13 +69,13 @@ pub(crate) struct MovePaths {
 }
 
 impl MovePaths {
-    pub(crate) fn new(log_dir: u8, log: &PartitionLog) -> Self {
+    pub(crate) fn new(log_dir: u8, topic: &str, topic_id: TopicId, partition: i32) -> Self {
         Self {
-            topic_id: log.topic_id,
-            partition: log.index,
-            future: special_dir(log_dir, log.topic_id, log.index, FUTURE_SUFFIX),
-            marker: special_dir(log_dir, log.topic_id, log.index, MOVED_SUFFIX),
-            target: in_log_dir(log_dir, partition_dir(&log.topic, log.index)),
+            topic_id,
+            partition,
+            future: special_dir(log_dir, topic_id, partition, FUTURE_SUFFIX),
+            marker: special_dir(log_dir, topic_id, partition, MOVED_SUFFIX),
+            target: in_log_dir(log_dir, partition_dir(topic, partition)),
         }
     }
 

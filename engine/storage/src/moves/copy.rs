@@ -229,7 +229,8 @@ impl FileCopier {
         }
 
         // Unless the log has files, a directory of its name belongs to another topic.
-        let Some(mut data) = data.filter(|_| log.may_have_files()) else {
+        let data = if log.may_have_files() { data } else { None };
+        let Some(mut data) = data else {
             self.next_file();
             return Ok(());
         };

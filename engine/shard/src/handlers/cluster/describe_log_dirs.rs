@@ -93,7 +93,7 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
 
     let describe = |(number, log_dir): (usize, _)| {
         let is_offline = cx.config.offline_log_dirs.contains(number as u8);
-        let volume = cx.partitions.volume(number, topics.len()).filter(|_| !is_offline);
+        let volume = if is_offline { None } else { cx.partitions.volume(number, topics.len()) };
         DescribeLogDirsResult {
             error_code: if is_offline { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NONE },
             log_dir,
