@@ -3,7 +3,7 @@
 # snapshots. Compacted, transactional and internal topics are checked separately, because they have gaps or markers.
 #
 # usage: segments.sh DATA_DIR            after a clean stop
-#        segments.sh DATA_DIR sealed     while the broker runs: all segments but the last of each partition
+#        segments.sh DATA_DIR sealed     while the broker runs: the segments that write-back has finished
 set -euo pipefail
 data=$(cd "$1" && pwd)
 sealed=${2-}
@@ -21,15 +21,22 @@ dump() {
 files() { find "$data" -type f -name "$1" -path '*-[0-9]*/*' ! -path '*/__*' ! -path '*/compacted*' ! -path '*/txn-*' | sort; }
 # Compacted topics are identified by their name prefix.
 compacted() { find "$data" -type f -name "$1" -path '*/compacted*-[0-9]*/*' | sort; }
-# Drops the last file of each directory.
-but_last() { awk -F/ '{ dir = $0; sub(/\/[^\/]*$/, "", dir) } dir == last { print held } { last = dir; held = $0 }'; }
+# Keeps the segments that precede their partition's newest index. Write-back creates a segment's index after it has sealed
+# the previous segment. A later .log file proves nothing, because direct placement creates those ahead of write-back.
+only_sealed() {
+    awk '
+        { dir = $0; sub(/\/[^\/]*$/, "", dir); base = $0; sub(/\.[a-z]*$/, "", base) }
+        /\.index$/ { newest[dir] = base; next }
+        base < newest[dir]
+    ' <(files '*.index') -
+}
 # Lists the selected segments' index files with the given extension.
 indexes() { files "*.$1" | grep -Fx -f <(sed "s/log$/$1/" "$scratch/logs") || true; }
 joined() { paste -s -d, -; }
 
 files '*.log' >"$scratch/logs"
 if [ "$sealed" = sealed ]; then
-    but_last <"$scratch/logs" >"$scratch/sealed"
+    only_sealed <"$scratch/logs" >"$scratch/sealed"
     mv "$scratch/sealed" "$scratch/logs"
 fi
 indexes index >"$scratch/indexes"

@@ -84,7 +84,7 @@ fn cluster_replicates_over_mutual_tls_and_refuses_other_nodes() {
 
     let survivor = leader % 3 + 1;
     for (options, reason) in [
-        (certificates.secure(cluster.options(4), cluster.address(4), "user"), "User:CN=user is not in super.users"),
+        (certificates.secure(cluster.options(4), cluster.address(4), "user"), "User:CN=user lacks ClusterAction"),
         (cluster.options(4), "the other side does not use TLS"),
     ] {
         cluster.spawn(4, options);

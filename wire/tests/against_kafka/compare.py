@@ -25,9 +25,6 @@ DEPARTURES = {
     ("TransactionLogValue", "order"): "tagged fields are declared in tag order, which does not affect the encoding",
 }
 
-# Fields that exist from version 1 and reuse the structs of a request with version 0 only.
-SHARED_STRUCTS = "StreamsGroupDescribeResponse.groups.topology_description."
-
 COLUMNS = ["type", "versions", "nullable", "tag", "ignorable", "default"]
 
 
@@ -65,13 +62,19 @@ def versions_of(text):
     return text if text == "none" or "+" in text or "-" in text else f"{text}-{text}"
 
 
+def within_parent(versions, parent_from):
+    """A field cannot occur before its parent, so a struct that several messages share may name an earlier version."""
+    first = re.fullmatch(r"(\d+)\+", versions)
+    return f"{max(int(first[1]), parent_from)}+" if first else versions
+
+
 def kafka_fields(path, fields, common, parent_from, out):
     for field in fields:
         field.setdefault("versions", field.get("taggedVersions"))
         name = f"{path}.{snake(field['name'])}"
         kind = field["type"].replace("records", "bytes")
         field_from = int(re.match(r"\d+", field["versions"])[0])
-        out.append((name, [
+        out.append((name, parent_from, [
             kind,
             versions_of(field["versions"]),
             versions_of(field.get("nullableVersions", "none")),
@@ -104,8 +107,7 @@ def main():
     problems = []
 
     def differ(name, column, theirs, here):
-        is_shared = name.startswith(SHARED_STRUCTS) and (theirs, here) == ("1+", "0+")
-        if (name, column) not in DEPARTURES and not is_shared:
+        if (name, column) not in DEPARTURES:
             problems.append(f"{name}: {column} is {here} here and {theirs} in Kafka")
 
     for message, (key, versions, flexible) in messages:
@@ -123,12 +125,15 @@ def main():
         theirs = []
         kafka_fields(message, definition["fields"], common, int(versions.split("-")[0]), theirs)
         here = dict(ours[message][1:])
-        their_names = [name for name, _ in theirs if (name, "missing") not in DEPARTURES]
+        their_names = [name for name, _, _ in theirs if (name, "missing") not in DEPARTURES]
         arrange = sorted if (message, "order") in DEPARTURES else list
         if arrange(their_names) != arrange(name for name, _ in ours[message][1:]):
             problems.append(f"{message}: the fields or their order differ from Kafka's: {their_names}")
-        for name, columns in theirs:
+        for name, parent_from, columns in theirs:
             for column, their_value, our_value in zip(COLUMNS, columns, here.get(name, columns)):
+                if column in ("versions", "nullable"):
+                    their_value = within_parent(their_value, parent_from)
+                    our_value = within_parent(our_value, parent_from)
                 if column == "default":
                     our_value = normal_default(our_value)
                     if their_value is None:
