@@ -240,13 +240,13 @@ impl Connector {
         self.runtime.spawn(Arc::clone(&self.shared).connect(from, attempt, address));
     }
 
-    /// Continues a peer handshake that has begun on the inter-broker listener.
-    pub(crate) fn accept(&self, OpenedSocket { stream, address, session, unread }: OpenedSocket) {
+    /// Continues a peer handshake that has begun on a client listener.
+    pub(crate) fn accept(&self, listener: ListenerId, OpenedSocket { stream, address, session, unread }: OpenedSocket) {
         let shared = Arc::clone(&self.shared);
         self.runtime.spawn(async move {
             match stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
                 Ok(stream) => {
-                    shared.spawn_responder(Inbound { port: Port::InterBroker, stream, address, session, unread })
+                    shared.spawn_responder(Inbound { port: Port::Broker(listener), stream, address, session, unread })
                 }
                 Err(error) => shared.warn(format!("cannot accept a peer connection: {error}")),
             }
@@ -334,7 +334,8 @@ impl Shared {
         let unread = std::mem::take(&mut inbound.unread);
         let session = inbound.session.take();
         let is_tls = session.is_some() || link::first_byte(socket, &unread).await? == TLS_HANDSHAKE[0];
-        let (protection, may_replicate) = self.security.for_inbound(port, is_tls);
+        let (protection, may_replicate) =
+            self.security.for_inbound(port, is_tls).ok_or(HandshakeError::NotInterBroker)?;
 
         let loaded = match &protection.tls {
             Some(Tls::Listener(listener)) => Some(listener.current()),
@@ -377,7 +378,7 @@ impl Shared {
         let mut remote = handshake::authenticate(&mut link, Role::Responder, &local, &key).await?;
         let has_login = handshake::negotiate(Role::Responder, &local, &remote)? >= LOGIN_VERSION;
 
-        let is_inter_broker = port == Port::InterBroker;
+        let is_inter_broker = port != Port::Main;
         let obstacle = match remote.target {
             Some(PeerTarget::Shard(_)) if !may_replicate => Some(HandshakeError::NotForReplication),
             Some(PeerTarget::Control) if is_inter_broker && !has_login => Some(HandshakeError::NotForQuorum),

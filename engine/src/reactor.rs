@@ -595,7 +595,7 @@ impl<D: StateMachine> Reactor<D> {
                     }
                     self.connections.receive(&mut self.ring, connection, now_us);
                 }
-                ConnectionEvent::PeerHandshake(socket) => self.cluster().connector.accept(*socket),
+                ConnectionEvent::PeerHandshake(listener, socket) => self.cluster().connector.accept(listener, *socket),
                 ConnectionEvent::PeerOpened(connection, attempt, peer) => {
                     self.deliver(Event::PeerConnected { connection, attempt, peer });
                 }

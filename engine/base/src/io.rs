@@ -4,7 +4,7 @@
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -177,12 +177,14 @@ pub enum ConnectError {
 }
 
 /// The metadata with which other nodes are authenticated and authorized.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PeerAccess {
     /// The SCRAM users.
     pub credentials: Credentials,
     /// `None` until the node is ready, because it may lack a denial before that.
     pub acls: Option<Acls>,
+    /// The names of all brokers' inter-broker listeners. There are several while that setting is being changed.
+    pub inter_broker_listeners: BTreeSet<String>,
 }
 
 /// New settings for the TLS listeners.

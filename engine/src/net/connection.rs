@@ -60,7 +60,7 @@ pub(crate) enum CloseReason {
     BadLength(FrameError),
     /// The connection has ended here without a shutdown, and continues on the peer thread.
     #[error("passed to the peer thread")]
-    PeerHandshake(Box<OpenedSocket>),
+    PeerHandshake(ListenerId, Box<OpenedSocket>),
     #[error("TLS error: {0}")]
     Tls(corelog_tls::SessionError),
     #[error("timed out in the middle of a request")]
@@ -94,7 +94,7 @@ impl CloseReason {
     pub(crate) fn is_fault(&self) -> bool {
         !matches!(
             self,
-            Self::ByClient | Self::ByShard | Self::PeerHandshake(_) | Self::Failed(Errno::ECONNRESET | Errno::EPIPE)
+            Self::ByClient | Self::ByShard | Self::PeerHandshake(..) | Self::Failed(Errno::ECONNRESET | Errno::EPIPE)
         )
     }
 }
@@ -141,8 +141,8 @@ pub(crate) struct Connection {
     pub(crate) listener: Option<ListenerId>,
     /// The frame limit until SASL authentication has succeeded.
     pub(crate) unauthenticated_bytes_max: Option<usize>,
-    /// Whether the listener is also the one through which other brokers connect.
-    pub(crate) accepts_peers: bool,
+    /// The node's inter-broker listener, if it replicates through one.
+    pub(crate) inter_broker: Option<ListenerId>,
     /// The result of the last [`Connection::select_pool`].
     pool: Pool,
     socket: Socket,
@@ -195,7 +195,7 @@ impl Connection {
             client_addr,
             listener,
             unauthenticated_bytes_max: None,
-            accepts_peers: false,
+            inter_broker: None,
             pool: Pool::Clients,
             socket: Socket::new(stream, key),
             tls: None,
@@ -468,13 +468,18 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the reason to end a connection whose `input` has an invalid length prefix. On the inter-broker listener, that
+    /// Returns the reason to end a connection whose `input` has an invalid length prefix. On a broker of a cluster, that
     /// may be the start of a peer handshake. Recognizing it here costs the clients nothing.
     #[cold]
     fn handle_bad_length(&mut self, error: FrameError, input: Vec<u8>, io: &mut Io<'_>) -> CloseReason {
-        // A node with a peer listener may use TLS although this listener does not.
-        let is_handshake = input.starts_with(&PEER_MAGIC) || (self.tls.is_none() && input.starts_with(&TLS_HANDSHAKE));
-        if !self.accepts_peers || !is_handshake || self.socket.is_busy() || self.unsent() > 0 {
+        let (Some(listener), Some(inter_broker)) = (self.listener, self.inter_broker) else {
+            return CloseReason::BadLength(error);
+        };
+
+        // A node with a peer listener may use TLS although the inter-broker listener does not.
+        let is_peer_tls = listener == inter_broker && self.tls.is_none() && input.starts_with(&TLS_HANDSHAKE);
+        let is_handshake = input.starts_with(&PEER_MAGIC) || is_peer_tls;
+        if !is_handshake || self.socket.is_busy() || self.unsent() > 0 {
             return CloseReason::BadLength(error);
         }
         let stream = match self.socket.duplicate() {
@@ -486,7 +491,8 @@ impl Connection {
         self.stop_input(io);
         self.phase = Phase::Ended;
         let session = self.tls.take().map(|tls| tls.into_session());
-        CloseReason::PeerHandshake(Box::new(OpenedSocket { stream, address: self.client_addr, session, unread: input }))
+        let socket = OpenedSocket { stream, address: self.client_addr, session, unread: input };
+        CloseReason::PeerHandshake(listener, Box::new(socket))
     }
 
     /// Discards input on a closing connection.

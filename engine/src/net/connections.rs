@@ -129,7 +129,7 @@ pub(crate) enum ConnectionEvent {
     /// The connection has left the table after [`Connections::begin_move`].
     Detached(Box<Connection>),
     /// A connection to the inter-broker listener has begun a peer handshake.
-    PeerHandshake(Box<OpenedSocket>),
+    PeerHandshake(ListenerId, Box<OpenedSocket>),
     PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
     PeerFrames(ConnectionId),
     PeerClosed(ConnectionId),
@@ -189,7 +189,7 @@ pub(crate) struct Connections {
     pub(crate) per_listener: Vec<ListenerStats>,
     /// By listener: the largest frame before SASL authentication.
     unauthenticated_bytes_max: Vec<Option<usize>>,
-    /// The listener on which a connection may be from another broker.
+    /// The inter-broker listener. If there is one, a connection may be from another broker.
     pub(crate) inter_broker: Option<ListenerId>,
     shard: ShardId,
     serial: u64,
@@ -403,7 +403,7 @@ impl Connections {
         ring.attach(stream.as_raw_fd());
         let connection =
             self.slab.vacant_entry().insert(Box::new(Connection::new(id, address, listener, stream, key_of(id))));
-        connection.accepts_peers = listener.is_some() && listener == self.inter_broker;
+        connection.inter_broker = self.inter_broker;
         connection.unauthenticated_bytes_max =
             listener.and_then(|id| *self.unauthenticated_bytes_max.get(usize::from(id.0))?);
         connection
@@ -741,7 +741,7 @@ impl Connections {
         let mut io = Io { ring, admission, batches, pipes, tls_buffers: &mut self.tls_buffers, now_us };
         let partial_bytes = connection.partial_bytes();
         if let Err(end) = act(connection, &mut io)
-            && (!connection.is_ended() || matches!(end, CloseReason::PeerHandshake(_)))
+            && (!connection.is_ended() || matches!(end, CloseReason::PeerHandshake(..)))
         {
             if end.is_fault() {
                 self.counts.faulty += 1;
@@ -760,8 +760,8 @@ impl Connections {
                     self.events.push_back(closed(connection.id));
                 }
             }
-            if let CloseReason::PeerHandshake(socket) = end {
-                self.events.push_back(ConnectionEvent::PeerHandshake(socket));
+            if let CloseReason::PeerHandshake(listener, socket) = end {
+                self.events.push_back(ConnectionEvent::PeerHandshake(listener, socket));
             }
         }
         self.partial_bytes = self.partial_bytes - partial_bytes + connection.partial_bytes();

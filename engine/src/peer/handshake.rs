@@ -88,6 +88,8 @@ pub(super) enum HandshakeError {
     NotAuthorized(String),
     #[error("replication needs the inter-broker listener, or the same corelog.peer.secret on all nodes")]
     NotForReplication,
+    #[error("no broker has this listener as its inter-broker listener")]
+    NotInterBroker,
     /// An older node would send Raft messages over the connection. The other node opens one in the opposite direction.
     #[error("an inter-broker listener does not carry the quorum")]
     NotForQuorum,

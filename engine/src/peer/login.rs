@@ -142,7 +142,7 @@ impl Responder<'_> {
 
     /// Decides on an initiator whose protocol version has no login.
     pub(super) fn admit_without_login(self) -> Result<(), HandshakeError> {
-        if self.protection.login.is_some() {
+        if self.protection.requires_login {
             return Err(HandshakeError::Mechanism(String::new()));
         }
         self.decide()
@@ -156,7 +156,7 @@ impl Responder<'_> {
         message: &[u8],
         bytes_max: usize,
     ) -> Result<Vec<u8>, HandshakeError> {
-        if self.protection.login.is_none() && mechanism.is_empty() {
+        if !self.protection.requires_login && mechanism.is_empty() {
             return Ok(Vec::new());
         }
 

@@ -45,8 +45,10 @@ pub(super) enum Tls {
 #[derive(Default)]
 pub(super) struct Protection {
     pub(super) tls: Option<Tls>,
-    /// This node's login on the listener of others. If there is one, they must log in here too.
+    /// This node's login on the listener of others.
     pub(super) login: Option<SaslClient>,
+    /// Whether other nodes must log in here.
+    pub(super) requires_login: bool,
     /// The id of the listener, if this node serves it to Kafka clients.
     pub(super) listener: Option<ListenerId>,
     /// Whether the other node's principal needs ClusterAction.
@@ -58,7 +60,8 @@ pub(super) struct Protection {
 pub(super) enum Port {
     /// The peer listener or the controller listener.
     Main,
-    InterBroker,
+    /// A listener for Kafka clients.
+    Broker(ListenerId),
 }
 
 /// How a node protects its connections to and from the others.
@@ -67,6 +70,8 @@ pub struct PeerSecurity {
     peer: Option<Protection>,
     controller: Option<Protection>,
     inter_broker: Option<Protection>,
+    /// All client listeners by id, with their names. One admits nodes while another broker has it as its inter-broker listener.
+    clients: Vec<(String, Protection)>,
     authenticator: Mutex<PeerAuthenticator>,
     /// Runs the verifications that are too slow for the peer thread.
     pub(super) sasl: Sasl,
@@ -96,7 +101,8 @@ impl PeerSecurity {
             let login = config.node_login(name)?;
             let client = login.as_ref().map(|login| sasl_client(name, login)).transpose()?;
             logins.extend(login);
-            Ok(Protection { tls, login: client, listener, is_authorized: secret.is_none() })
+            let requires_login = client.is_some();
+            Ok(Protection { tls, login: client, requires_login, listener, is_authorized: secret.is_none() })
         };
 
         let internal = config.internal_listeners();
@@ -113,6 +119,7 @@ impl PeerSecurity {
         }
 
         Ok(Self {
+            clients: client_listeners(config, tls, secret.is_some()),
             secret,
             peer,
             controller,
@@ -145,10 +152,10 @@ impl PeerSecurity {
     }
 
     /// Returns the protection of an inbound connection, and whether it may carry replication. `is_tls` means that the
-    /// connection begins with a TLS handshake.
-    pub(super) fn for_inbound(&self, port: Port, is_tls: bool) -> (&Protection, bool) {
+    /// connection begins with a TLS handshake. Returns `None` if the port does not admit nodes.
+    pub(super) fn for_inbound(&self, port: Port, is_tls: bool) -> Option<(&Protection, bool)> {
         let (own, may_replicate) = match (port, &self.controller) {
-            (Port::InterBroker, _) => (self.inter_broker.as_ref(), true),
+            (Port::Broker(id), _) => (Some(self.for_client_listener(id)?), true),
             // Otherwise the controller listener would be a way around the protection of the inter-broker listener.
             (Port::Main, Some(controller)) => (Some(controller), self.is_controller_like_peer()),
             (Port::Main, None) => (self.peer.as_ref(), true),
@@ -157,9 +164,18 @@ impl PeerSecurity {
 
         // A peer listener uses TLS if either of Kafka's listeners does.
         match &self.peer {
-            Some(peer) if is_tls && own.tls.is_none() && peer.tls.is_some() => (peer, true),
-            _ => (own, may_replicate),
+            Some(peer) if is_tls && own.tls.is_none() && peer.tls.is_some() => Some((peer, true)),
+            _ => Some((own, may_replicate)),
         }
+    }
+
+    fn for_client_listener(&self, id: ListenerId) -> Option<&Protection> {
+        let own = self.inter_broker.as_ref()?;
+        if own.listener == Some(id) {
+            return Some(own);
+        }
+        let (name, protection) = self.clients.get(usize::from(id.0))?;
+        if self.authenticator().is_inter_broker_listener(name) { Some(protection) } else { None }
     }
 
     /// Returns whether the controller listener is protected as a peer listener would be.
@@ -167,6 +183,23 @@ impl PeerSecurity {
         let both = self.controller.as_ref().zip(self.peer.as_ref());
         both.is_some_and(|(controller, peer)| controller.tls.is_some() == peer.tls.is_some())
     }
+}
+
+/// Returns the name of each client listener, and its protection for inbound connections.
+fn client_listeners(config: &BrokerConfig, tls: &TlsService, has_secret: bool) -> Vec<(String, Protection)> {
+    let mut listeners = Vec::new();
+    for (id, listener) in (0..=u8::MAX).map(ListenerId).zip(config.listeners.iter()) {
+        let is_sasl = config.listeners.protocol_of(&listener.name).is_some_and(SecurityProtocol::is_sasl);
+        let protection = Protection {
+            tls: tls.find(|role| matches!(role, TlsRole::Client(it) if *it == id)).cloned().map(Tls::Listener),
+            login: None,
+            requires_login: is_sasl && !has_secret,
+            listener: Some(id),
+            is_authorized: !has_secret,
+        };
+        listeners.push((listener.name.clone(), protection));
+    }
+    listeners
 }
 
 /// Checks the settings of a listener for which this node has no key.
@@ -184,6 +217,7 @@ fn sasl_client(listener: &str, login: &NodeLogin) -> Result<SaslClient, PeerSecu
 #[cfg(test)]
 mod tests {
     use corelog_base::config::Endpoint;
+    use corelog_base::io::PeerAccess;
     use corelog_base::types::ShardId;
 
     use super::*;
@@ -192,8 +226,8 @@ mod tests {
     fn security(secret: Option<&str>) -> PeerSecurity {
         let module = "org.apache.kafka.common.security.plain.PlainLoginModule required username=a password=b user_a=b;";
         let settings = [
-            ("listeners", "B://:1,C://:2"),
-            ("listener.security.protocol.map", "B:SASL_PLAINTEXT,C:PLAINTEXT"),
+            ("listeners", "B://:1,C://:2,OTHER://:3"),
+            ("listener.security.protocol.map", "B:SASL_PLAINTEXT,C:PLAINTEXT,OTHER:SASL_PLAINTEXT"),
             ("controller.listener.names", "C"),
             ("inter.broker.listener.name", "B"),
             ("controller.quorum.voters", "1@a:2,2@b:2"),
@@ -210,17 +244,32 @@ mod tests {
     }
 
     #[test]
+    fn other_listener_admits_nodes_only_while_a_broker_uses_it() {
+        let security = security(None);
+        let other = Port::Broker(ListenerId(1));
+        assert!(security.for_inbound(other, false).is_none());
+
+        let access = PeerAccess { inter_broker_listeners: ["OTHER".to_owned()].into(), ..PeerAccess::default() };
+        security.authenticator().handle_access(access);
+        let (protection, _) = security.for_inbound(other, false).unwrap();
+        assert!(protection.requires_login && protection.is_authorized);
+
+        security.authenticator().handle_access(PeerAccess::default());
+        assert!(security.for_inbound(other, false).is_none());
+    }
+
+    #[test]
     fn open_controller_listener_carries_no_replication() {
         let endpoint = Endpoint { host: "b".to_owned(), port: 2 };
         let address =
             PeerAddress { node: None, endpoint, is_inter_broker: false, target: PeerTarget::Shard(ShardId(0)) };
 
         let open = security(None);
-        assert!(!open.for_inbound(Port::Main, false).1 && open.for_outbound(&address).is_empty());
-        assert!(open.for_inbound(Port::InterBroker, false).0.login.is_some());
+        assert!(!open.for_inbound(Port::Main, false).unwrap().1 && open.for_outbound(&address).is_empty());
+        assert!(open.for_inbound(Port::Broker(ListenerId(0)), false).unwrap().0.requires_login);
 
         // The secret protects both ports alike.
         let closed = security(Some("0123456789abcdef"));
-        assert!(closed.for_inbound(Port::Main, false).1 && closed.for_outbound(&address).len() == 1);
+        assert!(closed.for_inbound(Port::Main, false).unwrap().1 && closed.for_outbound(&address).len() == 1);
     }
 }

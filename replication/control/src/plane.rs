@@ -44,7 +44,9 @@ use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsS
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
-use corelog_metadata::{MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding};
+use corelog_metadata::{
+    INTER_BROKER_LISTENER_FACT, MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding,
+};
 use corelog_storage::repair_marker;
 use links::{Links, Route, Target};
 use member::{Member, Report};
@@ -167,7 +169,7 @@ struct Node {
     announced: Option<(BrokerId, u64)>,
     /// Whether a tick or an event may have given the controller or the connections new work.
     has_changed: bool,
-    /// Whether ACLs or credentials have changed since the last [`Action::AdmitPeers`].
+    /// Whether ACLs, credentials or inter-broker listeners have changed since the last [`Action::AdmitPeers`].
     has_access_changed: bool,
     change_log: ChangeLog,
     /// Elections that were applied while this node was the active controller.
@@ -322,8 +324,13 @@ fn control_address(cluster: &ClusterConfig, image: &MetadataImage, node: &NodeIm
         return (endpoint.clone(), false);
     }
     let inter_broker = image.inter_broker_endpoint(node.id);
-    let is_inter_broker = inter_broker.is_some_and(|it| it.host == node.peer_host && it.port == node.peer_port);
-    (Endpoint { host: node.peer_host.clone(), port: node.peer_port }, is_inter_broker)
+    if !inter_broker.is_some_and(|it| it.host == node.peer_host && it.port == node.peer_port) {
+        return (Endpoint { host: node.peer_host.clone(), port: node.peer_port }, false);
+    }
+
+    let own_listener = cluster.listeners.as_ref().and_then(|own| own.inter_broker.as_deref());
+    let endpoint = image.replication_endpoint(node.id, own_listener).expect("the broker has an inter-broker listener");
+    (Endpoint { host: endpoint.host.clone(), port: endpoint.port }, true)
 }
 
 fn shrinks_isr(records: &[MetadataRecord]) -> bool {
@@ -334,7 +341,17 @@ fn shrinks_isr(records: &[MetadataRecord]) -> bool {
 }
 
 fn affects_access(record: &MetadataRecord) -> bool {
-    matches!(record, MetadataRecord::Acl(_) | MetadataRecord::RemoveAcl(_) | MetadataRecord::Credential(_))
+    if let MetadataRecord::PerBrokerConfig { key, .. } = record {
+        return key == INTER_BROKER_LISTENER_FACT;
+    }
+    matches!(
+        record,
+        MetadataRecord::Acl(_)
+            | MetadataRecord::RemoveAcl(_)
+            | MetadataRecord::Credential(_)
+            | MetadataRecord::RegisterBroker { .. }
+            | MetadataRecord::UnregisterBroker { .. }
+    )
 }
 
 /// Returns the time of Raft's next tick, on the control plane's [`Clock`].
@@ -672,7 +689,9 @@ impl Node {
         self.has_access_changed = false;
         let image = cx.log.image();
         let acls = if self.member.is_ready() { Some(image.acls().clone()) } else { None };
-        cx.actions.push(Action::AdmitPeers(Box::new(PeerAccess { credentials: image.credentials().clone(), acls })));
+        let credentials = image.credentials().clone();
+        let access = PeerAccess { credentials, acls, inter_broker_listeners: image.inter_broker_listeners() };
+        cx.actions.push(Action::AdmitPeers(Box::new(access)));
     }
 
     /// Returns whether a controller has been heard from within the session timeout.

@@ -178,6 +178,23 @@ impl MetadataImage {
         self.brokers.get(&id)?.endpoint(self.fact(id, INTER_BROKER_LISTENER_FACT)?)
     }
 
+    /// Returns the endpoint of broker `id` for a broker whose own inter-broker listener is `listener`.
+    ///
+    /// As in Kafka, that is the listener of the same name, so the setting can change one broker at a time. A broker without
+    /// such a listener is reached at its [own](Self::inter_broker_endpoint).
+    #[must_use]
+    pub fn replication_endpoint(&self, id: BrokerId, listener: Option<&str>) -> Option<&BrokerEndpoint> {
+        let own = self.inter_broker_endpoint(id)?;
+        let same_name = listener.and_then(|name| self.brokers[&id].endpoint(name));
+        Some(same_name.unwrap_or(own))
+    }
+
+    /// Returns the names that the registered brokers have as their inter-broker listener.
+    #[must_use]
+    pub fn inter_broker_listeners(&self) -> BTreeSet<String> {
+        self.brokers.keys().filter_map(|id| self.fact(*id, INTER_BROKER_LISTENER_FACT)).map(String::from).collect()
+    }
+
     /// The brokers that have registered.
     #[must_use]
     pub fn brokers(&self) -> &BTreeMap<BrokerId, BrokerImage> {

@@ -79,7 +79,9 @@ impl LeaderShard {
     /// Returns the broker's inter-broker listener if both nodes replicate through one, and otherwise its peer address.
     pub(crate) fn address(self, image: &MetadataImage, config: &BrokerConfig) -> Option<PeerAddress> {
         let node = image.nodes().get(&self.broker)?;
-        let inter_broker = config.internal_listeners().and_then(|_| image.inter_broker_endpoint(node.id));
+        let inter_broker = config
+            .internal_listeners()
+            .and_then(|own| image.replication_endpoint(node.id, own.inter_broker.as_deref()));
         let endpoint = match inter_broker {
             Some(listener) => Endpoint { host: listener.host.clone(), port: listener.port },
             None => Endpoint { host: node.peer_host.clone(), port: node.peer_port },

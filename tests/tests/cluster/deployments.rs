@@ -40,6 +40,7 @@ const COMPOSE_ISOLATED_TLS: &str = include_str!("deployments/compose-isolated-tl
 const OPERATOR: &str = include_str!("deployments/operator.conf");
 const CHART: &str = include_str!("deployments/chart.conf");
 const PLAYBOOK: &str = include_str!("deployments/playbook.conf");
+const SECURING: &str = include_str!("deployments/securing.conf");
 const ONE_VOTER: &str = include_str!("deployments/one-voter.conf");
 
 /// The settings of one node. Variables are also listed under the keys that they stand for.
@@ -385,6 +386,35 @@ fn replica_needs_credentials_and_cluster_action() {
     let mut client = deployment.client(1);
     acls::decode_create_acls(&client.0.call(acls::create_acls(vec![acl])).unwrap()).unwrap().unwrap();
     client.wait_in_sync("t", 2);
+}
+
+/// The step of Kafka's procedure for securing a running cluster in which the brokers differ in their inter-broker listener.
+#[test]
+#[ignore = "needs root"]
+fn inter_broker_listener_changes_one_node_at_a_time() {
+    let mut deployment = Deployment::start(SECURING, "PLAINTEXT");
+    deployment.client(1).wait_for_brokers(&[1, 2, 3]);
+
+    // A combined node, a node that is only a broker, and the last one.
+    for id in [1, 3, 2] {
+        assert!(deployment.node(id).stop().success());
+        let file = format!("{}/{id}.properties", deployment.keys.path());
+        let secured = "\nsecurity.inter.broker.protocol=SASL_SSL\nsasl.mechanism.inter.broker.protocol=PLAIN";
+        std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + secured).unwrap();
+        deployment.node(id).respawn(address(id, CLIENT_PORT));
+        deployment.node(id).wait_ready();
+
+        // Each broker leads a partition that needs both of the others.
+        let topic = format!("after-{id}");
+        let mut client = deployment.client(id);
+        client.wait_for_brokers(&[1, 2, 3]);
+        client.create_topic_with_min_isr(&topic, 3, 3, 3);
+        for partition in 0..3 {
+            client.produce(&topic, partition, &values("v", 200));
+        }
+        let received = deployment.network.bytes_from_port(id, 9094);
+        assert!(received >= 200_000, "node {id} received {received} bytes from SASL_SSL listeners");
+    }
 }
 
 #[test]

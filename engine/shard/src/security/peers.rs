@@ -4,6 +4,7 @@
 //! therefore authorized, as in Kafka (KIP-801). For the same reason, the node's own SCRAM logins count as users unless the
 //! metadata has a credential for them.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -50,6 +51,7 @@ pub struct PeerAuthenticator {
     authorizer: Option<Authorizer>,
     /// `None` until the node is ready.
     acls: Option<Acls>,
+    inter_broker_listeners: BTreeSet<String>,
     entropy: Entropy,
 }
 
@@ -81,14 +83,16 @@ impl PeerAuthenticator {
             credentials: Credentials::default(),
             authorizer: Authorizer::new(&config.authorizer),
             acls: None,
+            inter_broker_listeners: BTreeSet::new(),
             entropy,
         };
-        this.handle_access(PeerAccess { credentials: Credentials::default(), acls: None });
+        this.handle_access(PeerAccess::default());
         this
     }
 
     /// Replaces the metadata.
     pub fn handle_access(&mut self, access: PeerAccess) {
+        self.inter_broker_listeners = access.inter_broker_listeners;
         self.acls = access.acls;
         if let Some(authorizer) = &mut self.authorizer {
             authorizer.invalidate();
@@ -104,6 +108,12 @@ impl PeerAuthenticator {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.acls.is_some()
+    }
+
+    /// Returns whether some registered broker has `name` as its inter-broker listener.
+    #[must_use]
+    pub fn is_inter_broker_listener(&self, name: &str) -> bool {
+        self.inter_broker_listeners.contains(name)
     }
 
     /// Returns whether the session has ClusterAction on the cluster.
