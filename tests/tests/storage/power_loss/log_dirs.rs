@@ -350,8 +350,12 @@ impl Script {
                 13 if script.random.chance(40) => script.create_topic(),
                 14..16 => script.restart(script.model.config.offline_log_dirs),
                 16..22 if has_outages => {
-                    let offline_dirs =
-                        [1, 2].into_iter().filter_map(|number| script.random.chance(40).then_some(number)).collect();
+                    let mut offline_dirs = LogDirSet::default();
+                    for number in [1, 2] {
+                        if script.random.chance(40) {
+                            offline_dirs.insert(number);
+                        }
+                    }
                     script.restart(offline_dirs);
                 }
                 _ => script.produce(index),
