@@ -46,7 +46,7 @@ pub use broker::{ControllerDefaults, InternalListeners, NodeLogin};
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,
-    describe_topic,
+    describe_topic, described_topic_keys,
 };
 pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use group::{GroupConfig, MembershipConfig, ShareOffsetReset, group_list_default, is_ignored_for_groups};

@@ -93,6 +93,8 @@ pub struct Budget {
     pub bytes: usize,
     /// A partition with fewer available bytes is left alone.
     pub min_bytes: u64,
+    /// New records are reported in ranges of at least this many, rounded up to the end of a batch.
+    pub range_records: i64,
     /// Whether `records` applies exactly, rather than rounded up to the end of a batch (KIP-1206).
     pub is_strict: bool,
     /// Nothing was acquired yet, so the next batch may exceed `bytes`.

@@ -259,7 +259,7 @@ handlers! {
     UnregisterBroker => cluster::unregister_broker [cluster Alter], routing: Routing::MetadataShard;
     UnregisterController => cluster::quorum_changes::unregister_controller [cluster Alter],
         routing: Routing::MetadataShard;
-    UpdateFeatures => cluster::update_features [cluster Alter];
+    UpdateFeatures => cluster::update_features [cluster Alter], routing: Routing::MetadataShard;
     AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard;
     AlterConfigs => configs::alter_configs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
         routing: Routing::MetadataShard;
@@ -290,7 +290,7 @@ handlers! {
     TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
     DeleteRecords => records::delete_records [Delete Topic];
     DescribeProducers => records::describe_producers [Read Topic], has_large_response: true;
-    Fetch => records::fetch [Read Topic];
+    Fetch => records::fetch [Read Topic, ClusterAction Cluster];
     InitProducerId => records::init_producer_id [Write TransactionalId, IdempotentWrite Cluster, Write Topic];
     ListOffsets => records::list_offsets [Describe Topic];
     OffsetForLeaderEpoch => records::offset_for_leader_epoch [ClusterAction Cluster, Describe Topic];

@@ -36,6 +36,9 @@ pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
 pub const INTER_BROKER_LISTENER_FACT: &str = "#inter.broker.listener.name";
 /// The id under which the [facts](MetadataImage::fact) of the active controller are stored, whichever node that is.
 pub const ACTIVE_CONTROLLER: BrokerId = BrokerId(-1);
+/// The entry of [`MetadataImage::features`] that is present while `eligible.leader.replicas.version` is 0. An entry
+/// under that name would be absent both at level 0 and in a cluster that has never changed it.
+pub const ELR_DISABLED: &str = "eligible.leader.replicas.disabled";
 
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -255,6 +258,12 @@ impl MetadataImage {
 
     pub(crate) fn configured_min_isr(&self, topic: &TopicImage) -> usize {
         parse_min_isr(&topic.configs).or_else(|| self.default_min_isr()).unwrap_or(1)
+    }
+
+    /// Returns whether replicas that leave an ISR below its minimum stay eligible as leaders (KIP-966).
+    #[must_use]
+    pub fn is_elr_enabled(&self) -> bool {
+        !self.features.contains_key(ELR_DISABLED)
     }
 
     /// The first unallocated producer id.

@@ -37,7 +37,8 @@ pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
 pub use image::{
-    ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage,
+    ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
+    MetadataImage,
 };
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment};
 pub use record::MetadataRecord;

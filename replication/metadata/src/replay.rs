@@ -16,6 +16,7 @@ use crate::credentials::CredentialsUndo;
 use crate::delta::{MetadataChange, MetadataDelta};
 use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::image::ELR_DISABLED;
 use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_quota};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
@@ -222,6 +223,9 @@ impl MetadataImage {
                 let enabled_level = if *level == 0 { None } else { Some(*level) };
                 let old = set_or_remove(&mut self.features, name.as_str(), enabled_level);
                 undo.features.entry(name.clone()).or_insert(old);
+                if name == ELR_DISABLED {
+                    self.update_partitions(undo, |partition| !partition.elr.is_empty(), |_, _| {})?;
+                }
                 Ok(())
             }
             MetadataRecord::ResourceConfig { resource, key, value } => {

@@ -169,28 +169,19 @@ const KAFKA_FEATURES: [(&str, RangeInclusive<i16>, Option<i16>); 7] = [
     ("transaction.version", 0..=2, Some(2)),
 ];
 
-/// The features that differ must be exactly those in the document's table.
 #[test]
-fn feature_differences_from_kafka_4_4_0_are_documented() {
+fn features_are_those_of_kafka_4_4_0() {
     let broker = Options::new().start();
     let request = ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
     let reply = Client::connect(broker.address()).unwrap().exchange(4, &request).unwrap();
     let (_, ours) = decode::<ApiVersionsRequest<'_>>(&reply, 4).unwrap();
 
-    let text = |levels: RangeInclusive<i16>, finalized: Option<i16>| {
-        let finalized = finalized.map_or("not finalized".into(), |level| format!("at {level}"));
-        format!("{}-{}, {finalized}", levels.start(), levels.end())
-    };
-    assert!(ours.supported_features.iter().all(|it| KAFKA_FEATURES.iter().any(|(name, ..)| *name == it.name)));
-    let differences = KAFKA_FEATURES.into_iter().filter_map(|(name, levels, finalized)| {
-        let level = ours.finalized_features.iter().find(|it| it.name == name).map(|it| it.max_version_level);
-        let supported = ours.supported_features.iter().find(|it| it.name == name);
-        let own = supported.map_or("absent".into(), |it| text(it.min_version..=it.max_version, level));
-        let kafka = text(levels, finalized);
-        (own != kafka).then(|| format!("| `{name}` | {kafka} | {own}"))
-    });
-    let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compatibility.md")).unwrap();
-    let rows = document.lines().skip_while(|line| !line.starts_with("| feature |")).skip(2);
-    let rows = rows.map_while(|row| row.strip_suffix(". |")?.rsplit_once(" | ")).map(|(levels, _reason)| levels);
-    assert_eq!(differences.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
+    let mut features = Vec::new();
+    for supported in ours.supported_features {
+        let finalized = ours.finalized_features.iter().find(|it| it.name == supported.name);
+        let levels = supported.min_version..=supported.max_version;
+        features.push((supported.name, levels, finalized.map(|it| it.max_version_level)));
+    }
+    features.sort_by_key(|(name, ..)| *name);
+    assert_eq!(features, KAFKA_FEATURES);
 }

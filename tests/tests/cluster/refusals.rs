@@ -84,7 +84,8 @@ fn clients_cannot_act_as_replicas() {
     impostor.send(12, &request).unwrap();
     let frame = impostor.receive().unwrap();
     let (_, response) = decode::<FetchRequest<'_>>(&frame, 12).unwrap();
-    assert_eq!((response.error_code, response.responses.len()), (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, 0));
+    let partition = response.responses.first().unwrap().partitions.first().unwrap();
+    assert_eq!((partition.error_code, partition.high_watermark), (ErrorCode::NOT_LEADER_OR_FOLLOWER, -1));
 
     let mut impostor = Client::connect(cluster.peer_address(leader)).unwrap();
     impostor.send(12, &request).unwrap();

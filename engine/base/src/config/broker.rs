@@ -493,8 +493,9 @@ impl BrokerConfig {
         }
 
         groups::check_defaults(&self.groups.defaults)?;
-        if self.cleaner.offset_map_bytes <= OFFSET_MAP_BYTES_MIN {
-            let message = "must be greater than 1 MiB";
+        let threads = self.effective_value("log.cleaner.threads").map_or(1, Value::number).max(1);
+        if self.cleaner.offset_map_bytes / threads.unsigned_abs() <= OFFSET_MAP_BYTES_MIN {
+            let message = "must be greater than 1 MiB for each of log.cleaner.threads";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
         }
 

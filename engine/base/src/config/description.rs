@@ -100,8 +100,15 @@ pub fn describe_topic(
             synonyms,
         }
     };
+    described_topic_keys(overrides).filter(|row| is_requested(row.name)).map(describe).collect()
+}
+
+/// Returns the keys that responses list for a topic with the given overrides: an internal key only if it is set.
+pub fn described_topic_keys(
+    overrides: &BTreeMap<String, String>,
+) -> impl Iterator<Item = &'static ConfigKey<TopicConfig>> {
     let internal = overrides.contains_key(INTERNAL_SEGMENT_BYTES.name).then_some(&INTERNAL_SEGMENT_BYTES);
-    TOPIC_KEYS.iter().chain(internal).filter(|row| is_requested(row.name)).map(describe).collect()
+    TOPIC_KEYS.iter().chain(internal)
 }
 
 /// Describes the requested keys of a group with the given overrides.
@@ -241,9 +248,7 @@ fn describe_prefixed(
     name: &str,
     levels: &[(&BTreeMap<String, Value>, i8)],
 ) -> ConfigDescription {
-    let key = ListenerKey::parse(name).expect("stored keys are known");
-    let read_only = !key.is_dynamic();
-    let ListenerKey { name, row } = key;
+    let ListenerKey { name, row } = ListenerKey::parse(name).expect("stored keys are known");
     let own = levels.iter().filter_map(|&(values, source)| {
         let value = visible_value(row.kind, Some(values.get(&name)?.to_string()));
         Some(ConfigSynonym { name: name.clone().into(), value, source })
@@ -252,7 +257,9 @@ fn describe_prefixed(
     let synonyms: Vec<_> = own.chain(broker_synonyms(broker, &[row.name], row.name)).collect();
     let ConfigSynonym { name, value, source } = synonyms[0].clone();
     let doc = documentation(row);
-    ConfigDescription { name, value, source, kind: row.kind, doc, read_only, synonyms }
+
+    // Kafka reports every key with a listener prefix as read-only, even one that can be changed.
+    ConfigDescription { name, value, source, kind: row.kind, doc, read_only: true, synonyms }
 }
 
 /// Describes the requested dynamic cluster-wide defaults.

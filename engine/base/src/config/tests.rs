@@ -401,6 +401,10 @@ fn unsupported_listeners_are_rejected() {
 fn tiny_dedupe_buffer_is_rejected() {
     assert!(rejection(&[("log.cleaner.dedupe.buffer.size", "1048576")]).contains("greater than 1 MiB"));
     configured(&[("log.cleaner.dedupe.buffer.size", "1048577")]).unwrap();
+
+    let mut config = configured(&[("log.cleaner.dedupe.buffer.size", "2097152")]).unwrap();
+    let rejected = config.set_dynamic(&overrides(&[("log.cleaner.threads", "2")]), &overrides(&[]));
+    assert_eq!(rejected.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), ["log.cleaner.threads"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::sync::Arc;
+use core::ops::Range;
 
 use corelog_base::config::ShareOffsetReset;
 use corelog_base::io::LogLevel;
@@ -261,11 +262,7 @@ impl SharePartition {
 
                     let delivery_count =
                         self.window.acquire(run.first, end, holder, cx.now.monotonic + self.settings.lock_duration);
-                    acquisition.ranges.push(AcquiredRecords {
-                        first_offset: run.first.0,
-                        last_offset: end.0 - 1,
-                        delivery_count,
-                    });
+                    add_ranges(&chunk, run.first..end, delivery_count, budget, &mut acquisition);
                     budget.records -= end - run.first;
                     shared.counts.acquired += (end - run.first) as u64;
                     if run.is_isolated {
@@ -615,6 +612,30 @@ impl SharePartition {
         self.dead_letter_call = Some(call);
         shared.calls.insert(call, self.key.clone());
     }
+}
+
+/// Adds acquired `offsets` to `acquisition`. As in Kafka, a first delivery is split by the request's `BatchSize`.
+fn add_ranges(
+    chunk: &Chunk,
+    offsets: Range<Offset>,
+    delivery_count: i16,
+    budget: &Budget,
+    acquisition: &mut Acquisition,
+) {
+    let range =
+        |first: Offset, end: Offset| AcquiredRecords { first_offset: first.0, last_offset: end.0 - 1, delivery_count };
+    let mut first = offsets.start;
+
+    let may_split = delivery_count == 1 && !budget.is_strict && budget.range_records > 0;
+    if may_split && offsets.end - first > budget.range_records {
+        for batch in chunk.batches_from(first).iter().take_while(|batch| batch.first < offsets.end) {
+            if batch.first - first >= budget.range_records && acquisition.ranges.len() < RUNS_MAX {
+                acquisition.ranges.push(range(first, batch.first));
+                first = batch.first;
+            }
+        }
+    }
+    acquisition.ranges.push(range(first, offsets.end));
 }
 
 /// Adds the batches of a run to `acquisition` while they are consecutive and fit. Batches that end at or before

@@ -42,6 +42,8 @@ struct Span {
     end: Offset,
     state: SpanState,
     deliveries: i16,
+    /// The number of offsets that were first delivered together with these. Throttled deliveries are fractions of it.
+    first_delivery_len: i64,
     /// Whether the span has changed since the last [`Window::take_changes`].
     is_dirty: bool,
 }
@@ -120,6 +122,7 @@ impl Window {
             for span in window.select(start.max(Offset(batch.first)), Offset(batch.last + 1)) {
                 span.state = state.clone();
                 span.deliveries = batch.deliveries;
+                span.first_delivery_len = batch.last + 1 - batch.first;
             }
         }
         window.normalize();
@@ -182,8 +185,8 @@ impl Window {
             };
         };
 
-        let shrunk = shrink(span.end - span.first, span.deliveries, settings.delivery_limit);
-        let end = shrunk.map_or(span.end, |len| span.first + len);
+        let shrunk = shrink(span.first_delivery_len, span.deliveries, settings.delivery_limit);
+        let end = shrunk.map_or(span.end, |len| span.end.min(span.first + len));
         Run { first: span.first, soft_end: end, end, is_isolated: shrunk.is_some() }
     }
 
@@ -193,6 +196,9 @@ impl Window {
         assert_eq!(span.state, AVAILABLE, "only available records are acquired");
 
         span.state = SpanState::Acquired { holder: Arc::clone(holder), deadline };
+        if span.deliveries == 0 {
+            span.first_delivery_len = end - first;
+        }
         span.deliveries = span.deliveries.saturating_add(1);
         let deliveries = span.deliveries;
         self.normalize();
@@ -362,7 +368,15 @@ impl Window {
     fn select(&mut self, first: Offset, end: Offset) -> &mut [Span] {
         assert!(self.start <= first && first < end, "the range is not empty or below the window");
         if end > self.end() {
-            self.spans.push(Span { first: self.end(), end, state: AVAILABLE, deliveries: 0, is_dirty: false });
+            let first = self.end();
+            self.spans.push(Span {
+                first,
+                end,
+                state: AVAILABLE,
+                deliveries: 0,
+                first_delivery_len: 0,
+                is_dirty: false,
+            });
         }
 
         let from = self.split_at(first);
@@ -392,6 +406,7 @@ impl Window {
             let is_equal = next.deliveries == span.deliveries && next.state == span.state;
             if is_equal {
                 span.end = next.end;
+                span.first_delivery_len = span.first_delivery_len.max(next.first_delivery_len);
                 span.is_dirty |= next.is_dirty;
             }
             is_equal
@@ -399,8 +414,9 @@ impl Window {
     }
 }
 
-/// Returns how many of `len` records to deliver together if they have failed repeatedly, so that one bad record does not
-/// use up the deliveries of its neighbours. As in Kafka, the number halves from half the limit on, and is 1 at the end.
+/// Returns how many records to deliver together if they have failed repeatedly, so that one bad record does not use up
+/// the deliveries of its neighbours. As in Kafka, the `len` of their first delivery halves with each one from half the
+/// limit on, and is 1 at the end.
 fn shrink(len: i64, deliveries: i16, limit: i16) -> Option<i64> {
     let half_limit = (limit - limit / 2).max(2);
     if deliveries < half_limit {
@@ -408,6 +424,7 @@ fn shrink(len: i64, deliveries: i16, limit: i16) -> Option<i64> {
     } else if deliveries >= limit - 1 {
         Some(1)
     } else {
-        Some((len / 2).max(1))
+        let halvings = i32::from(deliveries - half_limit + 1).min(63);
+        Some((len >> halvings).max(1))
     }
 }

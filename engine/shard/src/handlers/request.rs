@@ -37,8 +37,6 @@ pub(crate) enum RequestError {
     TooManyEntries { api: ApiKey, entries: usize },
     #[error("topic name exceeds {TOPIC_NAME_BYTES_MAX} bytes")]
     TopicNameTooLong,
-    #[error("followers cannot fetch on this listener")]
-    FollowerFetch,
     #[error("{0} for a produce request with acks=0")]
     ProduceWithoutAcks(ErrorCode),
 }

@@ -503,14 +503,17 @@ fn api_versions() {
         match version >= 3 {
             true => {
                 let all = [
-                    (name, 7, 30),
+                    (name, 7, 33),
+                    ("eligible.leader.replicas.version", 0, 1),
+                    ("kraft.version", 0, 1),
                     ("transaction.version", 0, 2),
                     ("group.version", 0, 1),
                     ("share.version", 0, 2),
                     ("streams.version", 0, 1),
                 ];
                 assert!(supported.eq(all.into_iter().take(if version >= 4 { all.len() } else { 1 })));
-                assert!(finalized.eq(all.map(|(name, _, level)| (name, level, level))) && epoch == 4);
+                let enabled = all.into_iter().filter(|(name, ..)| *name != "kraft.version");
+                assert!(finalized.eq(enabled.map(|(name, _, level)| (name, level, level))) && epoch > 4);
             }
             false => assert!(supported.len() == 0 && finalized.len() == 0 && epoch == -1),
         }

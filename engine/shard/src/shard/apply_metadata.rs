@@ -244,7 +244,8 @@ fn warn_if_message_bytes_capped(topic: &TopicImage, config: &TopicConfig, action
 
 /// Warns about a dynamic broker config that is accepted but ignored.
 fn warn_if_ignored(key: &str, actions: &mut Vec<Action>) {
-    if is_ignored(key) {
+    // Nodes publish their facts under keys that start with `#`.
+    if is_ignored(key) && !key.starts_with('#') {
         let message = format!("broker config {key} is unknown, or has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }

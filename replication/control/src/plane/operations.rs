@@ -263,11 +263,11 @@ fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -
 
 fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalId, OperationOutcome> {
     if id == cx.log.local().id {
-        let message = format!("node {id} is the active controller and cannot be unregistered");
+        let message = "Controller cannot unregister itself while it is active.";
         return Err(OperationOutcome::rejected(ErrorCode::INVALID_REQUEST, message));
     }
     let Some(node) = cx.log.image().nodes().get(&id).filter(|node| node.is_controller).map(retired) else {
-        let message = format!("Controller ID {id} is not currently registered");
+        let message = format!("Controller ID {id} is not currently registered.");
         return Err(OperationOutcome::rejected(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
     };
     Ok(cx.log.propose(&[MetadataRecord::RegisterNode(node)])?)

@@ -115,13 +115,9 @@ pub fn create_topics(
         let outcome = match occurrences.remove(topic.name) {
             // The first occurrence of the name has produced the result.
             None => continue,
-            Some(1) if too_many => Err(Rejection::new(
-                ErrorCode::POLICY_VIOLATION,
-                format!(
-                    "Excessively large number of partitions per request (maximum {}).",
-                    limits::PARTITIONS_PER_REQUEST_MAX
-                ),
-            )),
+            Some(1) if too_many => {
+                Err(Rejection::new(ErrorCode::POLICY_VIOLATION, "Excessively large number of partitions per request."))
+            }
             Some(1) => request.create(topic, random_id, validate_only),
             Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
         };

@@ -1,6 +1,6 @@
 //! Validation of ElectLeaders (KIP-460) and AlterPartitionReassignments (KIP-455).
 //!
-//! Error messages omit the topic name, which would inflate the response once per partition.
+//! Error messages are repeated for each partition, so they include at most the start of a topic name.
 
 use alloc::format;
 
@@ -22,7 +22,12 @@ pub fn elect_leader(
     index: i32,
     is_unclean: bool,
 ) -> Result<(TopicId, PartitionIndex), Rejection> {
-    let (topic_id, partition) = find(image, topic, index)?;
+    let unknown = |message| Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
+    let found = image.topic_by_name(topic).ok_or_else(|| unknown(format!("No such topic as {topic:.64}")))?;
+    let Some(partition) = found.partition(PartitionIndex(index)) else {
+        return Err(unknown(format!("No such partition as {topic:.64}-{index}")));
+    };
+
     let preferred = partition.replicas[0];
     if partition.leader.is_some_and(|leader| is_unclean || leader == preferred) {
         Err(Rejection::new(ErrorCode::ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."))
@@ -31,7 +36,7 @@ pub fn elect_leader(
     } else if !partition.replicas.iter().any(|id| image.is_unfenced(*id)) {
         Err(Rejection::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, "No replica of the partition is available."))
     } else {
-        Ok((topic_id, partition.index))
+        Ok((found.id(), partition.index))
     }
 }
 

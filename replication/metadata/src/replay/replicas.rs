@@ -219,7 +219,9 @@ impl MetadataImage {
         let Some(topic) = self.topics.get(&id) else { return Ok(()) };
         let Some(old) = topic.partition(index) else { return Ok(()) };
 
-        let mut transition = Transition::new(old, &self.brokers, self.configured_min_isr(topic), self.offset.0);
+        // With a minimum of 1, only the last members of an ISR stay eligible, as before KIP-966.
+        let min_isr = if self.is_elr_enabled() { self.configured_min_isr(topic) } else { 1 };
+        let mut transition = Transition::new(old, &self.brokers, min_isr, self.offset.0);
         change(topic, &mut transition)?;
         let Some(new) = transition.finish().map_err(|_| ApplyError::EpochExhausted(id, index))? else { return Ok(()) };
 

@@ -124,6 +124,8 @@ let unknown = TopicId([9; 16]);
             "Write Topic" => ""),
         case!(12, fetch::FetchRequest { topics: a![fetched("t", none), fetched("absent", none)] },
             "" => "29, 29, 29, 29, -UNKNOWN, -NOT_LEADER", "!Read Topic" => "29, 29", "Read Topic" => "29, 29, +log_start_offset: 0"),
+        case!(12, fetch::FetchRequest { replica_id: 99, topics: a![fetched("t", none)] },
+            "!ClusterAction Cluster" => "29, 29, -log_start_offset: 0", "ClusterAction Cluster" => "-log_start_offset: 0"),
         case!(17, fetch::FetchRequest { topics: a![fetched("", t), fetched("", unknown)] },
             "!Read Topic" => "29, 29, +UNKNOWN_TOPIC_ID, -log_start_offset: 0", "Read Topic" => "+log_start_offset: 0"),
         case!(9, list_offsets::ListOffsetsRequest { replica_id: -1, topics: a![listed("t"), listed("absent")] },

@@ -36,11 +36,6 @@ impl ListenerKey {
         self.row.kind.parse(text).and_then(check).map_err(|kind| ConfigError::new(&self.name, kind))
     }
 
-    /// Whether a value can be changed at run time, with an effect.
-    pub(in crate::config) fn is_dynamic(&self) -> bool {
-        super::is_reloadable(self.row.name) || super::sockets::is_listener_limit(self.row.name)
-    }
-
     /// Whether the prefix has an effect on this key.
     pub(in crate::config) fn is_honoured(&self) -> bool {
         let prefixes = ["ssl.", "sasl.", "connections.max.reauth.ms", "principal.builder.class"];

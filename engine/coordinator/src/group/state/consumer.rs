@@ -250,11 +250,11 @@ impl Protocol for Consumer {
     }
 
     fn poll(group: &mut ConsumerGroup, gx: &mut GroupContext<'_>) {
-        let changed = group.protocol.subscriptions.continue_searches(gx);
-        if !changed.is_empty() {
-            for regex in changed {
-                group.mark_dirty(RecordKey::Other(regex));
-            }
+        let (changed, affects_members) = group.protocol.subscriptions.continue_searches(gx);
+        for regex in changed {
+            group.mark_dirty(RecordKey::Other(regex));
+        }
+        if affects_members {
             group.bump_epoch();
         }
 

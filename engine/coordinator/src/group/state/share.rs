@@ -82,10 +82,6 @@ impl Protocol for Share {
     ) -> bool {
         let subscription = Arc::clone(&group.members()[id].profile.details);
         let is_resubscribed = previous.is_some_and(|previous| *previous != subscription);
-        if is_resubscribed {
-            let target = group.protocol.subscriptions.subscribed(gx, &subscription, &group.members()[id].target);
-            group.set_target(id, target);
-        }
 
         let image = gx.cx.metadata.image();
         let Share { subscriptions, state, needs_initialization } = &mut group.protocol;
@@ -94,6 +90,12 @@ impl Protocol for Share {
             .topic_names()
             .filter_map(|name| image.topic_by_name(name))
             .any(|topic| state.initialized(topic) < topic.partitions().len());
+
+        // The member gives up a dropped or deleted topic at once, without waiting for the next assignment.
+        if is_resubscribed || has_new_topics {
+            let target = group.protocol.subscriptions.subscribed(gx, &subscription, &group.members()[id].target);
+            group.set_target(id, target);
+        }
         (has_new_topics && group.handle_metadata_change()) || is_resubscribed
     }
 

@@ -1,6 +1,6 @@
 //! ApiVersions handler.
 //!
-//! Only implemented APIs and features are advertised. `metadata.version` is at Kafka 4.3's level: it does not affect
+//! Only implemented APIs and features are advertised. `metadata.version` is at Kafka 4.4's level: it does not affect
 //! clients, but tools display it as the cluster version. `transaction.version` 2 makes Java producers use KIP-890.
 //!
 //! The telemetry APIs are advertised only while a client metrics subscription exists. Otherwise librdkafka would
@@ -23,16 +23,32 @@ use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Serv
 /// Node ID sent by a client that does not expect a particular broker.
 const NO_NODE: i32 = -1;
 
-/// The features and their supported levels. The highest level is finalized.
-pub(super) const FEATURES: [(&str, RangeInclusive<i16>); 5] = [
-    ("metadata.version", 7..=30),
+/// Can be turned off and on.
+pub(super) const ELR_FEATURE: &str = "eligible.leader.replicas.version";
+/// Starts at 0, as with Kafka's static quorum. Tools can raise it, although the voters can change at either level.
+pub(super) const KRAFT_FEATURE: &str = "kraft.version";
+/// The features and their supported levels.
+pub(super) const FEATURES: [(&str, RangeInclusive<i16>); 7] = [
+    ("metadata.version", 7..=33),
+    (ELR_FEATURE, 0..=1),
+    (KRAFT_FEATURE, 0..=1),
     ("transaction.version", 0..=2),
     ("group.version", 0..=1),
     ("share.version", 0..=2),
     ("streams.version", 0..=1),
 ];
-/// Must be incremented whenever the finalized features change: clients keep those with the highest epoch.
-const FEATURES_EPOCH: i64 = 4;
+/// Added to the metadata offset to give the epoch of the finalized features. It must be incremented whenever a release
+/// changes them, because clients keep those with the highest epoch.
+const FEATURES_EPOCH: i64 = 5;
+
+/// Returns the finalized level of a feature whose supported levels end at `highest`.
+pub(super) fn finalized_level(image: &MetadataImage, feature: &str, highest: i16) -> i16 {
+    match feature {
+        ELR_FEATURE => image.is_elr_enabled().into(),
+        KRAFT_FEATURE => image.features().get(feature).copied().unwrap_or(0),
+        _ => highest,
+    }
+}
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -81,15 +97,18 @@ pub(crate) fn handle(
 
     // Before version 4, Java clients reject a minimum of 0.
     let supported: Vec<_> = supported.into_iter().filter(|feature| version >= 4 || feature.min_version > 0).collect();
-    let finalized = FEATURES.map(|(name, levels)| FinalizedFeatureKey {
-        name,
-        max_version_level: *levels.end(),
-        min_version_level: *levels.end(),
-    });
+
+    let mut finalized = Vec::new();
+    for (name, levels) in FEATURES {
+        let level = finalized_level(image, name, *levels.end());
+        if level > 0 {
+            finalized.push(FinalizedFeatureKey { name, max_version_level: level, min_version_level: level });
+        }
+    }
     Ok(request_cx.to.respond(&ApiVersionsResponse {
         api_keys: (&version_ranges(image, is_controller)).into(),
         supported_features: (&supported).into(),
-        finalized_features_epoch: FEATURES_EPOCH,
+        finalized_features_epoch: FEATURES_EPOCH + image.offset().0.cast_signed(),
         finalized_features: (&finalized).into(),
         ..Default::default()
     }))

@@ -114,7 +114,10 @@ fn check_endpoint_type(endpoint_type: i8, is_controller: bool, version: i16) -> 
 
     // Version 0 predates endpoint types and their errors.
     let code = if version == 0 { ErrorCode::INVALID_REQUEST } else { ErrorCode::MISMATCHED_ENDPOINT_TYPE };
-    Err((code, format!("request reached an endpoint of type {reached}, but wanted an endpoint of type {wanted}")))
+    Err((
+        code,
+        format!("The request was sent to an endpoint of type {reached}, but we wanted an endpoint of type {wanted}"),
+    ))
 }
 
 #[cfg(test)]

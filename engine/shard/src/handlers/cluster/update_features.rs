@@ -1,12 +1,15 @@
 //! UpdateFeatures handler (KIP-584, KIP-778, KIP-1022).
 //!
-//! Every feature is finalized at its highest level. Setting that level is a no-op; all other updates are rejected.
+//! Eligible leader replicas can be turned off and on, and `kraft.version` can be raised. Every other feature is
+//! finalized at its highest level, and setting that level is a no-op.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::{ELR_DISABLED, MetadataImage, MetadataRecord};
 use corelog_wire::api::update_features::{
     FeatureUpdateKey, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE, UPGRADE, UpdatableFeatureResult, UpdateFeaturesRequest,
     UpdateFeaturesResponse,
@@ -15,71 +18,120 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::cluster::api_versions::FEATURES;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::cluster::api_versions::{ELR_FEATURE, FEATURES, KRAFT_FEATURE, finalized_level};
+use crate::handlers::proposals::{Proposals, error_of, single_outcome};
+use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+
+/// The first peer protocol version whose nodes apply [`ELR_DISABLED`].
+const ELR_SWITCH_PEER_VERSION: u16 = 3;
 
 deny_with!(UpdateFeaturesResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: UpdateFeaturesRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.feature_updates.len())?;
 
-    let mut names = BTreeSet::new();
-    let duplicate = request.feature_updates.iter().find(|update| !names.insert(update.feature));
-    let rejected = match duplicate {
-        Some(update) => {
-            let message = format!("Duplicate feature '{}' in request", update.feature);
-            Some((ErrorCode::INVALID_REQUEST, message))
-        }
-        // One invalid update fails the whole request.
-        None => {
-            let mut rejections = request.feature_updates.iter().filter_map(|update| validation_error(&update));
-            rejections.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
-        }
+    let to = request_cx.to;
+    let features: Vec<_> = request.feature_updates.iter().map(|update| update.feature.to_string()).collect();
+    let records = match validate(cx.metadata.image(), &request, to.version) {
+        Ok(records) if !records.is_empty() && !request.validate_only => records,
+        outcome => return Ok(respond(&to, &features, &outcome.map(|_| ()))),
     };
 
+    let deadline = Some(request_cx.write_deadline(request.timeout_ms));
+    let proposal = match request_cx.attempt.permit {
+        WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
+        WritePermit::Granted => cx.metadata.propose(&records).map_err(Rejection::from),
+        WritePermit::TimedOut => Err(permit_timed_out()),
+    };
+    Ok(match proposal {
+        Ok(id) => Proposals::single(id)
+            .with_timeout(deadline, "request timed out; the feature may still be updated")
+            .respond_when_done(cx, 0, move |_, failures| respond(&to, &features, &single_outcome(failures))),
+        Err(rejection) => respond(&to, &features, &Err(rejection)),
+    })
+}
+
+fn respond(to: &ReplyTo, features: &[String], outcome: &Result<(), Rejection>) -> HandlerResult {
     // Per-feature results (versions 0 and 1) are sent only on success.
     let mut results = Vec::new();
-    if rejected.is_none() {
-        for update in request.feature_updates {
-            results.push(UpdatableFeatureResult { feature: update.feature, ..Default::default() });
-        }
+    if outcome.is_ok() {
+        results.extend(features.iter().map(|feature| UpdatableFeatureResult { feature, ..Default::default() }));
     }
 
-    Ok(request_cx.to.respond(&UpdateFeaturesResponse {
-        error_code: rejected.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
-        error_message: rejected.as_ref().map(|(_, message)| message.as_str()),
-        results: (&results).into(),
-        ..Default::default()
-    }))
+    let (error_code, error_message) = error_of(outcome);
+    to.respond(&UpdateFeaturesResponse { error_code, error_message, results: (&results).into(), ..Default::default() })
+}
+
+/// Returns a record for each level that the request changes. One invalid update fails the whole request.
+fn validate(
+    image: &MetadataImage,
+    request: &UpdateFeaturesRequest<'_>,
+    version: i16,
+) -> Result<Vec<MetadataRecord>, Rejection> {
+    let mut names = BTreeSet::new();
+    if let Some(update) = request.feature_updates.iter().find(|update| !names.insert(update.feature)) {
+        let message = format!("Duplicate feature '{}' in request", update.feature);
+        return Err(Rejection { code: ErrorCode::INVALID_REQUEST, message });
+    }
+
+    let mut records = Vec::new();
+    for mut update in request.feature_updates {
+        if version == 0 && update.allow_downgrade {
+            update.upgrade_type = SAFE_DOWNGRADE;
+        }
+        if let Some(reason) = validation_error(image, &update) {
+            let message =
+                format!("The update failed for all features since the following feature had an error: {reason}");
+            return Err(Rejection { code: ErrorCode::INVALID_UPDATE_VERSION, message });
+        }
+
+        let level = update.max_version_level;
+        let (name, stored) = match update.feature {
+            KRAFT_FEATURE => (KRAFT_FEATURE, level),
+            ELR_FEATURE => (ELR_DISABLED, (level == 0).into()),
+            _ => continue,
+        };
+        if image.features().get(name).copied().unwrap_or(0) != stored {
+            records.push(MetadataRecord::FeatureLevel { name: name.into(), level: stored });
+        }
+    }
+    Ok(records)
 }
 
 /// Returns the error message if the update is invalid.
-fn validation_error(update: &FeatureUpdateKey<'_>) -> Option<String> {
+fn validation_error(image: &MetadataImage, update: &FeatureUpdateKey<'_>) -> Option<String> {
     let FeatureUpdateKey { feature, max_version_level: level, upgrade_type, .. } = *update;
     let levels = FEATURES.into_iter().find(|(name, _)| *name == feature).map(|(_, levels)| levels.into_inner());
     let (lowest, highest) = levels.unwrap_or_default();
+    let current = finalized_level(image, feature, highest);
+
     let reason = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
         format!("The controller does not support the given upgrade type {upgrade_type}")
     } else if level < 0 {
-        "The version cannot be less than 0".into()
+        "A feature version cannot be less than 0.".into()
     } else if levels.is_none() {
-        "The controller does not support this feature".into()
+        "The controller does not support this feature.".into()
     } else if !(lowest..=highest).contains(&level) {
         format!("The controller only supports versions {lowest}-{highest}")
-    } else if level == highest {
+    } else if level == current || (level > current && upgrade_type == UPGRADE) {
         return None;
+    } else if level > current {
+        "Can't downgrade to a newer version.".into()
     } else if upgrade_type == UPGRADE {
-        format!("Can't downgrade from {highest} unless the upgrade type is safe or unsafe downgrade")
+        "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade."
+            .into()
+    } else if feature != ELR_FEATURE {
+        format!("Unsupported {feature} downgrade from {current} to {level}: it might delete metadata information")
+    } else if let Some(old) = image.nodes().values().find(|node| node.peer_version < ELR_SWITCH_PEER_VERSION) {
+        format!("Node {} must be upgraded first", old.id)
     } else {
-        format!(
-            "Unsupported {feature} downgrade from {highest} to {level}: it might delete metadata \
-         information"
-        )
+        return None;
     };
     Some(format!("Invalid update version {level} for feature {feature}. {reason}"))
 }
@@ -99,12 +151,12 @@ mod tests {
     fn all_versions_accept_only_current_level() {
         let mut host = TestBroker::new();
         let id = host.open(1);
-        let same = update("metadata.version", 30, UPGRADE);
+        let same = update("metadata.version", 33, UPGRADE);
         let cases = [
             (&[][..], ErrorCode::NONE),
             (&[same, update("transaction.version", 2, UPGRADE)], ErrorCode::NONE),
             (&[update("transaction.version", 1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
-            (&[update("metadata.version", 31, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[update("metadata.version", 34, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("metadata.version", 29, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("metadata.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("group.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
@@ -129,15 +181,15 @@ mod tests {
 
     #[test]
     fn error_messages_state_reason() {
-        let reason = |feature, level, kind| validation_error(&update(feature, level, kind));
+        let reason = |feature, level, kind| validation_error(&MetadataImage::default(), &update(feature, level, kind));
         for kind in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
-            assert_eq!(reason("metadata.version", 30, kind), None);
-            assert!(reason("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-30"));
-            assert!(reason("unknown.version", 1, kind).unwrap().ends_with("does not support this feature"));
+            assert_eq!(reason("metadata.version", 33, kind), None);
+            assert!(reason("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-33"));
+            assert!(reason("unknown.version", 1, kind).unwrap().ends_with("does not support this feature."));
         }
         assert!(reason("metadata.version", 29, UPGRADE).unwrap().contains("Can't downgrade"));
         assert!(reason("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
         assert!(reason("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
-        assert!(reason("metadata.version", 30, 9).unwrap().contains("type 9"));
+        assert!(reason("metadata.version", 33, 9).unwrap().contains("type 9"));
     }
 }

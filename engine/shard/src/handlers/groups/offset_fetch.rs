@@ -207,6 +207,13 @@ impl Lookup {
                 (Ok(offsets), Some(topics)) => {
                     result.topics =
                         topics.map(|topic| topic.look_up(cx, request_cx, by_id, offsets, remaining)).collect();
+
+                    // As in Kafka, unknown and denied topics come last.
+                    result.topics.sort_by_key(|topic| {
+                        topic.partitions.first().is_some_and(|it| {
+                            matches!(it.error, ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+                        })
+                    });
                 }
                 (Ok(None), None) => {}
                 (Ok(Some(offsets)), None) if offsets.memory() > *remaining => {

@@ -80,8 +80,7 @@ pub(crate) fn handle(
         client_id: request_cx.client_id.unwrap_or_default(),
         client_host: &client_host,
         owned: request.active_tasks.map(|_| tasks::from_wire(owned)),
-        // After a lost response, clients repeat their tasks but no other field.
-        is_full: request.active_tasks.is_some(),
+        is_full: request.member_epoch == JOIN_EPOCH,
     };
     let topics = sorted(subtopologies.iter().flat_map(topics_of));
     let adds_state =
@@ -150,18 +149,22 @@ fn validate(request: &StreamsGroupHeartbeatRequest<'_>, topics: &[&str]) -> Resu
     let owned = [request.active_tasks, request.standby_tasks, request.warmup_tasks];
     if request.member_epoch == JOIN_EPOCH {
         require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
-        let is_empty = owned.iter().all(|tasks| tasks.is_some_and(|it| it.is_empty()));
-        require(is_empty, "ActiveTasks, StandbyTasks and WarmupTasks must be empty when (re-)joining.")?;
+        let [no_active, no_standby, no_warmup] = owned.map(|tasks| tasks.is_some_and(|it| it.is_empty()));
+        require(no_active, "ActiveTasks must be empty when (re-)joining.")?;
+        require(no_standby, "StandbyTasks must be empty when (re-)joining.")?;
+        require(no_warmup, "WarmupTasks must be empty when (re-)joining.")?;
+        require(request.topology.is_some(), "Topology must be non-null when (re-)joining.")?;
     }
 
     let is_complete = owned.iter().all(|tasks| tasks.is_some() == owned[0].is_some());
-    require(is_complete, "ActiveTasks, StandbyTasks and WarmupTasks must be set together.")?;
+    require(is_complete, "If one task-type is non-null, all must be non-null.")?;
     let is_join = request.member_epoch == JOIN_EPOCH;
-    require(request.topology.is_some() == is_join, "Topology must be set when (re-)joining, and only then.")?;
+    require(is_join || request.topology.is_none(), "Topology can only be provided when (re-)joining.")?;
     require(request.user_endpoint.is_none_or(|it| it.host.len() <= HOST_BYTES_MAX), "UserEndpoint is too long.")?;
     match topics.iter().find(|name| is_internal(name)) {
         Some(name) => {
-            Err(Rejection::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, format!("A topology cannot use {name}.")))
+            let message = format!("Use of Kafka internal topics {name} in a Kafka Streams topology is prohibited.");
+            Err(Rejection::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, message))
         }
         None => Ok(()),
     }

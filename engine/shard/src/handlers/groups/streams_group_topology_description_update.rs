@@ -18,7 +18,10 @@ pub(crate) fn handle(
     let request: StreamsGroupTopologyDescriptionUpdateRequest<'_> = request_cx.decode()?;
     let (error_code, error_message) =
         match request_cx.authorize(cx, AclOperation::Read, Resource::Group(request.group_id)) {
-            Ok(()) => (ErrorCode::UNSUPPORTED_VERSION, Some("The broker does not store topology descriptions.")),
+            Ok(()) => (
+                ErrorCode::UNSUPPORTED_VERSION,
+                Some("The broker has no streams group topology description plugin configured."),
+            ),
             Err(denied) => (denied, None),
         };
     Ok(request_cx.to.respond(&StreamsGroupTopologyDescriptionUpdateResponse {

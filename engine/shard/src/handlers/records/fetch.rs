@@ -24,6 +24,7 @@ use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_metadata::{MetadataImage, TopicImage};
 use corelog_partition::{EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadRequest, ReplicaHandle};
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
     LeaderIdAndEpoch, PartitionData,
@@ -47,6 +48,7 @@ use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::quota::FetchDecision;
+use crate::security::Resource;
 
 /// The first version that names topics by id.
 const FIRST_WITH_TOPIC_IDS: i16 = 13;
@@ -54,8 +56,6 @@ const FIRST_WITH_TOPIC_IDS: i16 = 13;
 const FIRST_FROM_FOLLOWERS: i16 = 11;
 /// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 16;
-/// The first version with an error for the whole request.
-const FIRST_WITH_ERROR: i16 = 7;
 /// The first version that has the replica id in `replica_state` (KIP-903).
 const FIRST_WITH_REPLICA_STATE: i16 = 15;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
@@ -188,10 +188,7 @@ pub(crate) fn handle(
     let replica_id =
         if to.version >= FIRST_WITH_REPLICA_STATE { request.replica_state.replica_id } else { request.replica_id };
     if replica_id >= 0 {
-        if to.version < FIRST_WITH_ERROR {
-            return Ok(HandlerResult::Close(RequestError::FollowerFetch));
-        }
-        return Ok(error_response(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION));
+        return Ok(refuse_follower(cx, request_cx, &request));
     }
 
     let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
@@ -290,6 +287,29 @@ fn topic_key(name: &str, id: TopicId, uses_topic_ids: bool) -> TopicKey {
 /// Responds with a top-level error.
 fn error_response(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> HandlerResult {
     to.respond(&FetchResponse { error_code, session_id, ..FetchResponse::default() })
+}
+
+/// Replicas have their own protocol, so a fetch with a replica id gets Kafka's errors for a broker that is not a replica.
+#[cold]
+fn refuse_follower(cx: &Context<'_>, request_cx: &RequestContext<'_>, request: &FetchRequest<'_>) -> HandlerResult {
+    let error_code = match request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster) {
+        Ok(()) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+        Err(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+    };
+    let refused =
+        |partition_index| PartitionData { partition_index, error_code, high_watermark: -1, ..Default::default() };
+    let partitions: Vec<Vec<_>> =
+        request.topics.iter().map(|topic| topic.partitions.iter().map(|it| refused(it.partition)).collect()).collect();
+
+    let mut topics = Vec::new();
+    for (topic, partitions) in request.topics.iter().zip(&partitions) {
+        topics.push(FetchableTopicResponse {
+            topic: topic.topic,
+            topic_id: topic.topic_id,
+            partitions: partitions.into(),
+        });
+    }
+    request_cx.to.respond(&FetchResponse { responses: (&topics).into(), ..FetchResponse::default() })
 }
 
 /// Locates a partition and validates the requested epochs and offset.

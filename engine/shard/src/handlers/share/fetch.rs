@@ -173,6 +173,7 @@ fn budget_of(cx: &mut Context<'_>, request_cx: &RequestContext<'_>, request: &Sh
         records: if request.max_bytes == 0 { 0 } else { request.max_records.into() },
         bytes,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(bytes as u64),
+        range_records: request.batch_size.into(),
         is_strict: request.share_acquire_mode == RECORD_LIMIT,
         is_untouched: true,
     }
@@ -205,7 +206,14 @@ pub(crate) mod acknowledge {
             is_renew: request.is_renew_ack,
             partitions: partitions.collect(),
             forgotten: Vec::new(),
-            budget: Budget { records: 0, bytes: 0, min_bytes: 0, is_strict: true, is_untouched: true },
+            budget: Budget {
+                records: 0,
+                bytes: 0,
+                min_bytes: 0,
+                range_records: 0,
+                is_strict: true,
+                is_untouched: true,
+            },
             max_wait_ms: 0,
         };
         Ok(begin(services, cx, request_cx, &request).unwrap_or_else(|error| reject(&request_cx.to, error)))

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::config::{BrokerConfig, Synonym, TOPIC_KEYS};
+use corelog_base::config::{BrokerConfig, Synonym, described_topic_keys};
 use corelog_metadata::controller::{CreatedTopic, NewAssignment, NewTopic, Rejection};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
@@ -181,7 +181,8 @@ impl EffectiveConfig<'_> {
         CreatableTopicConfigs {
             name: self.name,
             value: self.value.as_deref(),
-            read_only: false,
+            // As in DescribeConfigs.
+            read_only: self.name.starts_with("corelog."),
             config_source: self.source,
             is_sensitive: false,
         }
@@ -201,7 +202,7 @@ fn effective_configs<'a>(broker: &BrokerConfig, overrides: &BTreeMap<String, Str
         }
         EffectiveConfig { name, value: default.map(ToString::to_string), source: DEFAULT_SOURCE }
     };
-    TOPIC_KEYS.iter().map(|key| resolve(key.name, key.synonyms, key.default)).collect()
+    described_topic_keys(overrides).map(|key| resolve(key.name, key.synonyms, key.default)).collect()
 }
 
 /// Returns the value of a broker synonym at `source`, converted to the topic config's unit.

@@ -1,7 +1,7 @@
 //! Metadata handler, including automatic topic creation.
 //!
-//! The response is delayed until auto-created topics are durable and applied. Kafka instead returns a retriable error,
-//! as a cluster does if the creation takes long.
+//! As in Kafka, the request that creates a topic reports it as unknown. The response waits until the topic is durable and
+//! applied, so the client's first retry finds it, unless a cluster takes long.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -110,7 +110,6 @@ pub(crate) fn handle(
         WritePermit::TimedOut => Proposals::default(),
     };
 
-    // A topic whose creation fails or times out is reported as unknown, so the client retries.
     let proposals = proposals.with_timeout(deadline, "");
     let cluster_id = services.identity.cluster_id.clone();
     Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |cx, _| query.respond(cx, &cluster_id)))
@@ -188,12 +187,14 @@ impl MetadataQuery {
         }
 
         for (entry, (name, result)) in results.into_iter().enumerate() {
-            match result {
-                Ok(proposal) => proposals.insert(proposal, entry),
-                Err(rejection) => {
-                    self.errors.insert(name, auto_creation_error(rejection.code));
+            let error = match result {
+                Ok(proposal) => {
+                    proposals.insert(proposal, entry);
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
                 }
-            }
+                Err(rejection) => auto_creation_error(rejection.code),
+            };
+            self.errors.insert(name, error);
         }
         proposals
     }

@@ -57,7 +57,7 @@ impl StreamsTopics {
 
         // The topic ids of this dry run are discarded, so any seed will do.
         let results = creator::validate(cx, &topics, &mut 1, true);
-        let mut errors: Vec<_> = denied.iter().map(|topic| format!("{}: not authorized", topic.name)).collect();
+        let mut errors = Vec::new();
         let mut names = BTreeSet::new();
         for result in results {
             match result.outcome {
@@ -68,11 +68,19 @@ impl StreamsTopics {
                         .audit_change(cx, format_args!("action=create_topic topic={topic} partitions={partitions}"));
                     names.insert(result.name);
                 }
-                Err(rejection) => errors.push(format!("{}: {}", result.name, rejection.message)),
+                Err(rejection) => errors.push(format!("{} ({})", result.name, rejection.message)),
             }
         }
 
-        let error = if errors.is_empty() { None } else { Some(format!("cannot create {}", listed(errors))) };
+        let mut reasons = Vec::new();
+        if !denied.is_empty() {
+            reasons
+                .push(format!("Unauthorized to CREATE on topics {}.", listed(denied.iter().map(|topic| topic.name))));
+        }
+        if !errors.is_empty() {
+            reasons.push(format!("Creation failed: {}.", listed(errors)));
+        }
+        let error = if reasons.is_empty() { None } else { Some(reasons.join("; ")) };
         let topics = if names.is_empty() { None } else { Some(Self { topology: Arc::clone(topology), names }) };
         (topics, error)
     }

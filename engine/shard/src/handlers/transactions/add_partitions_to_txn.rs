@@ -108,9 +108,14 @@ fn call_coordinators(
     for transaction in request.transactions {
         let id = transaction.transactional_id;
         let coordinator = transaction_partition(cx.metadata.image(), id).ok_or(ErrorCode::NOT_COORDINATOR);
-        for (topic, partition) in
-            transaction.topics.iter().flat_map(|it| it.partitions.into_iter().map(move |index| (it.name, index)))
-        {
+        let partitions =
+            transaction.topics.iter().flat_map(|it| it.partitions.into_iter().map(move |index| (it.name, index)));
+
+        // As in Kafka, an unknown partition keeps the others of its transaction from being added.
+        let has_unknown = partitions.clone().any(|(topic, partition)| check_partition(cx, topic, partition).is_err());
+        let coordinator = if has_unknown { Err(ErrorCode::OPERATION_NOT_ATTEMPTED) } else { coordinator };
+
+        for (topic, partition) in partitions {
             let code = match check_partition(cx, topic, partition).and(coordinator) {
                 Err(error) => error,
                 Ok(_) if bytes > limits::UNWRITTEN_GROUP_BYTES_MAX => ErrorCode::OPERATION_NOT_ATTEMPTED,

@@ -32,6 +32,9 @@ use corelog_wire::api::list_partition_reassignments::{
 };
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use corelog_wire::api::update_features::{
+    FeatureUpdateKey, SAFE_DOWNGRADE, UPGRADE, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
@@ -182,6 +185,40 @@ impl Cluster {
         let response: FindCoordinatorResponse<'_> = decode(ApiKey::FindCoordinator, 6, &reply);
         response.coordinators.iter().map(|it| (it.error_code.0, it.host.to_string())).collect()
     }
+}
+
+#[test]
+fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
+    fn set_level(cluster: &mut Cluster, max_version_level: i16, upgrade_type: i8) -> ErrorCode {
+        let feature = "eligible.leader.replicas.version";
+        let updates = [FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() }];
+        let reply =
+            cluster.call(2, &UpdateFeaturesRequest { feature_updates: (&updates).into(), ..Default::default() });
+        decode::<UpdateFeaturesResponse<'_>>(ApiKey::UpdateFeatures, 2, &reply).error_code
+    }
+
+    let mut cluster = Cluster::new();
+    cluster.create("t", &[[2, 3]]);
+    cluster.fence(3);
+    assert_eq!(set_level(&mut cluster, 0, SAFE_DOWNGRADE), ErrorCode::INVALID_UPDATE_VERSION);
+    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
+    assert_eq!(set_level(&mut cluster, 0, UPGRADE), ErrorCode::INVALID_UPDATE_VERSION);
+    assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
+
+    // Only the last member of the ISR can lead again.
+    assert_eq!(set_level(&mut cluster, 0, SAFE_DOWNGRADE), ErrorCode::NONE);
+    assert!(cluster.partition().elr.is_empty());
+    cluster.fence(2);
+    cluster.unfence(3);
+    assert_eq!(cluster.partition().leader, None);
+    cluster.unfence(2);
+    assert_eq!(cluster.partition().leader, Some(BrokerId(2)));
+
+    assert_eq!(set_level(&mut cluster, 1, UPGRADE), ErrorCode::NONE);
+    cluster.expand_isr(&[3]);
+    cluster.fence(3);
+    assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
 }
 
 #[test]

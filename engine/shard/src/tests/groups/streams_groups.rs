@@ -214,7 +214,7 @@ fn creation_errors_are_reported_and_acls_apply() {
     let response =
         send(&mut it, &join_with("a", &[Subtopology { state_changelog_topics: array(topics), ..stateful() }]));
     let detail = response.status.unwrap().first().unwrap().status_detail;
-    assert!(detail.contains("denied: not authorized") && detail.contains("wide: "), "{detail}");
+    assert!(detail.contains("; Unauthorized to CREATE on topics denied.; Creation failed: wide ("), "{detail}");
     assert_eq!(["allowed", "denied", "wide"].map(|name| partition_count(&mut it, name)), [Some(4), None, None]);
     it.host.propose(&[acl(topic, "t", AclOperation::Create)]);
     it.host.commit();
@@ -283,7 +283,9 @@ fn tasks_are_handed_over_and_survive_restarts() {
     );
     it.restart();
     assert_eq!(describe(&mut it), before);
-    expect(&mut it, &owning("b", 3, &[], &[0, 1]), 3, &[], &[0, 1]);
+    // Only a member that reports other tasks than its own gets the assignment again.
+    expect(&mut it, &owning("b", 3, &[], &[]), 3, &[], &[0, 1]);
+    assert!(send(&mut it, &owning("b", 3, &[], &[0, 1])).active_tasks.is_none());
     expect(&mut it, &owning("a", 2, &[0, 1], &[]), 3, &[0, 1], &[2, 3]);
     expect(&mut it, &beat("b", 3), 3, &[2, 3], &[0, 1]);
     assert_eq!(it.states("streams"), ["Stable"]);

@@ -211,7 +211,12 @@ impl<P: Protocol> HeartbeatGroup<P> {
 
         let received = request.epoch;
         let known = current.epoch;
-        let message = format!("Member epoch {received} is fenced by epoch {known}. Abandon all partitions and rejoin.");
+        let comparison = if received > known { "greater" } else { "smaller" };
+        let message = format!(
+            "The {} group member has a {comparison} member epoch ({received}) than the one known by the group \
+             coordinator ({known}). The member must abandon all its partitions and rejoin.",
+            P::NAME
+        );
         Err(Rejection::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
     }
 

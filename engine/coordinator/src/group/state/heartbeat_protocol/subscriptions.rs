@@ -290,8 +290,10 @@ impl Subscriptions {
         !self.searches.is_empty()
     }
 
-    /// Matches as many topics as the budget allows. Returns the regular expressions whose topics changed.
-    pub(crate) fn continue_searches(&mut self, gx: &mut GroupContext<'_>) -> Vec<Arc<str>> {
+    /// Matches as many topics as the budget allows. Returns the regular expressions with a new resolution, and whether
+    /// any of them gained or lost topics.
+    pub(crate) fn continue_searches(&mut self, gx: &mut GroupContext<'_>) -> (Vec<Arc<str>>, bool) {
+        let mut affects_members = false;
         let mut changed = Vec::new();
         while *gx.budget > 0 {
             let Some(mut entry) = self.searches.first_entry() else { break };
@@ -306,11 +308,12 @@ impl Subscriptions {
 
             let (regex, Search { topics, .. }) = entry.remove_entry();
             let version = gx.cx.metadata.image().offset().0.cast_signed();
+            affects_members |= self.resolution(&regex).map_or(!topics.is_empty(), |old| old.topics != topics);
             if self.resolve(&regex, Resolution { topics, version, timestamp_ms: gx.cx.now.wall_ms }) {
                 changed.push(regex);
             }
         }
-        changed
+        (changed, affects_members)
     }
 }
 

@@ -129,7 +129,7 @@ impl StreamsGroup {
         }
 
         let reported = ReportedOffsets::new(self.protocol.topology.as_deref(), request);
-        let member = self.heartbeat(gx, common, |details| {
+        let mut member = self.heartbeat(gx, common, |details| {
             if offered_epoch.is_some() {
                 details.topology_epoch = offered_epoch;
                 // In a join, a missing endpoint means that the member has none, not that it is unchanged.
@@ -150,12 +150,17 @@ impl StreamsGroup {
             return Ok(StreamsResult { member, statuses: Vec::new(), endpoints_epoch: 0, endpoints: None });
         }
 
+        // After a lost response, clients repeat their tasks but no other field.
+        let assigned = self.members()[common.member_id].current.assigned.iter().map(|(task, _)| task);
+        if common.owned.as_ref().is_some_and(|owned| !owned.iter().eq(assigned.clone())) {
+            member.assignment = Some(assigned.cloned().collect());
+        }
+
         if !is_joining && !reported.is_empty() {
             // Unlike a change of the profile, this writes no record.
             self.update(common.member_id, |_, member| reported.apply_to(&mut member.profile.details));
         }
 
-        // A joining member has no endpoint information, whichever epoch it sends.
         // A joining member knows no endpoints, for which the epoch is 0.
         let known_endpoints_epoch = if is_joining { 0 } else { request.endpoint_information_epoch };
         Ok(self.response(gx, common.member_id, member, known_endpoints_epoch))
@@ -244,14 +249,15 @@ impl StreamsGroup {
             && let Some(topology) = &streams.topology
             && own < topology.epoch
         {
-            let detail = format!("The member has topology epoch {own}, and the group {}.", topology.epoch);
+            let detail =
+                format!("The member's topology epoch {own} is behind the group's topology epoch {}.", topology.epoch);
             statuses.push((STALE_TOPOLOGY, detail));
         }
 
         if self.epoch > self.assignment_epoch {
             let is_initial = gx.cx.now.monotonic < streams.assign_from;
             let cause = if is_initial { "initial rebalance delay" } else { "assignment interval" };
-            statuses.push((ASSIGNMENT_DELAYED, format!("The assignment waits for the {cause}.")));
+            statuses.push((ASSIGNMENT_DELAYED, format!("Assignment delayed due to the configured {cause}.")));
         }
 
         if let Some(Err(not_ready)) = &streams.tasks {
@@ -259,7 +265,10 @@ impl StreamsGroup {
         }
 
         if let Some(member) = &streams.shutdown_requester {
-            let detail = format!("Member {member:.300} had a fatal error and asked the application to shut down.");
+            let detail = format!(
+                "Streams group member {member:.300} encountered a fatal error and requested a shutdown for the entire \
+                 application."
+            );
             statuses.push((SHUTDOWN_APPLICATION, detail));
         }
 

@@ -167,7 +167,9 @@ impl Topology {
             if let Some(found) = existing(image, name)
                 && found != needed
             {
-                let detail = format!("Internal topic {name} has {found} partitions, but needs {needed}.");
+                let detail = format!(
+                    "Existing topic {name} has different number of partitions: expected {needed}, found {found}"
+                );
                 return Err((INCORRECTLY_PARTITIONED_TOPICS, detail));
             }
         }
@@ -232,16 +234,19 @@ fn validate(it: Subtopology<'_>) -> Result<(), Rejection> {
     }
 
     if let Some(name) = topics_of(it).find(|name| topic_name::validate(name).is_err()) {
-        return Err(invalid(format!("{name:.300} is not a valid topic name.")));
+        return Err(invalid(format!("Topic names {name:.300} are not valid topic names.")));
     }
     if let Some(topic) = it.state_changelog_topics.iter().find(|topic| topic.partitions != 0) {
-        return Err(invalid(format!("Changelog topic {} must not have a partition count.", topic.name)));
+        let TopicInfo { name, partitions, .. } = topic;
+        return Err(invalid(format!(
+            "Changelog topic {name} must have an undefined partition count, but it is set to {partitions}."
+        )));
     }
     if let Some(topic) = it.repartition_source_topics.iter().find(|topic| topic.partitions < 0) {
         return Err(invalid(format!("Repartition topic {} has a negative partition count.", topic.name)));
     }
     if inputs_of(it).next().is_none() {
-        return Err(invalid(format!("Subtopology {id} has no source topics.")));
+        return Err(invalid(format!("No source topics found for subtopology {id}")));
     }
 
     // A copartition group refers to topics by their positions in the subtopology's lists.
@@ -299,11 +304,7 @@ fn copartition<'a>(it: Subtopology<'a>, flexible: &BTreeSet<&str>, counts: &mut 
         let (free, fixed): (Vec<_>, Vec<_>) = names.partition(|name| flexible.contains(name));
 
         if fixed.iter().any(|name| counts[name] != counts[fixed[0]]) {
-            let topics = listed(fixed.iter().map(|name| format!("{name}={}", counts[name])));
-            return Err((
-                INCORRECTLY_PARTITIONED_TOPICS,
-                format!("These topics need equal partition counts: {topics}"),
-            ));
+            return Err((INCORRECTLY_PARTITIONED_TOPICS, describe_mismatch(&fixed, sources, counts)));
         }
 
         let deciding = if fixed.is_empty() { &free } else { &fixed };
@@ -313,4 +314,20 @@ fn copartition<'a>(it: Subtopology<'a>, flexible: &BTreeSet<&str>, counts: &mut 
         }
     }
     Ok(())
+}
+
+/// Explains why the `fixed` topics of a copartition group, which begin with those among `sources`, do not fit together.
+fn describe_mismatch(fixed: &[&str], sources: &[&str], counts: &Counts<'_>) -> String {
+    let expected = counts[fixed[0]];
+    let odd = fixed.iter().find(|name| counts[**name] != expected).expect("the counts differ");
+    if sources.contains(&fixed[0]) && !sources.contains(odd) {
+        return format!(
+            "Number of partitions [{}] of repartition topic [{odd}] doesn't match number of partitions [{expected}] of the \
+             source topic.",
+            counts[odd]
+        );
+    }
+
+    let topics = listed(sorted(fixed).into_iter().map(|name| format!("{name}={}", counts[name])));
+    format!("Following topics do not have the same number of partitions: [{{{topics}}}]")
 }

@@ -505,17 +505,18 @@ fn overlong_topic_name_closes_connection() {
 #[test]
 fn rejects_follower_fetch() {
     let mut fetcher = Fetcher::new();
-    let state = ReplicaState { replica_id: 2, replica_epoch: 1 };
-    let request = FetchRequest { replica_state: state, session_epoch: -1, ..Default::default() };
-    let reply = fetcher.host.round_trip(fetcher.id, 15, &request);
-    let response: FetchResponse<'_> = decode(ApiKey::Fetch, 15, &reply);
-    assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
-    let request = FetchRequest { replica_id: 0, session_epoch: -1, ..Default::default() };
-    let reply = fetcher.host.round_trip(fetcher.id, 7, &request);
-    let response: FetchResponse<'_> = decode(ApiKey::Fetch, 7, &reply);
-    assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
-    fetcher.host.send(fetcher.id, 6, &request);
-    assert!(fetcher.host.closed.contains(&fetcher.id));
+    let partitions = [corelog_wire::api::fetch::FetchPartition::default()];
+    let topics = [corelog_wire::api::fetch::FetchTopic { partitions: (&partitions).into(), ..Default::default() }];
+    let consumer = FetchRequest { topics: (&topics).into(), ..Default::default() };
+    let by_state = FetchRequest { replica_state: ReplicaState { replica_id: 2, replica_epoch: 1 }, ..consumer };
+    let by_id = FetchRequest { replica_id: 0, ..consumer };
+
+    for (version, request) in [(15, by_state), (7, by_id), (6, by_id)] {
+        let reply = fetcher.host.round_trip(fetcher.id, version, &request);
+        let response: FetchResponse<'_> = decode(ApiKey::Fetch, version, &reply);
+        let partition = response.responses.first().unwrap().partitions.first().unwrap();
+        assert_eq!(partition.error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
 }
 
 #[test]

@@ -144,6 +144,30 @@ fn redelivery_shrinks_as_in_kafka() {
     }
 }
 
+/// Kafka 4.4.0: the records that a throttled delivery leaves behind are throttled by the same measure.
+#[test]
+fn throttled_deliveries_are_fractions_of_the_first() {
+    let mut f = Fixture::new(&[]);
+    f.produce(4);
+    let mut a = f.member("a");
+    let expected = [(0, 3, 1), (0, 3, 2), (0, 3, 3), (0, 1, 4), (0, 0, 5), (1, 1, 5), (2, 3, 4), (2, 2, 5), (3, 3, 5)];
+    for (first, last, count) in expected {
+        assert_eq!(f.fetch(&mut a, &[]), [(first, last, count)]);
+        assert_eq!(f.acknowledge(&mut a, &[(first, last, &[RELEASE])]), ErrorCode::NONE);
+    }
+}
+
+#[test]
+fn batch_size_splits_ranges_at_batch_boundaries() {
+    let mut f = Fixture::new(&[]);
+    for records in [2, 2, 5, 1] {
+        f.produce(records);
+    }
+    let mut a = f.member("a");
+    a.request.batch_size = 3;
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 3, 1), (4, 8, 1), (9, 9, 1)]);
+}
+
 #[test]
 fn limits_apply_before_acquiring_across_shards() {
     let mut f = Fixture::without_state(3, 6, &[], &[]);

@@ -56,7 +56,7 @@ fn every_version_creates() {
         assert_eq!(created.partitions().len(), expected);
         if version >= 5 {
             assert_eq!((result.num_partitions, result.replication_factor), (expected as i32, 1));
-            assert_eq!(result.configs.unwrap().len(), TOPIC_KEYS.len());
+            assert_eq!(result.configs.unwrap().len(), corelog_base::config::TOPIC_KEYS.len());
         }
         assert_eq!(result.topic_id, if version >= 7 { created.id() } else { TopicId::ZERO });
         assert!(host.logs().find(created.id(), 0).is_some());
