@@ -54,6 +54,7 @@ jobs:
         stages:
           - tests doctests
           - clients pipelines engines
+          - upstream
           - lints counts docs audit
           - packaging
           - crash soak

@@ -41,7 +41,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
 
     // The client suites need the broker, which this build includes.
     let mut binaries = Vec::new();
-    if ["tests", "clients", "pipelines", "engines"].iter().any(|stage| runner.plan.includes(stage)) {
+    if ["tests", "clients", "pipelines", "upstream", "engines"].iter().any(|stage| runner.plan.includes(stage)) {
         binaries = binaries::build(&runner)?;
     }
     if !runner.plan.includes("tests") {

@@ -11,7 +11,7 @@ Runs the tests.
 usage: tests/run [full | long] [STAGE...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
-  full       stages: packages tests clients pipelines lints counts. Run by CI.
+  full       stages: packages tests clients pipelines upstream lints counts. Run by CI.
   long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants miri fuzz soak.
 
 The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";
@@ -40,6 +40,7 @@ const STAGES: &[(&str, Tier)] = &[
     ("packages", Tier::Full),
     ("clients", Tier::Full),
     ("pipelines", Tier::Full),
+    ("upstream", Tier::Full),
     ("lints", Tier::Full),
     ("counts", Tier::Full),
     ("doctests", Tier::Long),
@@ -119,7 +120,7 @@ mod tests {
 
     #[test]
     fn tiers_include_the_previous_ones() {
-        let full = "tests packages clients pipelines lints counts";
+        let full = "tests packages clients pipelines upstream lints counts";
         assert_eq!(stages("").unwrap(), "tests");
         assert_eq!(stages("full").unwrap(), full);
         assert_eq!(

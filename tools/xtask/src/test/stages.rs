@@ -37,6 +37,14 @@ pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
         check_command(runner, "queues", "tests/clients/queue_faults.sh")?;
         check_command(runner, "migration", "tests/clients/migration.sh")?;
     }
+    if runner.plan.includes("upstream") {
+        if runner.plan.tier == Tier::Long {
+            check_command(runner, "upstream", "tests/upstream/run")?;
+            check_command(runner, "upstream-two-shards", "tests/upstream/run --shards 2")?;
+        } else {
+            check_command(runner, "upstream", "tests/upstream/run --sample")?;
+        }
+    }
     Ok(())
 }
 
