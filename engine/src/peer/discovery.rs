@@ -87,8 +87,9 @@ pub(super) enum Decision {
 pub enum DiscoveryError {
     /// The data directory belongs to another cluster than all reachable seeds.
     #[error(
-        "the data directory belongs to cluster {own}, but seed {seed} to cluster {other}; correct --seeds, or use an \
-         empty --data-dir to join that cluster"
+        "the data directory belongs to cluster {own}, but seed {seed} to cluster {other}; these internal ids differ between \
+         clusters that were founded separately, even with the same --cluster-id. Nothing was deleted. Correct --seeds, or use \
+         another, empty --data-dir to join that cluster"
     )]
     ForeignCluster {
         /// The cluster id of the data directory.

@@ -388,6 +388,23 @@ fn replica_needs_credentials_and_cluster_action() {
     client.wait_in_sync("t", 2);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn controllers_with_scram_users_of_their_own() {
+    let users = [1, 2, 3].map(|id| format!("SCRAM-SHA-256=[name=n{id},password=p{id}]")).join(",");
+    let overrides = format!(
+        r#"[1 2]
+        listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:SASL_PLAINTEXT
+        sasl.mechanism.controller.protocol=SCRAM-SHA-256
+        listener.name.controller.sasl.enabled.mechanisms=SCRAM-SHA-256
+        listener.name.controller.scram-sha-256.sasl.jaas.config={{scram}} username="n{{id}}" password="p{{id}}";
+        corelog.sasl.initial.users={users}"#
+    );
+    let mut deployment = Deployment::prepare(&format!("{SECURING}{overrides}"), "PLAINTEXT");
+    deployment.start_nodes(&[1, 2]);
+    deployment.client(1).wait_for_voters(&[1, 2]);
+}
+
 /// The step of Kafka's procedure for securing a running cluster in which the brokers differ in their inter-broker listener.
 #[test]
 #[ignore = "needs root"]

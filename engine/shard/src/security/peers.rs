@@ -2,7 +2,7 @@
 //!
 //! Controllers must admit each other before any metadata is committed. Until the node is ready, only `super.users` are
 //! therefore authorized, as in Kafka (KIP-801). For the same reason, the node's own SCRAM logins count as users unless the
-//! metadata has a credential for them.
+//! metadata has a credential for them, and so do the configured first users until it has any.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -11,14 +11,14 @@ use alloc::vec::Vec;
 use corelog_base::config::{BrokerConfig, NodeLogin, SaslConfig, SaslListener};
 use corelog_base::io::{PeerAccess, Verification, Verified};
 use corelog_base::types::{ListenerId, Principal, Session, ShardId};
-use corelog_metadata::{Acls, Credentials};
+use corelog_metadata::{Acls, CredentialRecord, Credentials, MetadataRecord};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::sasl::Mechanism;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, printable};
 
 use super::audit::Quoted;
 use super::authorizer::{Authorizer, Resource};
-use super::sasl::{Entropy, Exchange, Failure, Realm, Step};
+use super::sasl::{Entropy, Exchange, Failure, Realm, Step, initial_users};
 
 /// A node's SASL authentication in progress.
 #[derive(Debug)]
@@ -47,6 +47,8 @@ pub struct PeerAuthenticator {
     /// By listener id.
     listeners: Vec<Option<SaslListener>>,
     own_users: Vec<(String, ScramCredential)>,
+    /// The configured first users, which count while the metadata has no SCRAM user.
+    first_users: Vec<(String, ScramCredential)>,
     credentials: Credentials,
     authorizer: Option<Authorizer>,
     /// `None` until the node is ready.
@@ -76,10 +78,18 @@ impl PeerAuthenticator {
             }
         }
 
+        let mut first_users = Vec::new();
+        for record in initial_users(config, &Credentials::default(), &mut entropy) {
+            if let MetadataRecord::Credential(CredentialRecord::InitialUser(user, credentials)) = record {
+                first_users.extend(credentials.into_iter().map(|credential| (user.clone(), credential)));
+            }
+        }
+
         let mut this = Self {
             config: config.sasl.clone(),
             listeners: config.sasl_listeners().expect("the configuration is validated"),
             own_users,
+            first_users,
             credentials: Credentials::default(),
             authorizer: Authorizer::new(&config.authorizer),
             acls: None,
@@ -99,7 +109,9 @@ impl PeerAuthenticator {
         }
 
         self.credentials = access.credentials;
-        for (user, credential) in &self.own_users {
+        let has_users = self.credentials.scram_users().len() > 0;
+        let first_users = if has_users { &[][..] } else { &self.first_users };
+        for (user, credential) in first_users.iter().chain(&self.own_users) {
             self.credentials.add_scram_if_absent(user, credential);
         }
     }

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::net::IpAddr;
 
 use corelog_metadata::ids::BrokerId;
 
@@ -230,7 +231,7 @@ impl BrokerConfig {
         let is_local = |server: &Endpoint| {
             let is_own_host = server.is_loopback() || server.host == host_name || self.listeners.has_host(&server.host);
             let controller = self.listeners.controller();
-            is_own_host && controller.is_none_or(|listener| listener.endpoint.port == server.port)
+            is_own_host && controller.is_none_or(|listener| may_lead_to(server, &listener.endpoint))
         };
         let MembershipKeys { voters, bootstrap_servers, .. } = &self.membership;
         match (voters.as_slice(), bootstrap_servers.as_slice()) {
@@ -239,6 +240,14 @@ impl BrokerConfig {
             _ => false,
         }
     }
+}
+
+/// Whether a connection to the local address `server` can arrive at a listener that binds `bound`.
+fn may_lead_to(server: &Endpoint, bound: &Endpoint) -> bool {
+    // Nodes on one machine may differ only in their loopback addresses.
+    let addresses = server.host.parse::<IpAddr>().ok().zip(bound.host.parse::<IpAddr>().ok());
+    let is_other_address = !bound.is_wildcard() && addresses.is_some_and(|(server, bound)| server != bound);
+    server.port == bound.port && !is_other_address
 }
 
 /// Parses the address of another node.
@@ -517,6 +526,13 @@ mod tests {
             ),
             (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "standalone"),
             (&["controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (
+                &[
+                    KAFKA,
+                    "listeners=PLAINTEXT://:1,CONTROLLER://127.0.0.2:2 controller.quorum.bootstrap.servers=127.0.0.1:2",
+                ],
+                "127.0.0.2:2 127.0.0.2:2 1",
+            ),
             (&[KAFKA, "controller.quorum.bootstrap.servers=host:9093"], ":9093 host:9093 1"),
             (&[KAFKA, "controller.quorum.voters=1@kafka:9093"], ":9093 kafka:9093 1"),
             (&[KAFKA, "controller.quorum.voters=1@a:9093,2@b:9093"], ":9093 a:9093 2"),
