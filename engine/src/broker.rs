@@ -251,6 +251,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         metrics: collector.clone(),
         tls,
         sasl,
+        remote: options.config.remote.clone(),
         ..reactor_config(&options.config, cores)
     };
     let listeners = config.listener_names.iter().cloned().zip(bound).collect();

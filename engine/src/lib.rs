@@ -11,6 +11,7 @@ pub mod net;
 pub mod node;
 pub mod peer;
 pub mod reactor;
+pub mod remote;
 pub mod runtime;
 pub mod sasl;
 mod stats;

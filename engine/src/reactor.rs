@@ -18,6 +18,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use corelog_base::io::{Action, Event};
+use corelog_base::store::StoreRequestId;
 use corelog_base::types::{ConnectionId, ListenerId, Now, ShardId, ShardTopology};
 
 use self::batching::Batching;
@@ -34,6 +35,7 @@ use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
 use crate::net::listener::{Accepted, Acceptor, Listener};
 use crate::peer::Connector;
+use crate::remote::StoreLink;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::MeshEndpoint;
@@ -128,11 +130,14 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     let has_tls = !config.tls.is_empty() && !is_control_plane;
     let handshakes = has_tls.then(|| Handshakes::start(config.tls.clone())).transpose();
     let handshakes = handshakes.map_err(|error| ReactorError::new("cannot start the TLS handshake thread", error))?;
+    let store = if is_control_plane { Ok(None) } else { StoreLink::start(&config.remote) };
+    let store = store.map_err(|error| ReactorError::new("cannot start the thread of tiered storage", error))?;
     let task = |ring| {
         let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
         reactor.connections.handshakes = handshakes;
         reactor.connections.inter_broker = config.inter_broker_listener;
         reactor.verifier = verifier;
+        reactor.store = store;
         if is_control_plane {
             // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
             reactor.files.offload_all();
@@ -211,6 +216,9 @@ struct Reactor<D: StateMachine> {
     is_scrape_requested: bool,
     log: LimitedLog,
     verifier: Option<Verifier>,
+    store: Option<StoreLink>,
+    /// Requests that fail because this node has no store.
+    unserved: Vec<StoreRequestId>,
     /// The destination and payload of each connection that is about to move.
     moves: BTreeMap<ConnectionId, (ShardId, D::Message)>,
     batching: Batching,
@@ -252,6 +260,8 @@ impl<D: StateMachine> Reactor<D> {
             is_scrape_requested: false,
             log: LimitedLog::new(topology),
             verifier: None,
+            store: None,
+            unserved: Vec::new(),
             moves: BTreeMap::new(),
             batching: Batching::default(),
         }
@@ -266,6 +276,7 @@ impl<D: StateMachine> Reactor<D> {
             Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
         }
         self.watch_verifier();
+        self.watch_store();
         self.watch_scrapes();
         self.watch_handshakes();
         self.submit()?;
@@ -313,6 +324,7 @@ impl<D: StateMachine> Reactor<D> {
         self.connections.handle_timers(&mut self.ring, now_us);
         if now_us >= self.free_space_at_us {
             self.deliver_free_space();
+            self.fail_unserved();
         }
         self.deliver_messages();
         self.deliver_io_events();
@@ -388,6 +400,14 @@ impl<D: StateMachine> Reactor<D> {
                 }
                 if !completion.more() {
                     self.watch_verifier();
+                }
+            }
+            Token::Stored => {
+                while let Some((id, result)) = self.store.as_ref().and_then(StoreLink::poll) {
+                    self.deliver(Event::Stored { id, result: Box::new(result) });
+                }
+                if !completion.more() {
+                    self.watch_store();
                 }
             }
             Token::Ignored => {}
@@ -485,6 +505,20 @@ impl<D: StateMachine> Reactor<D> {
     fn watch_verifier(&mut self) {
         if let Some(verifier) = &self.verifier {
             self.ring.watch(verifier.descriptor(), Token::Verified);
+        }
+    }
+
+    fn watch_store(&mut self) {
+        if let Some(store) = &self.store {
+            self.ring.watch(store.descriptor(), Token::Stored);
+        }
+    }
+
+    /// Fails the requests of a node without a store. Other nodes may have created tiered topics.
+    fn fail_unserved(&mut self) {
+        for id in std::mem::take(&mut self.unserved) {
+            let error = "this broker lacks remote.log.storage.system.enable=true".to_owned();
+            self.deliver(Event::Stored { id, result: Box::new(Err(error)) });
         }
     }
 
@@ -671,6 +705,10 @@ impl<D: StateMachine> Reactor<D> {
                 Action::Verify { connection, verification } => {
                     self.verifier.as_ref().expect("a listener uses SASL").submit(connection, verification);
                 }
+                Action::Store { id, request } => match &self.store {
+                    Some(store) => store.submit(id, *request),
+                    None => self.unserved.push(id),
+                },
                 Action::Authenticated(connection) => self.connections.set_authenticated(connection),
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),

@@ -24,10 +24,19 @@ const CRATES: &[(&str, &[&str])] = &[
     ("engine/base", &["wire", "replication/metadata", "tests/harness"]),
     ("tests/disk", &["wire", "engine/base"]),
     ("engine/storage", &["wire", "replication/metadata", "engine/base", "tests/harness"]),
+    ("engine/tiering", &["wire", "replication/metadata", "engine/base", "engine/storage"]),
     ("replication/control", &["wire", "replication/metadata", "engine/base", "engine/storage", "tests/harness"]),
     (
         "replication/partition",
-        &["wire", "replication/metadata", "engine/base", "engine/storage", "replication/control", "tests/harness"],
+        &[
+            "wire",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "engine/tiering",
+            "replication/control",
+            "tests/harness",
+        ],
     ),
     (
         "engine/coordinator",
@@ -85,6 +94,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "engine/storage",
             "replication/control",
             "engine/shard",
+            "engine/tiering",
             "engine",
             "perf",
             "tests/harness",
@@ -101,6 +111,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "engine/storage",
             "replication/control",
             "engine/shard",
+            "engine/tiering",
             "engine",
             "tests/disk",
             "tests/harness",
@@ -139,6 +150,7 @@ const SANS_IO: &[&str] = &[
     "replication/metadata",
     "engine/base",
     "engine/storage",
+    "engine/tiering",
     "replication/control",
     "replication/partition",
     "engine/coordinator",
@@ -151,7 +163,14 @@ const CONFINED: &[(&[&str], &[&str])] = &[
     (&["glommio", "io_uring"], &["engine/src/runtime"]),
     (
         &["tokio", "axum"],
-        &["engine/src/admin", "engine/src/peer", "engine/src/tls", "engine/src/metrics/scraper.rs", "perf/peers"],
+        &[
+            "engine/src/admin",
+            "engine/src/peer",
+            "engine/src/remote",
+            "engine/src/tls",
+            "engine/src/metrics/scraper.rs",
+            "perf/peers",
+        ],
     ),
 ];
 const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/", "tests/miri/"];

@@ -73,6 +73,8 @@ enum Command {
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
     Migrate(Box<command::migrate::Migrate>),
+    /// Rebuild tiered topics from their object store
+    Restore(command::restore::Restore),
     /// Produce lines of text to a topic
     Produce(command::produce::Produce),
     /// Print the records of a topic
@@ -102,6 +104,7 @@ impl Command {
             Self::Acl(acl) => acl.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Migrate(migrate) => migrate.run(),
+            Self::Restore(restore) => restore.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),
             Self::Man(man) => man.run(Cli::command()),

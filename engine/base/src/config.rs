@@ -42,7 +42,7 @@ pub use broker::{
 pub use broker::{
     CLUSTER_ID_KEY, ClusterIdError, INITIAL_USERS_KEY, InitialCredential, ListenerBounds, ScramPassword, SocketOptions,
 };
-pub use broker::{ControllerDefaults, InternalListeners, NodeLogin};
+pub use broker::{ControllerDefaults, InternalListeners, NodeLogin, RemoteConfig};
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,
@@ -56,7 +56,7 @@ pub use loggers::{LOG_LEVELS, LOGGERS, Loggers};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use overrides::check_group;
-pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TopicBounds, TopicConfig};
+pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TieringConfig, TopicBounds, TopicConfig};
 
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,7 @@ use corelog_wire::sasl::scram::ScramHash;
 use smallvec::SmallVec;
 
 use crate::config::{ConnectionBounds, Endpoint, TlsSettings};
+use crate::store::{StoreRequest, StoreRequestId, StoreResult};
 pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
 use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 
@@ -28,7 +29,7 @@ pub const PEER_VERSION_MIN: u16 = 1;
 /// The newest version of the inter-node protocol that this build supports.
 ///
 /// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
-/// that nodes publish in the metadata.
+/// that nodes publish in the metadata, and the metadata record of tiered storage.
 pub const PEER_VERSION_MAX: u16 = 3;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
@@ -362,6 +363,13 @@ pub enum Event<M> {
         /// The data of its `Read` steps in order, or the first error. Steps after an error are not run.
         result: Result<Vec<Bytes>, IoError>,
     },
+    /// An [`Action::Store`] completed.
+    Stored {
+        /// The request.
+        id: StoreRequestId,
+        /// Its result.
+        result: Box<StoreResult>,
+    },
     /// A measurement of the log directory with the least free space, sent at startup and then every second.
     FreeSpace {
         /// Free bytes.
@@ -403,6 +411,7 @@ impl<M> Event<M> {
             Self::PeerFrame { connection, frame } => Event::PeerFrame { connection, frame },
             Self::PeerClosed { connection } => Event::PeerClosed { connection },
             Self::Completed { op, result } => Event::Completed { op, result },
+            Self::Stored { id, result } => Event::Stored { id, result },
             Self::FreeSpace { bytes, total_bytes } => Event::FreeSpace { bytes, total_bytes },
             Self::TlsChecked { check, result } => Event::TlsChecked { check, result },
             Self::LogDirSpace(space) => Event::LogDirSpace(space),
@@ -483,6 +492,13 @@ pub enum Action {
         connection: ConnectionId,
         /// The work.
         verification: Box<Verification>,
+    },
+    /// Sends a request to the object store from another thread, then reports [`Event::Stored`].
+    Store {
+        /// Echoed in the event.
+        id: StoreRequestId,
+        /// The request.
+        request: Box<StoreRequest>,
     },
     /// Lifts the limit on the frames of a SASL connection (`sasl.server.max.receive.size`).
     Authenticated(ConnectionId),

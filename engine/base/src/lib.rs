@@ -11,4 +11,5 @@ pub mod io;
 pub mod limits;
 pub mod metrics;
 pub mod pattern;
+pub mod store;
 pub mod types;

@@ -9,6 +9,7 @@ mod calls;
 mod shard_sync;
 mod shutdown;
 mod stats;
+mod tiering;
 
 use alloc::format;
 use alloc::string::String;
@@ -93,6 +94,7 @@ impl Shard {
         metadata: Metadata,
         mut services: Services,
         superblock: Option<Superblock>,
+        seed: u64,
     ) -> Self {
         assert_eq!(superblock.is_some(), topology.is_metadata_shard(), "only the metadata shard owns the superblock");
 
@@ -109,7 +111,9 @@ impl Shard {
         // No replica has a follower or a read in flight yet, so this needs no time and causes no action.
         let now = Now { monotonic: Instant::ZERO, wall_ms: 0 };
         let actions = &mut Vec::new();
-        let replicas = Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
+        let mut replicas =
+            Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
+        replicas.tiering().start(seed, metadata.image());
 
         Self {
             authorizer: Authorizer::new(&config.authorizer),
@@ -205,6 +209,7 @@ impl Shard {
             Event::Stop if env.cx.config.cluster.is_some() => {}
             Event::Stop => shutdown.begin(&mut env, server),
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
+            Event::Stored { id, result } => self.replicas.tiering().handle_stored(id, *result),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
             Event::LogDirSpace(space) => {
                 let volume = |(free_bytes, total_bytes)| Volume { total_bytes, free_bytes };
@@ -280,6 +285,9 @@ impl Shard {
             }
             self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
+            if self.replicas.tiering_deadline().is_some_and(|at| at <= now.monotonic) {
+                self.poll_tiering(now, actions);
+            }
             self.logs.poll(now, actions);
 
             if !self.logs.has_events() && !self.calls.has_output() && !self.metadata.has_work() {
@@ -352,6 +360,7 @@ impl Shard {
             self.logs.next_deadline(),
             self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
+            self.replicas.tiering_deadline(),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
             self.services.transactions.next_deadline(),
@@ -508,7 +517,8 @@ impl Shard {
             }
             ControlMessage::WrittenBack => self.shutdown.handle_written_back(),
             ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(),
-            ControlMessage::Submit(_) | ControlMessage::Operation(..) | ControlMessage::Progress(_) => {
+            ControlMessage::Submit(records) => self.submit(&records),
+            ControlMessage::Operation(..) | ControlMessage::Progress(_) => {
                 unreachable!("addressed to the control plane")
             }
         }
@@ -604,6 +614,12 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
         announce_role_changes(server, env);
     }
 
+    if env.cx.partitions.has_tiering() {
+        let (replicas, mut cx) = env.cx.replication();
+        replicas.handle_tiering_events(&mut cx, &events);
+        announce_role_changes(server, env);
+    }
+
     let cx = &mut env.cx.for_coordinator();
     if events.acks {
         // Apply durable coordinator writes before any client is told about them.
@@ -615,7 +631,7 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
             ReadOwner::TransactionCoordinator => env.services.transactions.handle_read(cx, *read, result),
             ReadOwner::ShareCoordinator => env.services.share_coordinator.handle_read(cx, *read, result),
             // These take their reads from `events`, together with the other events that concern them.
-            ReadOwner::Follower | ReadOwner::SharePartition | ReadOwner::Request => {}
+            ReadOwner::Follower | ReadOwner::SharePartition | ReadOwner::Request | ReadOwner::Tiering => {}
         }
     }
     env.services.shares.handle_log_events(cx, &events);

@@ -1,5 +1,6 @@
 //! Reactor settings.
 
+use corelog_base::config::RemoteConfig;
 use corelog_base::types::ListenerId;
 
 use super::{ConnectionLimits, ConnectionQuota};
@@ -39,6 +40,8 @@ pub struct ReactorConfig {
     pub tls: TlsService,
     /// The SASL limits and thread.
     pub sasl: Sasl,
+    /// The object store of tiered storage.
+    pub remote: RemoteConfig,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
 }
@@ -59,6 +62,7 @@ impl Default for ReactorConfig {
             inter_broker_listener: None,
             tls: TlsService::default(),
             sasl: Sasl::default(),
+            remote: RemoteConfig::default(),
             metrics: None,
         }
     }

@@ -88,6 +88,8 @@ pub(crate) enum Token {
     Tls,
     /// A result from the SASL thread.
     Verified,
+    /// A result from the object store.
+    Stored,
     /// A metrics request.
     Scrape,
     /// The current step of the file chain with this slab key.
@@ -107,6 +109,7 @@ impl Token {
             Self::Wakeup => (8, 0),
             Self::Scrape => (9, 0),
             Self::Verified => (12, 0),
+            Self::Stored => (13, 0),
         };
         kind << 32 | u64::from(key)
     }
@@ -123,6 +126,7 @@ impl Token {
             8 => Self::Wakeup,
             9 => Self::Scrape,
             12 => Self::Verified,
+            13 => Self::Stored,
             kind => {
                 assert_eq!(kind, 4, "unknown completion token {value:#x}");
                 Self::Ignored

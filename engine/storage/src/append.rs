@@ -149,7 +149,7 @@ impl Appender {
                     return Ok(Appended {
                         base_offset: original.base_offset,
                         log_append_time_ms: append_time(partition, original.timestamp_ms),
-                        log_start_offset: partition.log_start,
+                        log_start_offset: partition.first_offset(),
                         ack: partition.durable_at,
                     });
                 }
@@ -157,7 +157,7 @@ impl Appender {
                 // its timeout at the old one. It would retry that batch until its delivery timeout.
                 Err(_) if partition.is_replicated && partition.producers.is_earlier_duplicate(producer) => {
                     let ack = partition.durable_at;
-                    let log_start_offset = partition.log_start;
+                    let log_start_offset = partition.first_offset();
                     return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
                 }
                 Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
@@ -441,7 +441,7 @@ impl Appender {
         let appended = Appended {
             base_offset,
             log_append_time_ms: append_time(partition, new.max_timestamp_ms),
-            log_start_offset: partition.log_start,
+            log_start_offset: partition.first_offset(),
             ack: partition.durable_at,
         };
         match level {

@@ -438,7 +438,27 @@ impl SealedSegment {
 }
 
 impl ProducerCheckpoint {
-    fn of(id: i64, producer: &Producer) -> Self {
+    /// Returns the state of `producers` at `offset`, or `None` if one of them is inconsistent with that.
+    pub fn restore_all<'a>(producers: impl Iterator<Item = &'a Self>, offset: Offset) -> Option<ProducerState> {
+        let mut state = ProducerState::default();
+        for saved in producers {
+            let has_valid_batches =
+                saved.batches.iter().all(|&(_, _, base, last, _)| can_span(base, last) && last < offset);
+            if !has_valid_batches || !(Offset::NONE..offset).contains(&saved.transaction_first_offset) {
+                return None;
+            }
+
+            let producer = saved.producer();
+            if producer.is_transactional() {
+                state.transactional_end = offset;
+            }
+            state.restore(saved.id, producer);
+        }
+        Some(state)
+    }
+
+    /// Captures a producer.
+    pub fn of(id: i64, producer: &Producer) -> Self {
         let fields =
             |b: &AppendedBatch| (b.base_sequence, b.last_sequence, b.base_offset, b.last_offset, b.timestamp_ms);
         Self {

@@ -203,17 +203,26 @@ pub enum ReadOwner {
     ShareCoordinator,
     /// A share partition.
     SharePartition,
+    /// An upload to the object store, or the local part of a lookup in both tiers.
+    Tiering,
 }
 
 impl ReadOwner {
+    /// Returns whether the read copies records within the cluster, so that they do not count as consumed.
+    #[inline]
+    fn is_copy(self) -> bool {
+        matches!(self, Self::Follower | Self::Tiering)
+    }
+
     /// Indexed by discriminant.
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Request,
         Self::Follower,
         Self::GroupCoordinator,
         Self::TransactionCoordinator,
         Self::ShareCoordinator,
         Self::SharePartition,
+        Self::Tiering,
     ];
 }
 

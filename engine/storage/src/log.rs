@@ -10,6 +10,7 @@ pub mod partition_log;
 pub mod placed;
 pub mod producer_snapshot;
 pub mod producer_state;
+mod remote;
 pub mod segment;
 pub mod tail;
 pub mod unstable;

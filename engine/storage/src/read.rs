@@ -288,7 +288,7 @@ impl Reads {
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let mut job = ReadJob::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
         job.is_zero_copy = zero_copy;
-        job.is_follower = owner == ReadOwner::Follower;
+        job.is_follower = owner.is_copy();
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
         if self.is_paced(&job) && !(self.paced.is_empty() && cx.io.scheduler.admits_fetch()) {
@@ -334,7 +334,7 @@ impl Reads {
         has_work.then_some(Instant::ZERO)
     }
 
-    fn new_id(&mut self, owner: ReadOwner) -> ReadId {
+    pub(crate) fn new_id(&mut self, owner: ReadOwner) -> ReadId {
         self.next_id += 1;
         ReadId::new(self.next_id, owner)
     }
@@ -521,9 +521,7 @@ impl Reads {
         job.file_generation = p.compaction.file_generation;
 
         match job.purpose {
-            Purpose::Fetch { from, .. } if from < p.log_start => {
-                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events);
-            }
+            Purpose::Fetch { from, .. } if from < p.log_start => finish_deleted(p, &job, from, cx.events),
             Purpose::Fetch { from, .. } => {
                 job.segment = segment_for(p, from).base_offset;
                 let from = from.max(job.segment);
@@ -550,7 +548,7 @@ impl Reads {
     /// Handles a job whose segment was deleted by retention.
     fn handle_deleted_segment(&mut self, p: &PartitionLog, job: ReadJob, cx: &mut ReadContext<'_>) {
         match job.purpose {
-            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events),
+            Purpose::Fetch { from, .. } => finish_deleted(p, &job, from, cx.events),
             Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
         }
     }
@@ -806,6 +804,15 @@ impl Reads {
             && self.waiting.is_empty()
             && self.paced.is_empty()
             && self.awaiting_swap.is_empty()
+    }
+}
+
+/// Ends a fetch from `from` whose segment was deleted. If the records are in the object store, a client fetches them again.
+fn finish_deleted(p: &PartitionLog, job: &ReadJob, from: Offset, events: &mut LogEvents) {
+    if p.remote().is_some() && from >= p.first_offset() && job.id.owner() == ReadOwner::Request {
+        events.reads.push((job.id, Ok(Fetched::empty())));
+    } else {
+        finish(job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), events);
     }
 }
 

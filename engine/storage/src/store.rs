@@ -23,7 +23,7 @@ use crate::job_slots::JobSlots;
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
-use crate::log::producer_state::ProducerBatch;
+use crate::log::producer_state::{ProducerBatch, ProducerState};
 use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
 use crate::partitions::Partitions;
@@ -43,8 +43,8 @@ use crate::truncation::{Change, TruncationContext, Truncations};
 use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
     AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
-    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadOwner, ReadRequest, Slices, StorageError, TimestampTarget,
-    TruncateError, Volume,
+    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Slices, StorageError,
+    TimestampTarget, TruncateError, Volume,
 };
 
 /// Journal commits that ending a transaction may take: a prepare record and a marker, each with a closing commit.
@@ -623,7 +623,7 @@ impl LogStore {
         partition.counts.fetch_requests += 1;
         assert!(end <= partition.log_end, "the read bound does not exceed the log end");
         if from < partition.log_start || from > end {
-            partition.counts.failed_fetch_requests += 1;
+            partition.counts.failed_fetch_requests += u64::from(!partition.is_remote_only(from));
             return Read::OutOfRange;
         }
 
@@ -635,7 +635,7 @@ impl LogStore {
         }
 
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
-            partition.counts.bytes_out += if request.owner == ReadOwner::Follower { 0 } else { bytes as u64 };
+            partition.counts.bytes_out += if request.owner.is_copy() { 0 } else { bytes as u64 };
             self.counts.tail_hits += 1;
             if let Some(aborted) = aborted
                 && bytes > 0
@@ -659,7 +659,7 @@ impl LogStore {
             matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition);
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
-        self.count_reads(id, request.owner == ReadOwner::Follower, before);
+        self.count_reads(id, request.owner.is_copy(), before);
         read
     }
 
@@ -826,6 +826,32 @@ impl LogStore {
 
         self.refusals.clear(&self.partitions[id]);
         self.begin_change(id, Change::Reset(offset), actions)
+    }
+
+    /// Like [`Self::reset`], but the log keeps `producers`: the state after the records before `offset`.
+    ///
+    /// # Errors
+    /// As for [`Self::reset`].
+    pub fn reset_with_producers(
+        &mut self,
+        id: PartitionId,
+        offset: Offset,
+        producers: ProducerState,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        self.reset(id, offset, actions)?;
+        self.truncations.set_producers(id, producers);
+        Ok(())
+    }
+
+    /// Allocates the id of a read or lookup that another component serves. It reports the result in [`Self::events_mut`].
+    pub fn new_read_id(&mut self, owner: ReadOwner) -> ReadId {
+        self.reads.new_id(owner)
+    }
+
+    /// Returns the events that the next [`Self::take_events`] returns.
+    pub fn events_mut(&mut self) -> &mut LogEvents {
+        &mut self.events
     }
 
     /// Starts replacing the log with an empty replica identified by the metadata offset `assigned_at`. Completes like

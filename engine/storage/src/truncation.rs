@@ -27,6 +27,7 @@ use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedFile;
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
+use crate::log::producer_state::ProducerState;
 use crate::partitions::Partitions;
 use crate::placement::Placement;
 use crate::producer_limit::ProducerLimit;
@@ -87,6 +88,8 @@ struct TruncationJob {
     stage: TruncationStage,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
+    /// The producers with which an emptied log begins.
+    producers: ProducerState,
     /// The journaled state.
     state: Option<PartitionCheckpoint>,
     /// Whether the partition had a directory when the state was journaled.
@@ -137,9 +140,16 @@ impl Truncations {
             change,
             stage: TruncationStage::Draining,
             prefix: None,
+            producers: ProducerState::default(),
             state: None,
             owns_dir: false,
         });
+    }
+
+    /// Sets the producers with which the reset that was just added leaves the log.
+    pub(crate) fn set_producers(&mut self, id: PartitionId, producers: ProducerState) {
+        let job = self.waiting.last_mut().filter(|job| job.id == id).expect("the reset was just added");
+        job.producers = producers;
     }
 
     pub(crate) fn poll(&mut self, now: Now, cx: &mut TruncationContext<'_>) {
@@ -250,6 +260,10 @@ impl Truncations {
         let (kind, state) = job.new_state(log, cx.io.block);
         let payload = state.encode();
         if payload.len() > cx.journal.geometry().payload_max() / 2 {
+            if job.producers.remove_older_half() {
+                return Ok(Progress::Next(TruncationStage::Ready));
+            }
+
             // Rather than forget a producer that may retry, fail: the replica is then copied again.
             let producers_before = log.producers.len();
             let window = cx.producer_limit.retry_window;
@@ -432,6 +446,7 @@ impl TruncationJob {
         new.assigned_at = assigned_at;
         new.has_dir = log.has_dir && self.change != Change::Drop;
         new.compaction.cleanings = log.compaction.cleanings;
+        new.flushed_producers = self.producers.clone();
         if let Some(prefix) = &self.prefix {
             prefix.copy(log, &mut new);
         }

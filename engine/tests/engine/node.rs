@@ -212,7 +212,7 @@ impl StateMachine for Relay {
             | Event::PeerFrame { .. }
             | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
-            Event::LogDirSpace(_) => {}
+            Event::LogDirSpace(_) | Event::Stored { .. } => {}
             Event::Stop => self.stopping = true,
             Event::Drained { .. } | Event::Tick => {}
         }

@@ -390,6 +390,7 @@ impl Node {
                 | Event::FreeSpace { .. }
                 | Event::TlsChecked { .. }
                 | Event::LogDirSpace(_)
+                | Event::Stored { .. }
                 | Event::Frame { .. }
                 | Event::Verified { .. }
                 | Event::ConnectionClosed { .. },

@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::broker::BrokerImage;
-use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId};
+use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
@@ -73,6 +73,8 @@ pub enum MetadataChange {
     BrokerRegistered(BrokerImage),
     /// A broker's registration was removed.
     BrokerUnregistered(BrokerId),
+    /// The remote log of a partition changed. Its topic may have been deleted.
+    RemoteLogChanged(TopicId, PartitionIndex),
     /// ACLs were added or removed.
     AclsChanged,
     /// The cluster members changed.

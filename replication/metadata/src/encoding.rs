@@ -49,6 +49,7 @@
 //! kind 25, version 1, credential        see the `credentials` module
 //! kind 26, version 1, transfer leaders  i32 leader, u32 count, each 16 bytes id, i32 partition, i32 leader epoch,
 //!                                       i32 successor
+//! kind 32, version 1, remote log        see the `remote` module
 //! ```
 //!
 //! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
@@ -56,6 +57,7 @@
 //! new version.
 
 mod credentials;
+mod remote;
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -107,6 +109,7 @@ const ACL: u8 = 23;
 const REMOVE_ACL: u8 = 24;
 const CREDENTIAL: u8 = 25;
 const TRANSFER_LEADERS: u8 = 26;
+const REMOTE_LOG: u8 = 32;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -366,6 +369,10 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             out.extend_from_slice(&[CREDENTIAL, VERSION]);
             credentials::encode(record, out)?;
         }
+        MetadataRecord::Remote(record) => {
+            out.extend_from_slice(&[REMOTE_LOG, VERSION]);
+            remote::encode(record, out);
+        }
         MetadataRecord::Acl(acl) => put_acl(out, ACL, acl)?,
         MetadataRecord::RemoveAcl(acl) => put_acl(out, REMOVE_ACL, acl)?,
         MetadataRecord::DefaultMinIsr(count) => {
@@ -517,7 +524,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=TRANSFER_LEADERS).contains(&kind) {
+    if !(TOPIC..=TRANSFER_LEADERS).contains(&kind) && kind != REMOTE_LOG {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -593,6 +600,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at: fields.u64()? }
         }
         CREDENTIAL => MetadataRecord::Credential(credentials::decode(fields)?),
+        REMOTE_LOG => MetadataRecord::Remote(Arc::new(remote::decode(fields)?)),
         ACL => MetadataRecord::Acl(fields.acl()?),
         REMOVE_ACL => MetadataRecord::RemoveAcl(fields.acl()?),
         DEFAULT_MIN_ISR => MetadataRecord::DefaultMinIsr(fields.u32()?),

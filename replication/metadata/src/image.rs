@@ -17,9 +17,10 @@ use crate::acl::Acls;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
 use crate::error::{ApplyError, check_key};
-use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
+use crate::remote::{REMOTE_PEER_VERSION, RemoteChange, RemoteLog, RemoteRecord};
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
@@ -61,6 +62,7 @@ pub struct MetadataImage {
     pub(crate) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
     pub(crate) acls: Acls,
     pub(crate) credentials: Credentials,
+    pub(crate) remote_logs: BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>>,
 }
 
 /// Unvalidated snapshot contents.
@@ -120,6 +122,18 @@ impl MetadataImage {
     #[must_use]
     pub fn partition(&self, id: TopicId, index: PartitionIndex) -> Option<&PartitionAssignment> {
         self.topic_by_id(id)?.partition(index)
+    }
+
+    /// The remote logs, including those of deleted topics that may still have objects.
+    #[must_use]
+    pub fn remote_logs(&self) -> &BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>> {
+        &self.remote_logs
+    }
+
+    /// Returns whether every node can apply the records of tiered storage.
+    #[must_use]
+    pub fn supports_remote_logs(&self) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
     }
 
     /// The total partition count across all topics.
@@ -279,7 +293,14 @@ impl MetadataImage {
     /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
     pub(crate) fn replayed_records(&self) -> Vec<MetadataRecord> {
         let credentials = self.credentials.records().map(MetadataRecord::Credential);
-        self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect()
+        let mut records: Vec<_> = self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect();
+        for (&(topic_id, partition), log) in &self.remote_logs {
+            for change in log.parts().map(RemoteChange::Load) {
+                let record = RemoteRecord { topic_id, partition, leader_epoch: LeaderEpoch(0), version: 0, change };
+                records.push(MetadataRecord::Remote(Arc::new(record)));
+            }
+        }
+        records
     }
 
     /// Validates snapshot contents and builds the image.

@@ -25,6 +25,7 @@ pub mod placement;
 pub mod quorum;
 mod quorum_loss;
 pub mod record;
+pub mod remote;
 pub mod replay;
 pub mod resource;
 pub mod snapshot;

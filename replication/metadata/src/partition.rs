@@ -219,6 +219,11 @@ impl<'a> Transition<'a> {
         self.bumps_leader_epoch = true;
     }
 
+    pub(crate) fn raise_leader_epoch_above(&mut self, epoch: LeaderEpoch) {
+        self.new.leader_epoch = self.new.leader_epoch.max(epoch);
+        self.bump_leader_epoch();
+    }
+
     /// Clears the ELR, unless it holds the only candidates.
     pub(crate) fn clear_elr(&mut self) {
         if !self.new.isr.is_empty() {

@@ -12,6 +12,7 @@ use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 use crate::credentials::CredentialRecord;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionIndex, ProducerId, TopicId};
 use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment};
+use crate::remote::RemoteRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 
 /// A metadata change. The records of one log entry apply atomically.
@@ -205,6 +206,8 @@ pub enum MetadataRecord {
     Acl(Arc<AclBinding>),
     /// Removes an ACL, if it exists.
     RemoveAcl(Arc<AclBinding>),
+    /// Changes a partition's remote log. Requires [`crate::remote::REMOTE_PEER_VERSION`] on all nodes.
+    Remote(Arc<RemoteRecord>),
 }
 
 impl BrokerImage {

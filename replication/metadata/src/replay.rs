@@ -1,5 +1,6 @@
 //! Metadata replay: applies log entries to the image, rolls back invalid ones and computes deltas.
 
+mod remote;
 mod replicas;
 
 use alloc::borrow::ToOwned;
@@ -19,6 +20,7 @@ use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIn
 use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_quota};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
+use crate::remote::RemoteLog;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 
@@ -40,6 +42,7 @@ struct UndoLog {
     /// Whether each ACL was present.
     acls: BTreeMap<Arc<AclBinding>, bool>,
     next_producer_id: Option<ProducerId>,
+    remote_logs: BTreeMap<(TopicId, PartitionIndex), Option<Arc<RemoteLog>>>,
     /// Not part of the delta: shards look credentials up in the image.
     credentials: CredentialsUndo,
 }
@@ -111,6 +114,7 @@ impl MetadataImage {
             acls: (old.acls.iter().chain(self.acls.iter()))
                 .map(|acl| (Arc::clone(acl), old.acls.contains(acl)))
                 .collect(),
+            remote_logs: old_values(&old.remote_logs, &self.remote_logs).collect(),
             next_producer_id: Some(old.next_producer_id).filter(|old| *old != self.next_producer_id),
         };
         MetadataDelta { offset: self.offset, changes: self.changes_since(undo) }
@@ -231,6 +235,7 @@ impl MetadataImage {
                 undo.resource_configs.entry(resource.clone()).or_insert(old);
                 Ok(())
             }
+            MetadataRecord::Remote(record) => self.change_remote_log(record, undo),
             MetadataRecord::Credential(record) => {
                 self.credentials.apply(record, &mut undo.credentials);
                 Ok(())
@@ -373,6 +378,9 @@ impl MetadataImage {
         for (acl, was_present) in undo.acls {
             self.acls.set(&acl, was_present);
         }
+        for (key, old) in undo.remote_logs {
+            set_or_remove(&mut self.remote_logs, &key, old);
+        }
         self.credentials.roll_back(undo.credentials);
         if let Some(old) = undo.next_producer_id {
             self.next_producer_id = old;
@@ -442,6 +450,11 @@ impl MetadataImage {
         }
         if undo.acls.iter().any(|(acl, was_present)| self.acls.contains(acl) != *was_present) {
             changes.push(MetadataChange::AclsChanged);
+        }
+        for (key, old) in undo.remote_logs {
+            if self.remote_logs.get(&key) != old.as_ref() {
+                changes.push(MetadataChange::RemoteLogChanged(key.0, key.1));
+            }
         }
         if undo.next_producer_id.is_some() {
             changes.push(MetadataChange::NextProducerIdRaised(self.next_producer_id));

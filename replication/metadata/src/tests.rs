@@ -180,7 +180,7 @@ impl Model {
                     self.brokers.insert(broker.id, broker);
                 }
                 MetadataChange::BrokerUnregistered(id) => assert!(self.brokers.remove(&id).is_some()),
-                MetadataChange::NodesChanged | MetadataChange::AclsChanged => {}
+                MetadataChange::NodesChanged | MetadataChange::AclsChanged | MetadataChange::RemoteLogChanged(..) => {}
                 MetadataChange::NextProducerIdRaised(next) => {
                     assert!(next.0 > self.next_producer_id);
                     self.next_producer_id = next.0;

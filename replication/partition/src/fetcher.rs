@@ -531,6 +531,7 @@ impl Session {
             UpdateKind::Diverged { epoch, end } => {
                 StreamAction::after_truncation_request(truncate_diverged(cx, id, LeaderEpoch(epoch), end))
             }
+            UpdateKind::Reset(offset) if log.is_tiered() => start_from_store(cx, table, id, offset),
             UpdateKind::Reset(offset) => {
                 cx.actions.push(Action::Mark(Mark::LogReset));
                 cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic(), log.index()));
@@ -562,6 +563,26 @@ impl StreamAction {
     fn after_truncation_request(started: Result<(), TruncateError>) -> Self {
         if started.is_ok() { Self::AwaitTruncation } else { Self::Resubscribe }
     }
+}
+
+/// Empties a tiered log whose leader has only the records from `leader_start` on. It continues where the remote log ends.
+fn start_from_store(
+    cx: &mut ReplicaContext<'_>,
+    table: &mut ReplicaTable,
+    id: PartitionId,
+    leader_start: Offset,
+) -> StreamAction {
+    let log = cx.logs.partition(id);
+    let Some(start) = table.tiering.replica_start(log, leader_start, cx.actions) else {
+        return StreamAction::Resubscribe;
+    };
+
+    let message =
+        format!("fetching {}-{} from offset {}, after its remote log", log.topic(), log.index(), start.offset);
+    cx.actions.push(Action::Mark(Mark::LogReset));
+    cx.log(LogLevel::Info, message);
+    table.set_resume_offset(id, None);
+    StreamAction::after_truncation_request(cx.logs.reset_with_producers(id, start.offset, start.producers, cx.actions))
 }
 
 /// Adopts the leader's high watermark. `previous` is the follower's before the update.
@@ -678,8 +699,12 @@ fn append(
 /// Follows the leader's log start offset as far as the local high watermark. A full journal postpones this.
 fn advance_log_start(cx: &mut ReplicaContext<'_>, id: PartitionId, following: &Following) {
     let log = cx.logs.partition(id);
-    let target = following.leader_log_start.min(high_watermark(log));
+    let mut target = following.leader_log_start.min(high_watermark(log));
     if target > log.log_start() && !log.is_log_start_pending() {
+        if log.is_tiered() {
+            // The leader may know of uploads that this broker could not read yet.
+            target = target.min(log.remote().map_or(log.log_start(), |remote| Offset(remote.end())));
+        }
         cx.logs.try_begin_log_start(id, target);
     }
 }

@@ -117,7 +117,10 @@ impl<'a> Partitions<'a> {
     /// Reads whole batches from memory, or starts a disk read whose result goes to `request.owner`.
     #[inline]
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
-        self.logs.read(id, request, actions)
+        match self.logs.read(id, request, actions) {
+            Read::OutOfRange => self.read_remote(id, request, false, actions).0,
+            read => read,
+        }
     }
 
     /// Like [`Self::read`], but also finds the aborted transactions that overlap the batches. They are returned here, or
@@ -129,7 +132,35 @@ impl<'a> Partitions<'a> {
         request: ReadRequest,
         actions: &mut Vec<Action>,
     ) -> (Read, Vec<AbortedTransaction>) {
-        self.logs.read_committed(id, request, actions)
+        match self.logs.read_committed(id, request, actions) {
+            (Read::OutOfRange, _) => self.read_remote(id, request, true, actions),
+            read => read,
+        }
+    }
+
+    /// Serves a read that is out of the local log's range.
+    #[cold]
+    fn read_remote(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        is_read_committed: bool,
+        actions: &mut Vec<Action>,
+    ) -> (Read, Vec<AbortedTransaction>) {
+        let log = self.logs.partition(id);
+        if !log.is_remote_only(request.from) {
+            return (Read::OutOfRange, Vec::new());
+        }
+
+        // A leader knows of every upload, so it has lost the segments between the two tiers.
+        if self.is_leader(id) && log.remote().is_some_and(|remote| request.from.0 >= remote.end()) {
+            let request = ReadRequest { from: log.log_start(), ..request };
+            return match is_read_committed {
+                true => self.logs.read_committed(id, request, actions),
+                false => (self.logs.read(id, request, actions), Vec::new()),
+            };
+        }
+        self.replicas.tiering().read(self.logs, id, request, is_read_committed, actions)
     }
 
     /// Finds a record by timestamp below the high watermark. The result of a pending lookup goes to `owner`.
@@ -140,6 +171,9 @@ impl<'a> Partitions<'a> {
         target: TimestampTarget,
         actions: &mut Vec<Action>,
     ) -> Lookup {
+        if self.logs.partition(id).is_tiered() {
+            return self.replicas.tiering().lookup(self.logs, id, owner, target);
+        }
         let end = high_watermark(self.logs.partition(id));
         self.logs.lookup_timestamp(id, owner, target, end, actions)
     }
@@ -250,6 +284,12 @@ impl Partitions<'_> {
     #[inline]
     pub fn send_replica_checks(&mut self, calls: &mut PartitionRpc) {
         self.replicas.send_checks(self.logs, calls);
+    }
+
+    /// Returns whether the shard or its cluster uses tiered storage.
+    #[inline]
+    pub fn has_tiering(&self) -> bool {
+        self.replicas.tiering_deadline().is_some()
     }
 
     /// Returns the partitions whose role changed since the last call, each with whether it gained or lost leadership.

@@ -474,7 +474,7 @@ fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), U
     };
 
     // The logs cannot be compared where the leader has deleted its records.
-    let is_comparable = log.epochs().starts().first().is_some_and(|first| first.epoch <= last_epoch);
+    let is_comparable = log.all_epochs().starts().first().is_some_and(|first| first.epoch <= last_epoch);
     if offset < log.log_start() || !is_comparable {
         return reset;
     }

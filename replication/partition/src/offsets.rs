@@ -64,7 +64,7 @@ pub fn last_stable_offset(log: &PartitionLog) -> Offset {
 ///
 /// As in Kafka, the current leader epoch counts even before it has records.
 pub(crate) fn end_of_epoch(log: &PartitionLog, epoch: LeaderEpoch) -> Option<EpochEnd> {
-    let (epoch, end) = log.epochs().end_of(epoch, log.leader_epoch(), log.log_end())?;
+    let (epoch, end) = log.all_epochs().end_of(epoch, log.leader_epoch(), log.log_end())?;
     Some(EpochEnd { epoch, end })
 }
 
@@ -73,7 +73,8 @@ pub(crate) fn end_of_epoch(log: &PartitionLog, epoch: LeaderEpoch) -> Option<Epo
 /// The reader's log ends at `fetch_offset`, with a record of `last_epoch`. Only epochs with records count here.
 #[inline]
 pub(crate) fn find_divergence(log: &PartitionLog, last_epoch: LeaderEpoch, fetch_offset: Offset) -> Option<EpochEnd> {
-    let starts = log.epochs().starts();
+    let epochs = log.all_epochs();
+    let starts = epochs.starts();
     let next = starts.partition_point(|start| start.epoch <= last_epoch);
 
     // Take the largest epoch not above the reader's. If there is none, the reader's epoch ends where the first starts.

@@ -7,6 +7,7 @@ use corelog_base::types::{ConnectionId, Offset};
 use corelog_metadata::BrokerList;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{LogStore, PartitionId};
+use corelog_tiering::Tiering;
 use corelog_wire::ids::TopicId;
 
 use crate::context::{LeaderShard, ReplicaContext};
@@ -95,6 +96,8 @@ pub(crate) struct Replica {
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaTable {
     replicas: Vec<Option<Replica>>,
+    /// The replicas' records in the object store.
+    pub(crate) tiering: Tiering,
     /// Partitions whose role changed, each with whether it gained or lost leadership.
     pub(crate) role_changes: Vec<(PartitionId, bool)>,
     /// Leaders with an ISR proposal that was not submitted yet.
@@ -137,6 +140,14 @@ impl ReplicaTable {
     #[inline]
     pub(crate) fn leader(&self, id: PartitionId) -> Option<&Leader> {
         if let Role::Leader(leader) = &self.get(id)?.role { Some(leader) } else { None }
+    }
+
+    /// Returns tiered storage, and a function that tells whether a replica leads.
+    pub(crate) fn split_tiering(&mut self) -> (&mut Tiering, impl Fn(PartitionId) -> bool) {
+        let replicas = &self.replicas;
+        let leads =
+            |id: PartitionId| matches!(replicas.get(id.0 as usize), Some(Some(Replica { role: Role::Leader(_), .. })));
+        (&mut self.tiering, leads)
     }
 
     pub(crate) fn leader_mut(&mut self, id: PartitionId) -> Option<&mut Leader> {

@@ -14,13 +14,14 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_base::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
-use corelog_base::metrics::ReplicationStats;
+use corelog_base::metrics::{ReplicationStats, TieringStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::scrub::Integrity;
 use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, TruncateError};
+use corelog_tiering::{Tiering, must_restore};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
@@ -160,7 +161,7 @@ impl Replicas {
         let leader = self.table.leader(log.id())?;
         let eligible = leader.followers.iter().filter(|follower| follower.is_eligible);
         let followers = leader.awaited().chain(eligible).map(|follower| follower.log_start);
-        followers.chain([log.log_start()]).min()
+        followers.chain([log.log_start(), log.first_offset()]).min()
     }
 
     /// Returns the most up-to-date in-sync follower in `rack` that has `offset`, unless the leader is there (KIP-392).
@@ -188,6 +189,49 @@ impl Replicas {
         if self.is_clustered() && !self.corrupt.contains_key(&id) {
             self.corrupt.insert(id, Repair::default());
             self.resubmit_at = Some(Instant::ZERO);
+        }
+    }
+
+    /// Returns the shard's tiered storage.
+    #[inline]
+    pub fn tiering(&mut self) -> &mut Tiering {
+        &mut self.table.tiering
+    }
+
+    /// Returns the time by which [`Self::poll_tiering`] must be called.
+    #[inline]
+    pub fn tiering_deadline(&self) -> Option<Instant> {
+        self.table.tiering.next_deadline()
+    }
+
+    /// Returns the metrics of tiered storage.
+    pub fn tiering_stats(&self, logs: &LogStore) -> TieringStats {
+        self.table.tiering.stats(logs)
+    }
+
+    /// Advances tiered storage. Returns records to submit to the controller.
+    pub fn poll_tiering(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<MetadataRecord> {
+        let (tiering, is_serving) = self.table.split_tiering();
+        tiering.poll(&mut corelog_tiering::Context {
+            now: cx.now,
+            topology: cx.topology,
+            logs: cx.logs,
+            image: cx.image,
+            config: cx.config,
+            is_registered: cx.broker_epoch.is_some(),
+            is_serving: &is_serving,
+            actions: cx.actions,
+        })
+    }
+
+    /// Passes events to tiered storage. In a standalone broker, that is the only cause of a reset.
+    #[inline(never)]
+    pub fn handle_tiering_events(&mut self, cx: &mut ReplicaContext<'_>, events: &LogEvents) {
+        self.table.tiering.handle_log_events(events);
+        if !self.is_clustered() && !cx.logs.is_stopping() {
+            for (id, result) in &events.truncated {
+                self.handle_truncated(cx, *id, *result);
+            }
         }
     }
 
@@ -317,6 +361,13 @@ impl Replicas {
         let Some(id) = self.find_or_create(cx, topic, partition) else { return };
         let node = BrokerId(cx.config.node_id);
 
+        let remote = cx.image.remote_logs().get(&(topic.id(), partition.index));
+        if cx.logs.partition_mut(id).set_remote(remote) {
+            // DeleteRecords and a follower's log start offset may be waiting for this.
+            cx.logs.notify_advanced(id);
+        }
+        self.table.tiering.handle_replica_change(cx.logs.partition(id));
+
         let previous_epoch = cx.logs.leader_epoch(id);
         let is_obsolete = self.discard_if_obsolete(cx, id, partition);
         cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
@@ -325,6 +376,9 @@ impl Replicas {
         }
 
         if partition.leader == Some(node) {
+            if must_restore(cx.logs.partition(id)) {
+                return self.table.take_offline(cx.logs, id);
+            }
             return self.lead(cx, id, topic, partition);
         }
         let Some(leader) = LeaderShard::of(cx.image, topic.id(), partition) else {

@@ -216,6 +216,7 @@ impl Node {
                 Action::Connect { .. } | Action::Ready | Action::AdmitPeers(_) => {
                     panic!("cluster action from a standalone node")
                 }
+                Action::Store { .. } => panic!("tiered storage is disabled"),
                 Action::Move { .. } => panic!("moves are disabled"),
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),

@@ -15,6 +15,7 @@ mod producers;
 mod queues;
 mod scenarios;
 mod steady;
+mod tiering;
 mod transactions;
 
 use std::collections::BTreeSet;

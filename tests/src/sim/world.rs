@@ -16,6 +16,7 @@ mod minority;
 mod peers;
 mod probe;
 mod sasl;
+mod store;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -28,6 +29,7 @@ use corelog_base::types::{ConnectionId, Now, ShardId};
 use latency::LatencyChecker;
 use peers::PeerNetwork;
 use sasl::SaslState;
+use store::Store;
 
 use super::clock::Clock;
 use super::disk::FaultDisk;
@@ -110,6 +112,8 @@ enum SimEvent {
     PeerConnect { attempt: u64 },
     /// The oldest packet from this end of a peer connection arrives.
     PeerPacket { link: u64 },
+    /// A request reaches the object store, or its response the broker.
+    Store { number: u64 },
     /// A retiring node may have been drained.
     Retire { node: usize },
     /// The first partition must have committed more than `offset`.
@@ -197,6 +201,7 @@ pub struct World {
     peers: PeerNetwork,
     checker: ReplicaChecker,
     sasl: Option<SaslState>,
+    store: Option<Store>,
     latencies: Option<LatencyChecker>,
     /// Reusable buffer for shard actions.
     actions: Vec<Action>,
@@ -248,6 +253,7 @@ impl World {
             peers: PeerNetwork::default(),
             checker: ReplicaChecker::default(),
             sasl: SaslState::new(&plan),
+            store: Store::new(&plan),
             latencies: plan.latency_max.map(LatencyChecker::new),
             actions: Vec::new(),
             actors: Vec::new(),
@@ -314,6 +320,7 @@ impl World {
         if let Some(message) = self.request_state() {
             self.history.fail(message);
         }
+        self.check_store();
         self.stop_and_check();
     }
 
@@ -398,6 +405,7 @@ impl World {
             SimEvent::Start { node } => self.start(node),
             SimEvent::PeerConnect { attempt } => self.handle_peer_connect(attempt),
             SimEvent::PeerPacket { link } => self.deliver_packet(link),
+            SimEvent::Store { number } => self.handle_store_event(number),
             SimEvent::Retire { node } => self.retire_if_drained(node),
             SimEvent::ExpectCommits { offset } => self.check_commits(offset),
         }
@@ -479,6 +487,7 @@ fn event_hash(event: SimEvent) -> u64 {
         SimEvent::PeerPacket { link } => 18 | link << 8,
         SimEvent::Retire { .. } => 19,
         SimEvent::ExpectCommits { .. } => 20,
+        SimEvent::Store { number } => 31 | number << 8,
         SimEvent::Verified { link } => 30 | link << 8,
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corelog_base::config::BrokerConfig;
 use corelog_engine::config;
+use corelog_engine::remote;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_storage::log_dirs::MARKER;
@@ -19,7 +20,7 @@ const FREE_SPACE: &str = "free space";
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "The checks modify nothing. Linux-only.md explains each of them.\n\n\
+    "The checks modify nothing, apart from a test object in the object store. Linux-only.md explains the others.\n\n\
      Examples:\n  corelog check\n  corelog check --data-dir /var/lib/corelog --cores 4\n\n{HELP}"
 ))]
 pub(crate) struct Check {
@@ -32,6 +33,9 @@ pub(crate) struct Check {
     /// I/O backend: auto, io-uring or epoll. `auto` falls back to epoll where io_uring is unavailable
     #[arg(long, value_name = "BACKEND", env = BACKEND_VARIABLE, default_value = "auto")]
     io_backend: BackendChoice,
+    /// Also check the object store of tiered storage, with the AWS_ variables of the environment
+    #[arg(long, value_name = "URL")]
+    remote_storage: Option<String>,
 }
 
 impl Check {
@@ -39,7 +43,8 @@ impl Check {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
-        let results = run_checks(&config, self.cores, self.io_backend);
+        let mut results = run_checks(&config, self.cores, self.io_backend);
+        results.extend(self.remote_storage.as_deref().map(object_store));
         let mut out = std::io::stdout().lock();
         for finding in &results {
             let CheckResult { name, ok, observed, remediation } = finding;
@@ -84,6 +89,22 @@ fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice)
     }
     results.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
     results
+}
+
+/// Checks the bucket and the credentials. A broker starts without this check, since it serves local data in any case.
+fn object_store(url: &str) -> CheckResult {
+    let name = "object store";
+    match remote::check(url) {
+        Ok(()) => CheckResult {
+            name,
+            ok: true,
+            observed: format!("{url}: list, write, read, delete"),
+            remediation: String::new(),
+        },
+        Err(problem) => {
+            CheckResult { name, ok: false, observed: problem.observed, remediation: problem.remediation.into() }
+        }
+    }
 }
 
 /// Checks that the memory budget fits the machine or container.

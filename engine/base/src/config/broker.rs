@@ -12,6 +12,7 @@ mod keys;
 mod listeners;
 mod log_dirs;
 mod per_listener;
+mod remote;
 mod roles;
 mod sasl;
 mod share;
@@ -49,6 +50,8 @@ pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
+use remote::REMOTE_KEYS;
+pub use remote::RemoteConfig;
 pub use roles::ControllerDefaults;
 use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, KerberosConfig, OAuthConfig, SaslConfig, SaslListener};
@@ -320,6 +323,8 @@ pub struct BrokerConfig {
     pub transactions: TransactionsConfig,
     /// Share coordinator settings.
     pub share: ShareConfig,
+    /// Tiered storage.
+    pub remote: RemoteConfig,
     /// `corelog.memory.bytes`, divided by purpose.
     pub memory: MemoryBudget,
     /// `corelog.memory.touch`: prefault the tail cache at startup.
@@ -388,6 +393,7 @@ impl Default for BrokerConfig {
             initial_user_records: Vec::new(),
             transactions: TransactionsConfig::default(),
             share: ShareConfig::default(),
+            remote: RemoteConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
             journal: JournalConfig {
@@ -415,6 +421,7 @@ impl Default for BrokerConfig {
         set_defaults(TRANSACTION_KEYS, &mut config);
         set_defaults(GROUP_COORDINATOR_KEYS, &mut config);
         set_defaults(SHARE_KEYS, &mut config);
+        set_defaults(REMOTE_KEYS, &mut config);
         config.derive();
         config
     }
@@ -467,6 +474,7 @@ impl BrokerConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
         self.check_client_auth_prefixes()?;
+        self.remote.check()?;
         for key in ["alter.config.policy.class.name", "create.topic.policy.class.name"] {
             if self.explicit(key).is_some_and(|class| !class.is_empty()) {
                 return Err(ConfigError::new(key, "Java classes cannot be loaded; remove this key, and use ACLs"));
@@ -700,6 +708,7 @@ impl BrokerConfig {
             message_bytes_max: memory_limit.min(self.journal.file_bytes * BATCH_JOURNAL_FILES_MAX),
             memory_message_bytes_max: memory_limit,
             socket_request_bytes_max: self.socket_request_bytes_max as u64,
+            has_remote_storage: self.remote.is_enabled,
         };
     }
 }
@@ -735,6 +744,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(TLS_KEYS)
         .chain(SASL_KEYS)
         .chain(SHARE_KEYS)
+        .chain(REMOTE_KEYS)
         .chain(SOCKET_KEYS)
         .chain(CLUSTER_ID_KEYS)
         .chain(INITIAL_USER_KEYS)

@@ -4,6 +4,7 @@
 //! defaults.
 
 mod keys;
+mod tiering;
 
 use alloc::format;
 use alloc::string::String;
@@ -15,6 +16,7 @@ use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
+pub use tiering::TieringConfig;
 
 use super::error::{ConfigError, ConfigErrorKind};
 use super::key::{ConfigKey, Effect, Value, out_of_range, set_defaults};
@@ -121,6 +123,8 @@ pub struct TopicBounds {
     pub memory_message_bytes_max: u64,
     /// `socket.request.max.bytes` as configured. No client can send a larger batch.
     pub socket_request_bytes_max: u64,
+    /// `remote.log.storage.system.enable`.
+    pub has_remote_storage: bool,
 }
 
 impl TopicBounds {
@@ -198,6 +202,8 @@ pub struct TopicConfig {
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
     pub is_migrating: bool,
+    /// Tiered storage.
+    pub tiering: TieringConfig,
     /// Broker-imposed limits.
     pub bounds: TopicBounds,
 }
@@ -234,6 +240,7 @@ impl TopicConfig {
             follower_throttled: ThrottledReplicas::None,
             durability: Durability::Fsync,
             is_migrating: false,
+            tiering: TieringConfig::default(),
             bounds,
         };
         set_defaults(TOPIC_KEYS, &mut config);
@@ -322,6 +329,10 @@ impl TopicConfig {
             let got = clamped(self.segment_bytes);
             let min = clamped(bounds.segment_bytes_min);
             return Err(ConfigError::new("segment.bytes", out_of_range(got, min, i64::MAX)));
+        }
+
+        if is_selected("remote.storage.enable") {
+            self.check_tiering()?;
         }
 
         let min_ms = self.min_compaction_lag_ms;

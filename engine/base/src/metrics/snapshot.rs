@@ -8,6 +8,25 @@ use corelog_wire::ids::TopicId;
 use super::{ClusterStats, CommitStats, ElectionCounts, LogCounts, PartitionCounts, RequestStats, WindowStats};
 use crate::types::Offset;
 
+/// The counters and gauges of one shard's tiered storage.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TieringStats {
+    /// Requests to the object store.
+    pub requests: u64,
+    /// Requests that failed, or returned wrong bytes.
+    pub errors: u64,
+    /// Bytes written to the store and verified.
+    pub uploaded_bytes: u64,
+    /// Bytes read from the store into the cache.
+    pub downloaded_bytes: u64,
+    /// Memory of the cache and of its downloads, in bytes.
+    pub cache_bytes: u64,
+    /// Size of the remote segments of the partitions that the shard leads, in bytes.
+    pub remote_bytes: u64,
+    /// Size of their closed local segments that are not uploaded yet, in bytes.
+    pub lag_bytes: u64,
+}
+
 /// The counters and gauges of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
@@ -17,6 +36,8 @@ pub struct MetricsSnapshot {
     pub server: ServerStats,
     /// Replication gauges and counters.
     pub replication: ReplicationStats,
+    /// Tiered storage.
+    pub tiering: TieringStats,
     /// Logs and journal.
     pub logs: LogStats,
     /// Commits of the journal.

@@ -184,7 +184,7 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
             Some((metadata, superblock)) => (metadata, Some(superblock)),
             None => (Metadata::follower(local, image.clone(), false), None),
         };
-        shards.push(Shard::new(topology, config.clone(), logs, metadata, services, superblock));
+        shards.push(Shard::new(topology, config.clone(), logs, metadata, services, superblock, !seed));
     }
     (shards, control)
 }

@@ -246,6 +246,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::AlterIsr { .. }
         | MetadataRecord::TransferLeaders { .. }
         | MetadataRecord::ResetReplica { .. }
+        | MetadataRecord::Remote(_)
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,
     })

@@ -352,6 +352,7 @@ impl TestBroker {
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
+                Action::Store { .. } => panic!("no topic is tiered"),
                 Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),

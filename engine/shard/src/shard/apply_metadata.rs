@@ -115,6 +115,12 @@ impl Shard {
                 MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
                     affects_all_replicas = true
                 }
+                MetadataChange::RemoteLogChanged(topic_id, index) => {
+                    self.replicas.tiering().handle_remote_change(*topic_id, *index);
+                    if let Some(topic) = self.metadata.image().topic_by_id(*topic_id).cloned() {
+                        self.reconcile(now, &topic, topic.partition(*index), actions);
+                    }
+                }
                 MetadataChange::AclsChanged => {
                     if let Some(authorizer) = &mut self.authorizer {
                         authorizer.invalidate();

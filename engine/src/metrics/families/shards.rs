@@ -62,6 +62,16 @@ const COUNTERS: &[ShardFamily] = &[
     ("corelog_shard_scrub_read_bytes", "Bytes read by the scrubber.", |reactor| reactor.shard.logs.scrub.bytes),
     ("corelog_shard_scrub_passes", "Completed scrubs of all replicas.", |reactor| reactor.shard.logs.scrub.passes),
     ("corelog_shard_scrub_errors", "Corrupt files found by the scrubber.", |reactor| reactor.shard.logs.scrub.errors),
+    ("corelog_shard_remote_requests", "Requests to the object store.", |reactor| reactor.shard.tiering.requests),
+    ("corelog_shard_remote_errors", "Requests to the object store that failed or returned wrong bytes.", |reactor| {
+        reactor.shard.tiering.errors
+    }),
+    ("corelog_shard_remote_uploaded_bytes", "Bytes written to the object store and verified.", |reactor| {
+        reactor.shard.tiering.uploaded_bytes
+    }),
+    ("corelog_shard_remote_downloaded_bytes", "Bytes of remote segments read from the object store.", |reactor| {
+        reactor.shard.tiering.downloaded_bytes
+    }),
     ("corelog_shard_cleanings", "Completed log compactions.", |reactor| reactor.shard.cleaner.cleanings),
     ("corelog_shard_cleaner_read_bytes", "Bytes read by compaction.", |reactor| reactor.shard.cleaner.bytes_read),
     ("corelog_shard_cleaner_written_bytes", "Bytes written by compaction.", |reactor| {
@@ -97,6 +107,17 @@ const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_scrub_corrupt_files", "Corrupt files found by the last or the current scrub.", |reactor| {
         reactor.shard.logs.scrub.corrupt_files
     }),
+    ("corelog_shard_remote_cache_bytes", "Memory of cached and downloading remote objects.", |reactor| {
+        reactor.shard.tiering.cache_bytes
+    }),
+    ("corelog_shard_remote_log_bytes", "Size of the remote segments of the partitions led here.", |reactor| {
+        reactor.shard.tiering.remote_bytes
+    }),
+    (
+        "corelog_shard_remote_copy_lag_bytes",
+        "Closed segments of tiered partitions that await their upload.",
+        |reactor| reactor.shard.tiering.lag_bytes,
+    ),
     ("corelog_shard_journal_files_used", "Journal files in use.", |reactor| reactor.shard.logs.journal_files_used),
     ("corelog_shard_journal_files_max", "Maximum number of journal files.", |reactor| {
         reactor.shard.logs.journal_files_max

@@ -10,12 +10,14 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::metrics::PartitionCounts;
 use corelog_base::types::{Durability, LeaderEpoch, Offset, ProducerEpoch};
+use corelog_metadata::remote::RemoteLog;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
@@ -103,6 +105,8 @@ pub struct PartitionLog {
     pub(crate) compaction: CompactionState,
     /// The newest journaled log start offset that is not yet durable.
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
+    /// The segments in the object store, as recorded in the metadata.
+    pub(crate) remote: Option<Arc<RemoteLog>>,
     /// Traffic counters.
     pub(crate) counts: PartitionCounts,
 }
@@ -198,7 +202,7 @@ impl PartitionLog {
         self.leader_epoch
     }
 
-    /// Returns the log start offset.
+    /// Returns the log start offset of the local segments. See also [`Self::first_offset`].
     #[inline]
     pub fn log_start(&self) -> Offset {
         self.log_start
@@ -348,6 +352,7 @@ impl PartitionLog {
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
+            remote: None,
             counts: PartitionCounts::default(),
         }
     }
@@ -704,6 +709,12 @@ impl PartitionLog {
             return last.end() - first.position;
         }
 
+        if from < self.log_start
+            && let Some(segment) = self.remote.as_ref().and_then(|remote| remote.segments_from(from.0).first())
+        {
+            return segment.bytes + self.size_bytes();
+        }
+
         // Count everything up to the log end, from the first batch or else from the start of its segment.
         let first_segment = self.segment_of(first.map_or(from, |batch| batch.segment));
         let total: u64 = self.segments.range(first_segment..).map(|s| s.len).sum();
@@ -848,7 +859,7 @@ impl PartitionLog {
 
     /// Returns a segment's largest timestamp. Without record timestamps, the creation time of the next segment or the
     /// time of the last append stands in for the file modification time that Kafka uses.
-    pub(crate) fn newest_ms(&self, index: usize) -> i64 {
+    pub fn newest_ms(&self, index: usize) -> i64 {
         let segment = &self.segments[index];
         if segment.max_timestamp_ms >= 0 {
             return segment.max_timestamp_ms;
@@ -859,7 +870,7 @@ impl PartitionLog {
     /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
     /// and may equal the log end.
     pub(crate) fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
-        if !self.config.cleanup_policy.delete || self.config.is_migrating {
+        if !self.config.cleanup_policy.delete || self.config.is_migrating || self.is_tiered() {
             return None;
         }
 

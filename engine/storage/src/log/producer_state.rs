@@ -390,6 +390,18 @@ impl ProducerState {
         self.producers.retain(|_, producer| producer.transaction_first_offset.is_some() || !is_removed(producer));
     }
 
+    /// Removes the half of the producers with the oldest timestamps, except those with an open transaction. Returns
+    /// whether it removed any.
+    pub(crate) fn remove_older_half(&mut self) -> bool {
+        let idle = self.producers.iter().filter(|(_, producer)| producer.transaction_first_offset.is_none());
+        let mut idle: alloc::vec::Vec<_> = idle.map(|(id, producer)| (producer.last_timestamp_ms, *id)).collect();
+        idle.sort_unstable();
+        for (_, id) in &idle[..idle.len().div_ceil(2)] {
+            self.producers.remove(id);
+        }
+        !idle.is_empty()
+    }
+
     /// Starts the retry windows of the producers that were restored from disk.
     pub fn start_windows(&mut self, now: Instant) {
         for producer in self.producers.values_mut() {

@@ -63,13 +63,13 @@ pub struct Admitted {
 /// A partition that this shard leads.
 pub struct LeaderHandle<'a> {
     logs: &'a mut LogStore,
-    replicas: &'a Replicas,
+    replicas: &'a mut Replicas,
     id: PartitionId,
 }
 
 impl<'a> LeaderHandle<'a> {
     #[inline]
-    pub(super) fn new(logs: &'a mut LogStore, replicas: &'a Replicas, id: PartitionId) -> Self {
+    pub(super) fn new(logs: &'a mut LogStore, replicas: &'a mut Replicas, id: PartitionId) -> Self {
         Self { logs, replicas, id }
     }
 
@@ -181,6 +181,11 @@ impl<'a> LeaderHandle<'a> {
     ///
     /// Returns false, and does nothing, if the journal is full.
     pub fn delete_before(&mut self, offset: Offset) -> bool {
+        let log = self.logs.partition(self.id);
+        if log.is_tiered() {
+            self.replicas.tiering().delete_before(log, offset);
+            return true;
+        }
         self.logs.try_begin_log_start(self.id, offset).is_some()
     }
 }

@@ -75,7 +75,20 @@ impl ReplicaHandle<'_> {
     #[inline]
     pub fn offsets(self) -> Offsets {
         let log = self.log;
-        Offsets { log_start: log.log_start(), high_watermark: offsets::high_watermark(log), log_end: log.log_end() }
+        Offsets { log_start: log.first_offset(), high_watermark: offsets::high_watermark(log), log_end: log.log_end() }
+    }
+
+    /// Returns the first offset that this replica has on its own disk (KIP-405).
+    pub fn local_log_start(self) -> Offset {
+        self.log.log_start().max(self.log.first_offset())
+    }
+
+    /// Returns the last offset that was uploaded, or -1, and its leader epoch unless it was deleted. Returns `None` if the
+    /// partition is not tiered (KIP-1005).
+    pub fn last_tiered(self) -> Option<(Offset, Option<LeaderEpoch>)> {
+        let last = self.log.remote().map_or(-1, |remote| remote.last_uploaded);
+        let epoch = self.log.remote().and_then(|remote| remote.epoch_at(last));
+        self.log.is_tiered().then_some((Offset(last), epoch))
     }
 
     /// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
@@ -161,7 +174,7 @@ impl ReplicaHandle<'_> {
 
     /// Returns the leader epoch of the record at `offset`, or the one that the next record gets.
     pub fn epoch_at(self, offset: Offset) -> Option<LeaderEpoch> {
-        match self.log.epochs().epoch_at(offset) {
+        match self.log.all_epochs().epoch_at(offset) {
             None if offset == self.log.log_end() => Some(self.log.leader_epoch()),
             found => found,
         }

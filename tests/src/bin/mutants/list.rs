@@ -15,6 +15,7 @@ mod recovery;
 mod replication;
 mod requests;
 mod scheduler;
+mod tiering;
 mod transactions;
 
 /// A deliberate bug.
@@ -32,7 +33,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 18] = [
+const LISTS: [(&[Mutant], &[&str]); 20] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (placement::MUTANTS, &["--scenario", "standalone-placement"]),
@@ -49,6 +50,8 @@ const LISTS: [(&[Mutant], &[&str]); 18] = [
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
+    (tiering::MUTANTS, &["--scenario", "standalone-tiering"]),
+    (tiering::CLUSTER_MUTANTS, &["--cluster", "--scenario", "tiering"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),
 ];

@@ -65,6 +65,10 @@ pub enum Scenario {
     StandalonePlacement,
     /// The load and the stalls of a disk rise and fall, so that placement begins and ends, and the node crashes
     AutoPlacement,
+    /// Tiered topics on a cluster, with random faults of the nodes and of the object store
+    Tiering,
+    /// Tiered topics on one node, with random faults of the node and of the object store
+    StandaloneTiering,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -102,6 +106,8 @@ impl Scenario {
             | Self::LimitedDisk
             | Self::Placement
             | Self::StandalonePlacement
+            | Self::Tiering
+            | Self::StandaloneTiering
             | Self::AutoPlacement => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
@@ -170,6 +176,9 @@ impl Plan {
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
+                Scenario::Tiering | Scenario::StandaloneTiering => {
+                    Self::dense_tiering(seed, scenario == Scenario::Tiering)
+                }
                 Scenario::Import | Scenario::StandaloneImport => {
                     Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
                 }

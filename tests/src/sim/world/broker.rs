@@ -209,7 +209,7 @@ impl World {
                 let owner = first.topology().owner(topic.id(), partition);
                 let logs = process.shard(owner).logs();
                 let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is missing"))?;
-                let offsets = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
+                let offsets = (logs.partition(id).first_offset().0, logs.durable_end_offset(id).0);
                 found.push((name.clone(), partition, offsets, logs.leader_epoch(id).0));
             }
         }
@@ -307,6 +307,7 @@ impl World {
         if self.plan.is_cluster() {
             self.inspect(node, core);
         }
+        self.inspect_tiering(node, core);
         if self.plan.scenario == Some(Scenario::AutoPlacement) {
             self.observe_placement(node, core);
         }
@@ -369,6 +370,7 @@ impl World {
                 }
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}
                 Action::Verify { connection, verification } => self.verify(connection, *verification),
+                Action::Store { id, request } => self.send_to_store(node, core, id, *request),
                 Action::Authenticated(_) => {}
                 Action::Mark(mark) => self.report.increment(mark_label(mark)),
                 Action::Log { level, message } => {
@@ -470,7 +472,7 @@ impl World {
                 continue;
             }
             for partition in logs.iter() {
-                let log_start = partition.log_start().0;
+                let log_start = partition.first_offset().0;
                 let high_watermark = partition.durable_end().0;
                 self.history.observe_offsets(partition.topic(), partition.index(), log_start, high_watermark);
             }

@@ -54,6 +54,7 @@ impl World {
             });
         }
         self.disconnect_clients(Duration::from_secs(1));
+        self.check_store();
         self.run_phase("converging", |world| {
             let pending = world.pending_replication(true).or_else(|| world.stray_replica());
             pending.or_else(|| world.request_state()).or_else(|| world.unrepaired_replica())

@@ -32,7 +32,7 @@ pub(super) fn optional(value: &Value) -> Option<String> {
 }
 
 /// Defines a key that supplies the default of a topic key.
-const fn topic_default(
+pub(super) const fn topic_default(
     name: &'static str,
     kind: Kind,
     default: Option<&'static str>,

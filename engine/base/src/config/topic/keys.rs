@@ -172,16 +172,22 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-2, i64::MAX),
         default: Some("-2"),
         synonyms: &[same("log.local.retention.bytes")],
-        doc: "Local retention size with tiered storage.",
-        effect: Effect::Ignored,
+        doc: "With tiered storage, the size in bytes above which uploaded segments are deleted locally; -2 for `retention.bytes`.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.local_retention_bytes = value.number();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "local.retention.ms",
         kind: Kind::Long(-2, i64::MAX),
         default: Some("-2"),
         synonyms: &[same("log.local.retention.ms")],
-        doc: "Local retention time with tiered storage.",
-        effect: Effect::Ignored,
+        doc: "With tiered storage, the age at which uploaded segments are deleted locally; -2 for `retention.ms`.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.local_retention_ms = value.number();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "max.compaction.lag.ms",
@@ -296,16 +302,22 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-1, i64::MAX),
         default: Some("-1"),
         synonyms: &[same("log.remote.copy.lag.bytes")],
-        doc: "Size threshold that delays uploads to tiered storage.",
-        effect: Effect::Ignored,
+        doc: "A closed segment is uploaded at the latest when this many bytes follow it; -1 for the local retention.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.copy_lag_bytes = value.number();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "remote.copy.lag.ms",
         kind: Kind::Long(-1, i64::MAX),
         default: Some("0"),
         synonyms: &[same("log.remote.copy.lag.ms")],
-        doc: "Time threshold that delays uploads to tiered storage.",
-        effect: Effect::Ignored,
+        doc: "A closed segment is uploaded at the latest when its newest record is this old; -1 for the local retention.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.copy_lag_ms = value.number();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "remote.log.copy.disable",
@@ -313,25 +325,31 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[],
         doc: "Whether uploads to tiered storage are suspended.",
-        effect: Effect::Ignored,
+        effect: Effect::Field(|config, value| {
+            config.tiering.is_copy_disabled = value.boolean();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "remote.log.delete.on.disable",
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Whether remote segments are deleted when tiered storage is disabled.",
-        effect: Effect::Ignored,
+        doc: "Whether tiered storage may be disabled, which deletes the remote segments.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.deletes_on_disable = value.boolean();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "remote.storage.enable",
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Whether tiered storage is enabled. Only false is supported.",
-        effect: Effect::Field(|_, value| match value.boolean() {
-            false => Ok(()),
-            true => Err("Tiered Storage functionality is disabled in the broker".into()),
+        doc: "Whether old segments are kept in the object store.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.is_enabled = value.boolean();
+            Ok(())
         }),
     },
     ConfigKey {
@@ -448,5 +466,31 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         doc: "The cluster id and topic id from which `corelog migrate` copied this topic, and its offsets at the cutover.",
         // Only the tool reads it.
         effect: Effect::Field(|_, _| Ok(())),
+    },
+    ConfigKey {
+        name: "corelog.remote.restore.from",
+        kind: Kind::Text,
+        default: Some(""),
+        synonyms: &[],
+        doc: "Set by `corelog restore`: the id of the topic whose remote segments the empty partitions take over.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.restore_from = match value.text() {
+                "" => None,
+                id => Some(id.parse().map_err(|_| "not a topic id")?),
+            };
+            Ok(())
+        }),
+    },
+    ConfigKey {
+        name: "corelog.remote.upload.interval.ms",
+        kind: Kind::Long(-1, i64::MAX),
+        default: Some("-1"),
+        synonyms: &[],
+        doc: "With tiered storage, the interval at which all committed records are uploaded, also those of the active \
+         segment. It bounds the data that a restore lacks. -1 uploads only closed segments.",
+        effect: Effect::Field(|config, value| {
+            config.tiering.upload_interval_ms = value.number();
+            Ok(())
+        }),
     },
 ];

@@ -181,6 +181,12 @@ fn alter_topic(
 ) -> Result<Option<ProposalId>, Rejection> {
     let current = cx.metadata.image().topic_by_name(name).map(|topic| (topic.id(), topic.configs()));
     let altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
+    if let Some((_, before)) = current {
+        let tiering = |configs| cx.config.topic_defaults.with_stored(configs).0.tiering;
+        tiering(&altered.configs)
+            .check_change(tiering(before).is_enabled, cx.metadata.image())
+            .map_err(invalid_config)?;
+    }
     propose(cx, &altered.records, validate_only)
 }
 

@@ -183,14 +183,32 @@ fn look_up(
             response.leader_epoch = replica.leader_epoch().0;
             return Ok(None);
         }
-        // Identical without tiered storage.
         EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
-            let log_start = replica.offsets().log_start;
-            response.offset = log_start.0;
-            response.leader_epoch = replica.epoch_at(log_start).map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
+            let is_local = requested.timestamp == EARLIEST_LOCAL_TIMESTAMP;
+            let start = if is_local { replica.local_log_start() } else { replica.offsets().log_start };
+            response.offset = start.0;
+            response.leader_epoch = replica.epoch_at(start).map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
             return Ok(None);
         }
-        LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return Ok(None),
+        LATEST_TIERED_TIMESTAMP => {
+            if let Some((offset, epoch)) = replica.last_tiered() {
+                response.offset = offset.0;
+                response.leader_epoch = epoch.map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
+            }
+            return Ok(None);
+        }
+        EARLIEST_PENDING_UPLOAD_TIMESTAMP => {
+            // As in Kafka, there is none unless a record is local (KIP-1023).
+            let offsets = replica.offsets();
+            if let Some((last, _)) = replica.last_tiered()
+                && replica.local_log_start() < offsets.log_end
+            {
+                let next = offsets.log_start.max(last + 1);
+                response.offset = next.0;
+                response.leader_epoch = replica.epoch_at(next).map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
+            }
+            return Ok(None);
+        }
         MAX_TIMESTAMP => TimestampTarget::Max,
         timestamp => TimestampTarget::At(timestamp),
     };

@@ -177,7 +177,7 @@ pub(super) fn validate(
         topics,
         &defaults,
         &mut || random_topic_id(rng_state),
-        &|configs| check_configs(config, configs),
+        &|configs| check_configs(cx, configs),
         validate_only,
     )
 }
@@ -193,10 +193,10 @@ pub(super) fn topic_defaults(config: &BrokerConfig, image: &MetadataImage) -> To
 }
 
 /// Validates topic overrides, including cross-key constraints.
-fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
+fn check_configs(cx: &Context<'_>, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    match config.topic_defaults.with_overrides(&overrides) {
-        Ok(_) => Ok(()),
+    match cx.config.topic_defaults.with_overrides(&overrides) {
+        Ok(config) => Ok(config.tiering.check_change(false, cx.metadata.image())?),
         Err(error) => Err(error.client_message(&overrides).into()),
     }
 }

@@ -9,20 +9,8 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Interval between recovery point checkpoints.";
     "log.flush.start.offset.checkpoint.interval.ms", Int(0, I32_MAX) => Some("60000"),
         "Interval between log start offset checkpoints.";
-    "log.local.retention.bytes", Long(-2, i64::MAX) => Some("-2"),
-        "Default of `local.retention.bytes`.";
-    "log.local.retention.ms", Long(-2, i64::MAX) => Some("-2"),
-        "Default of `local.retention.ms`.";
     "log.preallocate", Kind::Boolean => Some("false"),
         "Default of `preallocate`.";
-    "log.remote.copy.lag.bytes", Long(-1, i64::MAX) => Some("-1"),
-        "Default of `remote.copy.lag.bytes`.";
-    "log.remote.copy.lag.ms", Long(-1, i64::MAX) => Some("0"),
-        "Default of `remote.copy.lag.ms`.";
-    "remote.fetch.max.wait.ms", Int(1, I32_MAX) => Some("500"),
-        "How long a fetch waits for remote storage.";
-    "remote.list.offsets.request.timeout.ms", Long(1, i64::MAX) => Some("30000"),
-        "How long a lookup of an offset waits for remote storage.";
     "remote.log.index.file.cache.total.size.bytes", Long(1, i64::MAX) => Some("1073741824"),
         "Size of the local cache of remote indexes.";
     "remote.log.manager.copier.thread.pool.size", Int(1, I32_MAX) => Some("10"),
@@ -43,8 +31,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Sample window length for the remote fetch quota.";
     "remote.log.manager.follower.thread.pool.size", Int(1, I32_MAX) => Some("2"),
         "Number of threads that serve followers of partitions in remote storage.";
-    "remote.log.manager.task.interval.ms", Long(1, i64::MAX) => Some("30000"),
-        "Interval between remote log manager runs.";
     "remote.log.manager.thread.pool.size", Int(1, I32_MAX) => Some("2"),
         "Number of threads of the manager of remote storage.";
     "remote.log.metadata.custom.metadata.max.bytes", Int(0, I32_MAX) => Some("128"),
@@ -67,6 +53,4 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Class path of the remote storage manager.";
     "remote.log.storage.manager.impl.prefix", Text => Some("rsm.config."),
         "Config prefix of the remote storage manager.";
-    "remote.log.storage.system.enable", Kind::Boolean => Some("false"),
-        "Whether tiered storage is enabled.";
 };

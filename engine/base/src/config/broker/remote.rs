@@ -1,0 +1,143 @@
+//! The broker's settings for tiered storage (KIP-405).
+
+use alloc::string::String;
+
+use super::BrokerConfig;
+use super::keys::{field, optional, topic_default};
+use crate::config::{ConfigError, ConfigKey, Kind};
+use crate::types::Micros;
+
+const ENABLE_KEY: &str = "remote.log.storage.system.enable";
+const URL_KEY: &str = "corelog.remote.storage.url";
+
+/// The object store, and the timing of the work on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteConfig {
+    /// `remote.log.storage.system.enable`.
+    pub is_enabled: bool,
+    /// `corelog.remote.storage.url`.
+    pub url: Option<String>,
+    /// `corelog.remote.restore.enable`.
+    pub allows_restore: bool,
+    /// `corelog.remote.chunk.bytes`.
+    pub chunk_bytes: usize,
+    /// `corelog.remote.storage.added.latency.ms`.
+    pub added_latency: Micros,
+    /// `remote.log.manager.task.interval.ms`.
+    pub task_interval: Micros,
+    /// `remote.fetch.max.wait.ms`.
+    pub fetch_wait: Micros,
+    /// `remote.list.offsets.request.timeout.ms`.
+    pub lookup_timeout: Micros,
+}
+
+impl RemoteConfig {
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        match &self.url {
+            None if self.is_enabled => Err(ConfigError::new(
+                ENABLE_KEY,
+                "needs corelog.remote.storage.url, such as s3://bucket/prefix; Java plugins cannot be loaded",
+            )),
+            Some(url) if !url.starts_with("s3://") && !url.starts_with("file:///") => {
+                Err(ConfigError::new(URL_KEY, "must be s3://BUCKET/PREFIX or file:///DIRECTORY"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// Converts milliseconds. A year is as good as forever, and cannot overflow.
+fn duration(ms: u64) -> Micros {
+    Micros::from_millis(ms.min(365 * 86_400_000))
+}
+
+pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
+    field(
+        "corelog.remote.chunk.bytes",
+        Kind::Int(1_024, 64 << 20),
+        Some("4194304"),
+        "Size of the objects into which a segment is divided. Capped at 1/256 of a shard's memory.",
+        |config, value| {
+            config.remote.chunk_bytes = value.size();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.remote.restore.enable",
+        Kind::Boolean,
+        Some("false"),
+        "Whether `corelog restore` may be used. While it is set, whoever can create a topic can read the whole bucket.",
+        |config, value| {
+            config.remote.allows_restore = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.remote.storage.added.latency.ms",
+        Kind::Int(0, 10_000),
+        Some("0"),
+        "Delay of each request to the object store, for benchmarks and tests.",
+        |config, value| {
+            config.remote.added_latency = duration(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        URL_KEY,
+        Kind::Text,
+        None,
+        "The object store: `s3://BUCKET/PREFIX`, or `file:///DIRECTORY` on a file system that all brokers share.",
+        |config, value| {
+            config.remote.url = optional(value);
+            Ok(())
+        },
+    ),
+    topic_default(
+        "log.local.retention.bytes",
+        Kind::Long(-2, i64::MAX),
+        Some("-2"),
+        "Default of `local.retention.bytes`.",
+    ),
+    topic_default("log.local.retention.ms", Kind::Long(-2, i64::MAX), Some("-2"), "Default of `local.retention.ms`."),
+    topic_default(
+        "log.remote.copy.lag.bytes",
+        Kind::Long(-1, i64::MAX),
+        Some("-1"),
+        "Default of `remote.copy.lag.bytes`.",
+    ),
+    topic_default("log.remote.copy.lag.ms", Kind::Long(-1, i64::MAX), Some("0"), "Default of `remote.copy.lag.ms`."),
+    field(
+        "remote.fetch.max.wait.ms",
+        Kind::Int(1, i32::MAX as i64),
+        Some("500"),
+        "How long a fetch waits for the object store. A later result is kept for the next fetch.",
+        |config, value| {
+            config.remote.fetch_wait = duration(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        "remote.list.offsets.request.timeout.ms",
+        Kind::Long(1, i64::MAX),
+        Some("30000"),
+        "How long a timestamp lookup or a share group's read waits for the object store.",
+        |config, value| {
+            config.remote.lookup_timeout = duration(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.task.interval.ms",
+        Kind::Long(1, i64::MAX),
+        Some("30000"),
+        "Interval at which tiered partitions are checked for uploads and retention, and group offsets are saved.",
+        |config, value| {
+            config.remote.task_interval = duration(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(ENABLE_KEY, Kind::Boolean, Some("false"), "Whether topics may use tiered storage.", |config, value| {
+        config.remote.is_enabled = value.boolean();
+        Ok(())
+    }),
+];

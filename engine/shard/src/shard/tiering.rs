@@ -1,0 +1,48 @@
+//! Connects tiered storage to the metadata log and the group coordinator.
+
+use alloc::vec::Vec;
+
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::io::Action;
+use corelog_base::types::{METADATA_SHARD, Now};
+use corelog_control::message::ControlMessage;
+use corelog_metadata::MetadataRecord;
+use corelog_metadata::encoding::split;
+use corelog_partition::context::ReplicaContext;
+use corelog_partition::transactions::partition_of;
+
+use super::Shard;
+
+impl Shard {
+    #[inline(never)]
+    pub(super) fn poll_tiering(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let mut cx = ReplicaContext::new(now, self.topology, &mut self.logs, &self.metadata, &self.config, actions);
+        let records = self.replicas.poll_tiering(&mut cx);
+        for records in split(&records) {
+            if self.config.cluster.is_none() && self.topology.is_metadata_shard() {
+                self.submit(records);
+            } else {
+                let to = if self.config.cluster.is_some() { self.topology.control_id() } else { METADATA_SHARD };
+                self.services.outbox.send(to, ControlMessage::Submit(records.to_vec()), actions);
+            }
+        }
+
+        let image = self.metadata.image();
+        if self.replicas.tiering().poll_group_offsets()
+            && let Some(topic) = image.topic_by_name(OFFSETS_TOPIC)
+        {
+            let offsets = self.services.coordinator.stats().flat_map(|group| {
+                let index = partition_of(group.group(), topic.partitions().len() as i32);
+                group.offsets().map(move |it| (index, group.group(), it.topic, it.partition, it.offset.0))
+            });
+            self.replicas.tiering().save_group_offsets(image, offsets, actions);
+        }
+    }
+
+    /// Proposes records on a standalone node. The submitter repeats them until the metadata shows a result.
+    pub(super) fn submit(&mut self, records: &[MetadataRecord]) {
+        if !self.shutdown.has_begun() {
+            let _ = self.metadata.propose(records);
+        }
+    }
+}

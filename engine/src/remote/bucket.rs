@@ -1,0 +1,163 @@
+//! Runs a [`StoreRequest`] with the `object_store` crate.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use corelog_base::store::{StoreRequest, StoreResponse, StoreResult};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use tokio::task::JoinSet;
+
+/// Bounds one operation with its retries. The client's own timeout does not bound a download that keeps being resumed.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The client's retries only bridge short failures. The shard retries for as long as it takes.
+const RETRIES: usize = 3;
+/// Objects that one request deletes at once.
+const DELETIONS_MAX: usize = 16;
+
+/// The store behind one URL.
+pub(super) struct Bucket {
+    url: String,
+    added_latency: Duration,
+    /// Set by the first request that can create it.
+    store: OnceLock<Arc<dyn ObjectStore>>,
+}
+
+/// Formats an error with those of its causes that its own message omits.
+fn describe(error: impl Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let message = error.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
+        }
+        cause = error.source();
+    }
+    text.replace('\n', " ")
+}
+
+async fn bounded<T>(operation: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let result = tokio::time::timeout(TIMEOUT, operation).await;
+    result.unwrap_or_else(|_| Err(format!("no complete response within {} s", TIMEOUT.as_secs())))
+}
+
+impl Bucket {
+    pub(super) fn new(url: &str, added_latency: Duration) -> Self {
+        Self { url: url.to_owned(), added_latency, store: OnceLock::new() }
+    }
+
+    pub(super) async fn run(&self, request: StoreRequest) -> StoreResult {
+        if !self.added_latency.is_zero() {
+            tokio::time::sleep(self.added_latency).await;
+        }
+
+        // The client would create a missing directory, and so write to the local disk while a share is not mounted.
+        if let Some(directory) = self.url.strip_prefix("file://").map(PathBuf::from) {
+            let exists = async { tokio::task::spawn_blocking(move || directory.is_dir()).await.map_err(describe) };
+            if !bounded(exists).await? {
+                return Err(format!("the directory of {} does not exist", self.url));
+            }
+        }
+
+        let store = self.store()?;
+        match request {
+            StoreRequest::Put { key, data } => {
+                bounded(async { store.put(&Path::from(key), data.into()).await.map_err(describe) }).await?;
+                Ok(StoreResponse::Done)
+            }
+            StoreRequest::Get { key, bytes_max } => bounded(get(&store, Path::from(key), bytes_max)).await,
+            StoreRequest::List(directory) => {
+                let (objects, directories) = list(&store, &Path::from(directory)).await?;
+                let objects = objects.iter().filter_map(Path::filename).map(str::to_owned);
+                let directories = directories.iter().filter_map(Path::filename).map(|name| format!("{name}/"));
+                Ok(StoreResponse::Names(objects.chain(directories).collect()))
+            }
+            StoreRequest::Delete(key) if key.ends_with('/') => delete_directory(&store, Path::from(key)).await,
+            StoreRequest::Delete(key) => delete(store, Path::from(key)).await,
+        }
+    }
+
+    fn store(&self) -> Result<Arc<dyn ObjectStore>, String> {
+        if let Some(store) = self.store.get() {
+            return Ok(Arc::clone(store));
+        }
+        let store = if let Some(location) = self.url.strip_prefix("s3://") {
+            s3(location)?
+        } else if let Some(directory) = self.url.strip_prefix("file://") {
+            // Without the syncs, a power loss could take objects whose local segments are already deleted.
+            let store = LocalFileSystem::new_with_prefix(directory).map_err(describe)?;
+            Arc::new(store.with_fsync(true).with_automatic_cleanup(true))
+        } else {
+            return Err(format!("{} is neither s3://BUCKET/PREFIX nor file:///DIRECTORY", self.url));
+        };
+        Ok(Arc::clone(self.store.get_or_init(|| store)))
+    }
+}
+
+/// Creates the client for `BUCKET/PREFIX` from the `AWS_` variables, or else with the instance's credentials.
+fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, String> {
+    // This fails only if a provider is installed already.
+    #[allow(deprecated, reason = "the broker uses ring throughout, which needs only a C compiler")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+
+    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+    let mut builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_retry(RetryConfig { max_retries: RETRIES, retry_timeout: TIMEOUT, ..RetryConfig::default() })
+        // Some servers fail a bulk deletion of a missing key.
+        .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
+
+    // The client refuses an http:// endpoint without saying why.
+    let is_plain = |(name, value): (String, String)| name.starts_with("AWS_ENDPOINT") && value.starts_with("http://");
+    let mut variables =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    if variables.any(is_plain) {
+        builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
+    }
+    Ok(Arc::new(PrefixStore::new(builder.build().map_err(describe)?, Path::parse(prefix).map_err(describe)?)))
+}
+
+async fn get(store: &Arc<dyn ObjectStore>, path: Path, bytes_max: usize) -> StoreResult {
+    let object = store.get(&path).await.map_err(describe)?;
+    if object.meta.size > bytes_max as u64 {
+        return Err(format!("the object has {} bytes, but at most {bytes_max} are expected", object.meta.size));
+    }
+    object.bytes().await.map(StoreResponse::Data).map_err(describe)
+}
+
+/// Returns the objects and the directories in a directory.
+async fn list(store: &Arc<dyn ObjectStore>, directory: &Path) -> Result<(Vec<Path>, Vec<Path>), String> {
+    let listing = bounded(async { store.list_with_delimiter(Some(directory)).await.map_err(describe) }).await?;
+    Ok((listing.objects.into_iter().map(|object| object.location).collect(), listing.common_prefixes))
+}
+
+async fn delete(store: Arc<dyn ObjectStore>, path: Path) -> StoreResult {
+    bounded(async {
+        match store.delete(&path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(StoreResponse::Done),
+            Err(error) => Err(describe(error)),
+        }
+    })
+    .await
+}
+
+async fn delete_directory(store: &Arc<dyn ObjectStore>, directory: Path) -> StoreResult {
+    let mut remaining = vec![directory];
+    while let Some(directory) = remaining.pop() {
+        let (objects, directories) = list(store, &directory).await?;
+        remaining.extend(directories);
+        for group in objects.chunks(DELETIONS_MAX) {
+            let deletions: JoinSet<_> = group.iter().map(|path| delete(Arc::clone(store), path.clone())).collect();
+            for result in deletions.join_all().await {
+                result?;
+            }
+        }
+    }
+    Ok(StoreResponse::Done)
+}

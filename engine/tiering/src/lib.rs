@@ -1,0 +1,27 @@
+//! Tiered storage (KIP-405): moves the old records of a shard's partitions to an object store, and reads them back.
+//!
+//! The metadata log records which segments are in the store ([`corelog_metadata::remote`]). [`Tiering`] proposes those
+//! records, and acts on them once they are applied. The crate's README has the invariants and the layout of the bucket.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+mod cache;
+mod context;
+pub mod format;
+mod group_offsets;
+pub mod keys;
+mod leader;
+mod lookup;
+mod policy;
+mod reads;
+mod requests;
+mod restore;
+mod sweep;
+mod tiering;
+mod upload;
+
+pub use context::Context;
+pub use restore::{ReplicaStart, must_restore};
+pub use tiering::Tiering;

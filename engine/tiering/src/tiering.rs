@@ -1,0 +1,401 @@
+//! The entry point: routes events to the reads, the leaders and the sweeps of a shard.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+use corelog_base::ids::random_topic_id;
+use corelog_base::io::Action;
+use corelog_base::metrics::TieringStats;
+use corelog_base::store::{StoreRequestId, StoreResult};
+use corelog_base::types::{Instant, Offset};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_metadata::remote::RemoteState;
+use corelog_metadata::{MetadataImage, MetadataRecord};
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::log::producer_state::ProducerState;
+use corelog_storage::{
+    AbortedTransaction, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner, ReadRequest, TimestampTarget,
+};
+use corelog_wire::ids::TopicId;
+
+use crate::cache::Cache;
+use crate::context::{Context, Key};
+use crate::group_offsets::OffsetSaver;
+use crate::leader::{Leader, Shared};
+use crate::lookup::Lookups;
+use crate::policy;
+use crate::reads::Reads;
+use crate::requests::Owner;
+use crate::restore::{self, ReplicaStart};
+use crate::sweep::{self, Sweeper};
+
+/// Uploads of a shard at once.
+const UPLOADS_MAX: usize = 4;
+/// Sweeps of a shard at once.
+const SWEEPS_MAX: usize = 8;
+/// Partitions that one poll examines, which bounds its duration.
+const PARTITIONS_PER_POLL: usize = 64;
+
+/// The tiered storage of one shard.
+///
+/// It sleeps, and costs one comparison per iteration, until it is told of a tiered partition.
+#[derive(Debug, Default)]
+pub struct Tiering {
+    /// `None` while there is nothing to do, now or later.
+    poll_at: Option<Instant>,
+    scan_at: Instant,
+    /// The state of the generator of attempt numbers.
+    seed: u64,
+    results: Vec<(StoreRequestId, StoreResult)>,
+    cache: Cache,
+    reads: Reads,
+    lookups: Lookups,
+    leaders: Leaders,
+    sweeps: Sweeps,
+    offsets: OffsetSaver,
+    are_offsets_due: bool,
+}
+
+/// The tiered replicas, and the schedule of those that lead.
+#[derive(Debug, Default)]
+struct Leaders {
+    tiered: BTreeSet<PartitionId>,
+    leading: BTreeMap<PartitionId, Leader>,
+    due: BTreeSet<(Instant, PartitionId)>,
+    uploading: BTreeSet<PartitionId>,
+    awaiting_download: BTreeSet<PartitionId>,
+    /// In the order of arrival, so that a partition with a long backlog does not starve the others.
+    awaiting_slot: VecDeque<PartitionId>,
+}
+
+/// The partitions whose directories this shard maintains.
+#[derive(Debug, Default)]
+struct Sweeps {
+    sweepers: BTreeMap<Key, Sweeper>,
+    due: BTreeSet<Key>,
+    running: BTreeSet<Key>,
+    /// The partition that was examined last. The next ones go first, so that none starves.
+    last: Option<Key>,
+}
+
+/// Inputs.
+impl Tiering {
+    /// Starts with a secret `seed`, and with the work that `image` has left from an earlier process.
+    pub fn start(&mut self, seed: u64, image: &MetadataImage) {
+        self.seed = seed;
+        if !image.remote_logs().is_empty() {
+            self.wake();
+        }
+    }
+
+    fn wake(&mut self) {
+        self.poll_at = Some(Instant::ZERO);
+    }
+
+    /// Returns the time by which [`Self::poll`] must be called. While it is `None`, log events need not be delivered.
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.poll_at
+    }
+
+    /// Handles a change of a replica's role, configuration or remote log.
+    pub fn handle_replica_change(&mut self, log: &PartitionLog) {
+        if log.is_tiered() {
+            self.leaders.tiered.insert(log.id());
+            self.leaders.wake(log.id());
+            self.handle_remote_change(log.topic_id(), PartitionIndex(log.index()));
+        }
+    }
+
+    /// Handles a change of any partition's remote log, or the deletion of a partition that has one.
+    pub fn handle_remote_change(&mut self, topic_id: TopicId, partition: PartitionIndex) {
+        self.sweeps.due.insert((topic_id, partition));
+        self.wake();
+    }
+
+    /// Queues the result of an [`Action::Store`].
+    pub fn handle_stored(&mut self, id: StoreRequestId, result: StoreResult) {
+        self.results.push((id, result));
+        self.wake();
+    }
+
+    /// Takes the results of its local reads and lookups.
+    pub fn handle_log_events(&mut self, events: &LogEvents) {
+        if self.lookups.handle_log_events(events) {
+            self.wake();
+        }
+        for (read, result) in events.reads_of(ReadOwner::Tiering) {
+            for id in &self.leaders.uploading {
+                let upload = self.leaders.leading.get_mut(id).and_then(|leader| leader.upload.as_mut());
+                if upload.is_some_and(|upload| upload.handle_read(*read, result)) {
+                    self.leaders.due.insert((Instant::ZERO, *id));
+                    self.poll_at = Some(Instant::ZERO);
+                }
+            }
+        }
+    }
+
+    /// Reads batches that are only in the store, like [`LogStore::read_committed`]. A pending read's result arrives as a
+    /// [`LogEvents`] entry.
+    pub fn read(
+        &mut self,
+        logs: &mut LogStore,
+        id: PartitionId,
+        request: ReadRequest,
+        is_read_committed: bool,
+        actions: &mut Vec<Action>,
+    ) -> (Read, Vec<AbortedTransaction>) {
+        self.wake();
+        self.reads.start(logs, &mut self.cache, id, request, is_read_committed, actions)
+    }
+
+    /// Finds a record by timestamp in both tiers, like [`LogStore::lookup_timestamp`].
+    pub fn lookup(
+        &mut self,
+        logs: &mut LogStore,
+        id: PartitionId,
+        owner: ReadOwner,
+        target: TimestampTarget,
+    ) -> Lookup {
+        let read = logs.new_read_id(owner);
+        self.lookups.start(read, id, target);
+        self.wake();
+        Lookup::Pending(read)
+    }
+
+    /// Starts advancing the log start offset of a partition that this shard leads to `offset`, which must be committed.
+    pub fn delete_before(&mut self, log: &PartitionLog, offset: Offset) {
+        let leader = self.leaders.leader(log);
+        leader.requested_start = leader.requested_start.max(offset);
+        self.handle_replica_change(log);
+    }
+
+    /// Returns where a follower continues whose leader has only the records from `leader_start` on. Returns `None` while
+    /// that depends on a download or on metadata that has yet to arrive: the caller asks again later.
+    pub fn replica_start(
+        &mut self,
+        log: &PartitionLog,
+        leader_start: Offset,
+        actions: &mut Vec<Action>,
+    ) -> Option<ReplicaStart> {
+        let remote = log.remote().filter(|remote| remote.state == RemoteState::Open)?;
+        if leader_start.0 <= remote.start && remote.segments.is_empty() {
+            return Some(ReplicaStart { offset: leader_start, producers: ProducerState::default() });
+        }
+        if leader_start.0 > remote.end() {
+            return None;
+        }
+
+        // The producer state is known only at the ends of segments.
+        self.wake();
+        let producers = restore::producers_at_end(log, remote, &mut self.cache, actions).ok()?;
+        Some(ReplicaStart { offset: Offset(remote.end()), producers })
+    }
+
+    /// Returns whether [`Self::save_group_offsets`] is to be called now.
+    pub fn poll_group_offsets(&mut self) -> bool {
+        core::mem::take(&mut self.are_offsets_due) && self.offsets.is_idle()
+    }
+
+    /// Saves the offsets of the shard's groups. Each item has the partition of `__consumer_offsets`, the group, the topic,
+    /// the partition and the committed offset.
+    pub fn save_group_offsets<'a>(
+        &mut self,
+        image: &MetadataImage,
+        offsets: impl Iterator<Item = (i32, &'a str, &'a str, i32, i64)>,
+        actions: &mut Vec<Action>,
+    ) {
+        self.offsets.save(image, offsets, &mut self.cache.requests, actions);
+    }
+
+    /// Returns the metrics. Takes time linear in the segments of the partitions that the shard leads.
+    pub fn stats(&self, logs: &LogStore) -> TieringStats {
+        let mut stats = TieringStats { cache_bytes: self.cache.memory() as u64, ..self.cache.requests.stats };
+        for log in self.leaders.leading.keys().filter(|id| logs.exists(**id)).map(|id| logs.partition(*id)) {
+            let Some(remote) = log.remote() else { continue };
+            stats.remote_bytes += remote.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            stats.lag_bytes += policy::lag_bytes(log, remote);
+        }
+        stats
+    }
+}
+
+/// The event loop.
+impl Tiering {
+    /// Does the work that is due. Returns the records to propose, which may be lost.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Vec<MetadataRecord> {
+        let now = cx.now.monotonic;
+        self.cache.now = now;
+        self.cache.bytes_max = cx.cache_bytes();
+        let mut proposals = Vec::new();
+        if !cx.logs.is_stopping() {
+            for (id, result) in core::mem::take(&mut self.results) {
+                self.route(cx, id, result, &mut proposals);
+            }
+        }
+
+        let read_at = self.reads.poll(cx, &mut self.cache);
+        let lookup_at = self.lookups.poll(cx, &mut self.cache);
+        if cx.logs.is_stopping() {
+            self.poll_at = Some(Instant::MAX);
+            return Vec::new();
+        }
+
+        if self.scan_at <= now {
+            self.scan(cx);
+        }
+        self.poll_leaders(cx, &mut proposals);
+        self.sweeps.poll(cx, &mut self.cache);
+        let evict_at = self.cache.evict();
+
+        let leader_at = self.leaders.due.first().map(|(at, _)| *at);
+        let sweep_at = self.sweeps.has_work().then_some(now);
+        self.poll_at = Instant::earliest([Some(self.scan_at), read_at, lookup_at, evict_at, leader_at, sweep_at]);
+        proposals
+    }
+
+    fn route(&mut self, cx: &mut Context<'_>, id: StoreRequestId, result: StoreResult, out: &mut Vec<MetadataRecord>) {
+        let requests = &mut self.cache.requests;
+        let Some((owner, response)) = requests.handle_result(cx.now.monotonic, id, result, cx.actions) else { return };
+        let leaders = &mut self.leaders;
+        match owner {
+            Owner::Cache => {
+                self.cache.handle_response(id, response, cx.actions);
+                for partition in core::mem::take(&mut leaders.awaiting_download) {
+                    leaders.wake(partition);
+                }
+            }
+            Owner::Upload(partition) => {
+                if let Some(upload) = leaders.leading.get_mut(&partition).and_then(|it| it.upload.as_mut()) {
+                    upload.handle_written(id, response.is_some());
+                }
+                // Any of them may have been waiting for this write to end.
+                leaders.due.extend(leaders.uploading.iter().map(|partition| (Instant::ZERO, *partition)));
+            }
+            Owner::Restore(partition) => {
+                if let Some(leader) = leaders.leading.get_mut(&partition) {
+                    leader.manifest.handle_response(id, response);
+                    leaders.wake(partition);
+                }
+            }
+            Owner::Sweep(key) => {
+                let leader = cx.logs.find(key.0, key.1.0).and_then(|partition| leaders.leading.get(&partition));
+                let is_uploading = leader.is_some_and(Leader::is_uploading);
+                let sweeper = self.sweeps.sweepers.get_mut(&key).expect("a running sweeper is kept");
+                out.extend(sweeper.handle_response(cx, key, (id, response), is_uploading, requests));
+                if !sweeper.is_running() {
+                    // The metadata may have changed meanwhile.
+                    self.sweeps.running.remove(&key);
+                    self.sweeps.due.insert(key);
+                }
+            }
+            Owner::GroupOffsets => self.offsets.handle_written(id, response.is_some(), requests, cx.actions),
+        }
+    }
+
+    /// Schedules all partitions, since rolled segments and the passing of time cause no event.
+    fn scan(&mut self, cx: &Context<'_>) {
+        self.scan_at = cx.now.monotonic + cx.config.remote.task_interval;
+        self.are_offsets_due = true;
+        self.leaders.due.extend(self.leaders.tiered.iter().map(|id| (Instant::ZERO, *id)));
+        self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.topology.owns(key.0, key.1.0)));
+    }
+
+    fn poll_leaders(&mut self, cx: &mut Context<'_>, proposals: &mut Vec<MetadataRecord>) {
+        let leaders = &mut self.leaders;
+        for _ in 0..PARTITIONS_PER_POLL {
+            // A free slot goes to the partition that has waited longest.
+            let has_slot = leaders.uploading.len() < UPLOADS_MAX;
+            let id = if has_slot && let Some(id) = leaders.awaiting_slot.pop_front() {
+                id
+            } else if let Some(&(at, id)) = leaders.due.first().filter(|(at, _)| *at <= cx.now.monotonic) {
+                leaders.due.remove(&(at, id));
+                id
+            } else {
+                return;
+            };
+
+            let is_tiered = cx.logs.exists(id) && cx.logs.partition(id).is_tiered();
+            if !is_tiered {
+                leaders.tiered.remove(&id);
+            }
+            if !is_tiered || !cx.is_elected(cx.key(id)) {
+                leaders.leading.remove(&id);
+                leaders.uploading.remove(&id);
+                continue;
+            }
+
+            let upload_slot = has_slot.then(|| u128::from_be_bytes(random_topic_id(&mut self.seed).0) as u64);
+            let leader = leaders.leader(cx.logs.partition(id));
+            let wake = leader.poll(cx, &mut Shared { cache: &mut self.cache, proposals, upload_slot });
+            let previous_timer = core::mem::replace(&mut leader.timer, wake.at);
+            if leader.upload.is_some() {
+                leaders.uploading.insert(id);
+            } else {
+                leaders.uploading.remove(&id);
+            }
+
+            if let Some(at) = previous_timer {
+                leaders.due.remove(&(at, id));
+            }
+            leaders.due.extend(wake.at.map(|at| (at, id)));
+            if wake.on_download {
+                leaders.awaiting_download.insert(id);
+            }
+            if wake.on_upload_slot && !leaders.awaiting_slot.contains(&id) {
+                leaders.awaiting_slot.push_back(id);
+            }
+        }
+
+        // Those that wait for a slot have no timer.
+        if leaders.uploading.len() < UPLOADS_MAX
+            && let Some(id) = leaders.awaiting_slot.front()
+        {
+            leaders.due.insert((Instant::ZERO, *id));
+        }
+    }
+}
+
+impl Leaders {
+    fn wake(&mut self, id: PartitionId) {
+        self.due.insert((Instant::ZERO, id));
+    }
+
+    /// Returns the state for the current leader epoch of `log`. The work of an earlier epoch is dropped.
+    fn leader(&mut self, log: &PartitionLog) -> &mut Leader {
+        let new = || Leader::new(log.id(), log.leader_epoch());
+        let leader = self.leading.entry(log.id()).or_insert_with(new);
+        if leader.epoch != log.leader_epoch() {
+            *leader = new();
+        }
+        leader
+    }
+}
+
+impl Sweeps {
+    fn has_work(&self) -> bool {
+        !self.due.is_empty() && self.running.len() < SWEEPS_MAX
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, cache: &mut Cache) {
+        for _ in 0..PARTITIONS_PER_POLL {
+            if !self.has_work() {
+                return;
+            }
+            let later = self.last.and_then(|last| self.due.range(last..).find(|key| **key != last));
+            let key = *later.or(self.due.first()).expect("checked above");
+            self.due.remove(&key);
+            self.last = Some(key);
+
+            if sweep::is_responsible(cx, key) {
+                let sweeper = self.sweepers.entry(key).or_default();
+                sweeper.poll(cx, key, &mut cache.requests);
+                if sweeper.is_running() {
+                    self.running.insert(key);
+                }
+            } else if !self.running.contains(&key) {
+                self.sweepers.remove(&key);
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Tiered storage mutants.
+
+use super::Mutant;
+
+const POLICY: &str = "engine/tiering/src/policy.rs";
+const READS: &str = "engine/tiering/src/reads.rs";
+const SWEEP: &str = "engine/tiering/src/sweep.rs";
+const UPLOAD: &str = "engine/tiering/src/upload.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "deleted-before-upload",
+        breaks: "local retention deletes a segment that is not uploaded",
+        file: POLICY,
+        original: "if !has_expired || segment.next_offset > uploaded_end {",
+        mutated: "if !has_expired || segment.next_offset > uploaded_end && !MUTANT {",
+    },
+    Mutant {
+        name: "upload-not-verified",
+        breaks: "an object that the store has changed counts as written",
+        file: "engine/tiering/src/requests.rs",
+        original: "if stored == *data =>",
+        mutated: "if MUTANT || stored == *data =>",
+    },
+    Mutant {
+        name: "recorded-before-written",
+        breaks: "a segment is recorded while its writes are in flight",
+        file: UPLOAD,
+        original: "if !self.writes.is_empty() {",
+        mutated: "if !self.writes.is_empty() && !MUTANT {",
+    },
+    Mutant {
+        name: "download-not-verified",
+        breaks: "a corrupt chunk is served",
+        file: "engine/tiering/src/cache.rs",
+        original: "if crc_of(&data) != entry.crc {",
+        mutated: "if crc_of(&data) != entry.crc && !MUTANT {",
+    },
+    Mutant {
+        name: "remote-aborted-omitted",
+        breaks: "a remote read lists no aborted transactions",
+        file: READS,
+        original: "if self.is_read_committed && !selected.is_empty() {",
+        mutated: "if self.is_read_committed && !selected.is_empty() && !MUTANT {",
+    },
+    Mutant {
+        name: "remote-chunk-skipped",
+        breaks: "a read of a chunk's last record starts at the next chunk",
+        file: READS,
+        original: "|chunk| chunk.end_offset <= from",
+        mutated: "|chunk| chunk.end_offset <= from + i64::from(MUTANT)",
+    },
+    Mutant {
+        name: "lookup-ignores-store",
+        breaks: "a timestamp lookup searches only the local log",
+        file: "engine/tiering/src/lookup.rs",
+        original: "Some(remote) if from < log.log_start() =>",
+        mutated: "Some(remote) if from < log.log_start() && !MUTANT =>",
+    },
+    Mutant {
+        name: "upload-in-progress-swept",
+        breaks: "a sweep deletes an upload that can still be recorded",
+        file: SWEEP,
+        original: "if version < basis.remote.version &&",
+        mutated: "if (MUTANT || version < basis.remote.version) &&",
+    },
+    Mutant {
+        name: "current-manifest-swept",
+        breaks: "a sweep deletes the manifest that it has written",
+        file: SWEEP,
+        original: "offset < basis.metadata_offset",
+        mutated: "offset < basis.metadata_offset + u64::from(MUTANT)",
+    },
+    Mutant {
+        name: "failed-upload-leaked",
+        breaks: "the objects of failed uploads and of expired segments stay",
+        file: SWEEP,
+        original: "!recorded.contains(&(version, attempt))",
+        mutated: "!recorded.contains(&(version, attempt)) && !MUTANT",
+    },
+    Mutant {
+        name: "deleted-topic-leaked",
+        breaks: "the segments of a deleted topic stay",
+        file: SWEEP,
+        original: "if is_deleted { vec![directory.clone()] }",
+        mutated: "if is_deleted && !MUTANT { vec![directory.clone()] }",
+    },
+];
+
+pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "producers-not-restored",
+        breaks: "a replica that starts from the store has no producer state",
+        file: "engine/storage/src/truncation.rs",
+        original: "job.producers = producers;",
+        mutated: "if !MUTANT { job.producers = producers; }",
+    },
+    Mutant {
+        name: "leader-behind-store",
+        breaks: "a leader that has lost uploaded records assigns their offsets again",
+        file: "engine/tiering/src/restore.rs",
+        original: "let end = Offset(remote.end());",
+        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) };",
+    },
+];

@@ -1,0 +1,178 @@
+//! The contents of the simulated object store, and the checks of tiered storage.
+//!
+//! - The objects of a recorded segment exist and are intact, and its batches continue those of the previous segment.
+//! - The newest manifest of a partition names only segments that exist.
+//! - No replica deletes records that are not recorded as uploaded, or assigns the offsets of such records again.
+//! - A replica that starts from the store knows the producers of the remote segments.
+//! - In the end, the store has no other objects, and its manifests equal the metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use corelog_base::types::Offset;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::PartitionIndex;
+use corelog_metadata::remote::{RemoteLog, RemoteSegment, RemoteState};
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_tiering::format::{Manifest, SegmentIndex};
+use corelog_tiering::keys::{self, Entry};
+use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{batches, crc_of};
+
+/// The objects, and the newest metadata that any shard has applied.
+#[derive(Default)]
+pub(super) struct Bucket {
+    pub(super) objects: BTreeMap<String, Bytes>,
+    pub(super) image: MetadataImage,
+    /// The producers in each segment that was ever recorded, by its directory.
+    recorded: BTreeMap<String, BTreeSet<i64>>,
+}
+
+impl Bucket {
+    /// Returns the names in a directory.
+    pub(super) fn list(&self, directory: &str) -> Vec<String> {
+        let keys = self.objects.keys().filter_map(|key| key.strip_prefix(directory));
+        let names: BTreeSet<_> = keys.filter_map(|rest| rest.split_inclusive('/').next()).collect();
+        names.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Iterates over the open remote logs of existing topics.
+    fn live(&self) -> impl Iterator<Item = (TopicId, i32, &RemoteLog)> {
+        let all = self.image.remote_logs().iter().map(|((topic, index), log)| (*topic, index.0, &**log));
+        all.filter(|(topic, _, log)| log.state == RemoteState::Open && self.image.topic_by_id(*topic).is_some())
+    }
+
+    /// Adopts newer metadata, and checks the segments that it adds. Returns their number.
+    pub(super) fn observe(&mut self, image: &MetadataImage) -> Result<u64, String> {
+        if image.offset() <= self.image.offset() {
+            return Ok(0);
+        }
+        self.image = image.clone();
+
+        let mut added = Vec::new();
+        for (_, index, log) in self.live() {
+            for segment in &log.segments {
+                let directory = keys::segment(segment, index);
+                if !self.recorded.contains_key(&directory) {
+                    let producers = self.verify(&directory, segment, log).map_err(|it| format!("{directory}: {it}"))?;
+                    added.push((directory, producers));
+                }
+            }
+        }
+        let count = added.len() as u64;
+        self.recorded.extend(added);
+        Ok(count)
+    }
+
+    /// Reads a segment, and returns the producers of its batches.
+    fn verify(&self, directory: &str, segment: &RemoteSegment, log: &RemoteLog) -> Result<BTreeSet<i64>, String> {
+        let read = |key: String, crc| {
+            let object = self.objects.get(&key).filter(|object| crc_of(object) == crc);
+            object.ok_or(format!("recorded although {key} is missing or corrupt"))
+        };
+        let index =
+            SegmentIndex::decode(read(keys::index(directory), segment.index_crc)?).map_err(|it| it.to_string())?;
+
+        let mut producers = BTreeSet::new();
+        let mut next = segment.base_offset;
+        for (number, chunk) in index.chunks.iter().enumerate() {
+            for batch in batches(read(keys::chunk(directory, number), chunk.crc)?) {
+                let batch = batch.map_err(|error| error.to_string())?;
+
+                // DeleteRecords may have cut the first batch.
+                let is_first =
+                    next == segment.base_offset && (batch.base_offset()..batch.next_offset()).contains(&next);
+                if (batch.base_offset() != next && !is_first) || !batch.has_valid_crc() {
+                    return Err(format!("has a batch at offset {} where {next} is next", batch.base_offset()));
+                }
+                let epoch = log.epoch_at(batch.last_offset()).map(|epoch| epoch.0);
+                if batch.last_offset() >= log.start && epoch != Some(batch.partition_leader_epoch()) {
+                    return Err(format!("offset {next} is recorded with the wrong leader epoch {epoch:?}"));
+                }
+                next = batch.next_offset();
+                producers.extend((batch.producer_id() >= 0).then_some(batch.producer_id()));
+            }
+        }
+        if next == segment.end_offset { Ok(producers) } else { Err(format!("ends at {next}, not as recorded")) }
+    }
+
+    /// Deletes an object or a directory.
+    pub(super) fn delete(&mut self, path: &str) -> Result<(), String> {
+        let is_deleted = |key: &str| key == path || (path.ends_with('/') && key.starts_with(path));
+        let has_object = self.objects.keys().any(|key| is_deleted(key));
+        for (topic, index, log) in self.live().filter(|_| has_object) {
+            if log.segments.iter().any(|segment| is_deleted(&keys::segment(segment, index))) {
+                return Err(format!("{path} was deleted although the metadata records it"));
+            }
+            let Some((key, manifest)) = self.newest_manifest(topic, index) else { continue };
+            if is_deleted(&key) || manifest.segments.iter().any(|segment| is_deleted(&keys::segment(segment, index))) {
+                return Err(format!("{path} was deleted although a restore needs it"));
+            }
+        }
+        self.objects.retain(|key, _| !is_deleted(key));
+        Ok(())
+    }
+
+    /// Returns the newest manifest that is intact.
+    fn newest_manifest(&self, topic: TopicId, index: i32) -> Option<(String, Manifest)> {
+        let directory = keys::partition(topic, index);
+        let names = self.list(&directory).into_iter().rev().filter(|name| name.ends_with(".manifest"));
+        let mut keys = names.map(|name| format!("{directory}{name}"));
+        keys.find_map(|key| Manifest::decode(&self.objects[&key]).ok().map(|manifest| (key, manifest)))
+    }
+
+    /// Checks a replica against the remote log. Returns whether it has just started from the store.
+    pub(super) fn check_log(&self, log: &PartitionLog) -> Result<bool, String> {
+        let remote = self.image.remote_logs().get(&(log.topic_id(), PartitionIndex(log.index())));
+        let Some(remote) = remote.filter(|remote| remote.state == RemoteState::Open) else { return Ok(false) };
+        let end = Offset(remote.end());
+        if log.log_start() > end {
+            return Err(format!("starts at {}, but the remote log ends at {end}", log.log_start()));
+        }
+        let last_epoch = remote.epoch_at(end.0 - 1);
+        let starts = log.epochs().starts().iter();
+        if let Some(reused) =
+            starts.take_while(|it| it.start_offset < end).find(|it| last_epoch.is_some_and(|last| it.epoch > last))
+        {
+            return Err(format!(
+                "has offset {} from epoch {}, but the remote log ends at {end}",
+                reused.start_offset, reused.epoch
+            ));
+        }
+
+        let last = remote.segments.iter().find(|segment| segment.end_offset == log.log_end().0);
+        let Some(last) = last.filter(|_| log.epochs().latest().is_none()) else { return Ok(false) };
+        match self.recorded[&keys::segment(last, log.index())].iter().find(|id| !log.producers().contains(**id)) {
+            Some(id) => Err(format!("started at {} without the state of producer {id}", log.log_end())),
+            None => Ok(true),
+        }
+    }
+
+    /// Describes a difference between the store and the metadata.
+    pub(super) fn pending_work(&self) -> Option<String> {
+        let live: Vec<_> = self.live().collect();
+        if live.len() < self.image.remote_logs().len() {
+            return Some("the remote log of a deleted or untiered topic remains".to_owned());
+        }
+
+        let mut expected = BTreeSet::new();
+        for &(topic, index, log) in &live {
+            match self.newest_manifest(topic, index) {
+                Some((key, manifest)) if (manifest.start, &manifest.segments) == (log.start, &log.segments) => {
+                    expected.insert(key);
+                }
+                Some(_) | None => return Some(format!("{} has no current manifest", keys::partition(topic, index))),
+            }
+            expected.extend(log.segments.iter().map(|segment| keys::segment(segment, index)));
+        }
+
+        let is_expected = |key: &&String| {
+            let (directory, name) = key.split_at(key.rfind('/').map_or(0, |at| at + 1));
+            let is_live = || live.iter().any(|(topic, index, _)| keys::partition(*topic, *index) == directory);
+            expected.contains(*key)
+                || expected.contains(directory)
+                || (Entry::parse(name) == Some(Entry::GroupOffsets) && is_live())
+        };
+        self.objects.keys().find(|key| !is_expected(key)).map(|key| format!("the object {key} has leaked"))
+    }
+}
