@@ -104,6 +104,13 @@ impl Leader {
         self.proposal.take_if(|proposal| proposal.record.version != version);
         self.upload.take_if(|upload| upload.version() != version);
 
+        // A segment whose records were all deleted during its upload is never recorded, and the version stays the same.
+        let remote_end = cx.logs.partition(self.id).remote().map_or(0, |remote| remote.end());
+        self.proposal.take_if(|proposal| match &proposal.record.change {
+            RemoteChange::Append { segments, .. } => segments.iter().any(|segment| segment.end_offset <= remote_end),
+            _ => false,
+        });
+
         match self.advance(cx, shared) {
             Ok(()) => {}
             Err(Miss::Pending) => self.wake.on_download = true,

@@ -34,7 +34,7 @@ const DROPPED_KEYS: [&str; 3] =
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "The brokers need the same URL in corelog.remote.storage.url, and {ENABLE_KEY}=true.\n\
-     docs/disaster-recovery.md has the procedure.\n\n\
+     docs/tiered-storage.md has the procedure.\n\n\
      Examples:\n  corelog restore --from s3://bucket/prefix --dry-run\n  \
      corelog restore --from s3://bucket/prefix --topic orders\n\n{CLIENT_HELP}"
 ))]

@@ -40,7 +40,8 @@ impl SavedTopic {
     /// Returns whether an interrupted restore created the topic, and its source has all that it has.
     fn is_unfinished_copy(&self) -> bool {
         let mut segments = self.manifests.values().flat_map(|manifest| &manifest.segments);
-        self.newest().configs.iter().any(|(key, _)| key == super::SOURCE_KEY) && segments.all(|it| it.topic_id != self.id.0)
+        self.newest().configs.iter().any(|(key, _)| key == super::SOURCE_KEY)
+            && segments.all(|it| it.topic_id != self.id.0)
     }
 
     pub(super) fn partition_count(&self) -> i32 {
