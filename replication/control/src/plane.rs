@@ -407,6 +407,7 @@ impl Node {
                 | Event::FreeSpace { .. }
                 | Event::TlsChecked { .. }
                 | Event::LogDirSpace(_)
+                | Event::Stored { .. }
                 | Event::Frame { .. }
                 | Event::Verified { .. }
                 | Event::ConnectionClosed { .. },
