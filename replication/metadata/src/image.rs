@@ -17,9 +17,10 @@ use crate::acl::Acls;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
 use crate::error::{ApplyError, check_key};
-use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
+use crate::remote::{REMOTE_PEER_VERSION, RemoteChange, RemoteLog, RemoteRecord};
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
@@ -36,6 +37,9 @@ pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
 pub const INTER_BROKER_LISTENER_FACT: &str = "#inter.broker.listener.name";
 /// The id under which the [facts](MetadataImage::fact) of the active controller are stored, whichever node that is.
 pub const ACTIVE_CONTROLLER: BrokerId = BrokerId(-1);
+/// The entry of [`MetadataImage::features`] that is present while `eligible.leader.replicas.version` is 0. An entry
+/// under that name would be absent both at level 0 and in a cluster that has never changed it.
+pub const ELR_DISABLED: &str = "eligible.leader.replicas.disabled";
 
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +65,7 @@ pub struct MetadataImage {
     pub(crate) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
     pub(crate) acls: Acls,
     pub(crate) credentials: Credentials,
+    pub(crate) remote_logs: BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>>,
 }
 
 /// Unvalidated snapshot contents.
@@ -120,6 +125,18 @@ impl MetadataImage {
     #[must_use]
     pub fn partition(&self, id: TopicId, index: PartitionIndex) -> Option<&PartitionAssignment> {
         self.topic_by_id(id)?.partition(index)
+    }
+
+    /// The remote logs, including those of deleted topics that may still have objects.
+    #[must_use]
+    pub fn remote_logs(&self) -> &BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>> {
+        &self.remote_logs
+    }
+
+    /// Returns whether every node can apply the records of tiered storage.
+    #[must_use]
+    pub fn supports_remote_logs(&self) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
     }
 
     /// The total partition count across all topics.
@@ -257,6 +274,12 @@ impl MetadataImage {
         parse_min_isr(&topic.configs).or_else(|| self.default_min_isr()).unwrap_or(1)
     }
 
+    /// Returns whether replicas that leave an ISR below its minimum stay eligible as leaders (KIP-966).
+    #[must_use]
+    pub fn is_elr_enabled(&self) -> bool {
+        !self.features.contains_key(ELR_DISABLED)
+    }
+
     /// The first unallocated producer id.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
@@ -296,7 +319,14 @@ impl MetadataImage {
     /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
     pub(crate) fn replayed_records(&self) -> Vec<MetadataRecord> {
         let credentials = self.credentials.records().map(MetadataRecord::Credential);
-        self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect()
+        let mut records: Vec<_> = self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect();
+        for (&(topic_id, partition), log) in &self.remote_logs {
+            for change in log.parts().map(RemoteChange::Load) {
+                let record = RemoteRecord { topic_id, partition, leader_epoch: LeaderEpoch(0), version: 0, change };
+                records.push(MetadataRecord::Remote(Arc::new(record)));
+            }
+        }
+        records
     }
 
     /// Validates snapshot contents and builds the image.

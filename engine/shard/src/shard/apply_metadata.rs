@@ -115,6 +115,12 @@ impl Shard {
                 MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
                     affects_all_replicas = true
                 }
+                MetadataChange::RemoteLogChanged(topic_id, index) => {
+                    self.replicas.tiering().handle_remote_change(*topic_id, *index);
+                    if let Some(topic) = self.metadata.image().topic_by_id(*topic_id).cloned() {
+                        self.reconcile(now, &topic, topic.partition(*index), actions);
+                    }
+                }
                 MetadataChange::AclsChanged => {
                     if let Some(authorizer) = &mut self.authorizer {
                         authorizer.invalidate();
@@ -245,7 +251,8 @@ fn warn_if_message_bytes_capped(topic: &TopicImage, config: &TopicConfig, action
 
 /// Warns about a dynamic broker config that is accepted but ignored.
 fn warn_if_ignored(key: &str, actions: &mut Vec<Action>) {
-    if is_ignored(key) {
+    // Nodes publish their facts under keys that start with `#`.
+    if is_ignored(key) && !key.starts_with('#') {
         let message = format!("broker config {key} is unknown, or has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }

@@ -68,6 +68,7 @@ impl Shard {
                 },
                 ..self.replicas.stats(&self.logs)
             },
+            tiering: self.replicas.tiering_stats(&self.logs),
             logs: self.logs().stats(),
             commits: self.logs().commits().clone(),
             total: self.logs().counts().removed,
@@ -224,7 +225,7 @@ impl Shard {
             index: log.index(),
             bytes: log.size_bytes(),
             segments: log.segments().len() as u64,
-            log_start_offset: log.log_start(),
+            log_start_offset: log.first_offset(),
             log_end_offset: log.log_end(),
             high_watermark: high_watermark(log),
             last_stable_offset: last_stable_offset(log),

@@ -67,6 +67,10 @@ pub enum Scenario {
     AutoPlacement,
     /// Replicas move between the log directories of one node with random faults, and some are offline between its runs
     LogDirs,
+    /// Tiered topics on a cluster, with random faults of the nodes and of the object store
+    Tiering,
+    /// Tiered topics on one node, with random faults of the node and of the object store
+    StandaloneTiering,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -104,6 +108,8 @@ impl Scenario {
             | Self::LimitedDisk
             | Self::Placement
             | Self::StandalonePlacement
+            | Self::Tiering
+            | Self::StandaloneTiering
             | Self::AutoPlacement
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
@@ -185,6 +191,9 @@ impl Plan {
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
+                Scenario::Tiering | Scenario::StandaloneTiering => {
+                    Self::dense_tiering(seed, scenario == Scenario::Tiering)
+                }
                 Scenario::Import | Scenario::StandaloneImport => {
                     Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
                 }
