@@ -34,7 +34,11 @@ pub(crate) struct StoreLink {
 impl StoreLink {
     /// Starts the thread, if a store is configured. It does not contact the store, which may be down.
     pub(crate) fn start(config: &RemoteConfig) -> io::Result<Option<Self>> {
-        let Some(url) = config.url.as_ref().filter(|_| config.is_enabled) else { return Ok(None) };
+        if !config.is_enabled {
+            return Ok(None);
+        }
+        let Some(url) = &config.url else { return Ok(None) };
+
         let bucket = Arc::new(Bucket::new(url, Duration::from_micros(config.added_latency.0)));
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (requests, mut queue) = unbounded_channel::<(StoreRequestId, StoreRequest)>();

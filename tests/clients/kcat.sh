@@ -22,7 +22,8 @@ topics=()
 for codec in none gzip snappy lz4 zstd; do
     topic=kcat-$codec-$run
     topics+=("$topic")
-    # Linger so that batches are large enough to compress, even on a busy machine.
+    # Linger so that batches are large enough to compress. The time counts while a topic is being created, so that comes first.
+    within 120 kcat -b "$broker" -L -m 60 -t "$topic" >"$scratch/created"
     produce -t "$topic" -K: -X linger.ms=200 -z "$codec" -l "$scratch/lines"
     consume -t "$topic" -o beginning -f '%o %k:%s\n' >"$scratch/read"
     assert_same_file "codec $codec" "$scratch/numbered" "$scratch/read"

@@ -77,11 +77,11 @@ echo "$(grep -c '^baseOffset: ' "$scratch/batches" || true) batches, $(grep -c '
 # Check per client: librdkafka falls back to no compression if the broker seems not to support a codec.
 for codec in {kcat,confluent,aiokafka,go,node,java}-{none,gzip,snappy,lz4,zstd}; do
     grep -q -- "/$codec-" "$scratch/logs" || continue
+    # librdkafka leaves a batch uncompressed if that is smaller, and timing decides how many small batches it sends.
     awk -v codec="/$codec-" '/^Dumping / { ours = index($2, codec) } ours && /^baseOffset: /' "$scratch/batches" |
-        grep -oi 'compresscodec: [a-z0-9]*' | tr 'A-Z' 'a-z' | sort | uniq -c | sort -rn >"$scratch/codecs"
-    # Clients may leave individual batches uncompressed.
-    assert_equal "$codec: most batches use the codec" "compresscodec: ${codec#*-}" \
-        "$(head -1 "$scratch/codecs" | sed 's/^ *[0-9]* //')"
+        sort -k6,6rn >"$scratch/by-count"
+    assert_equal "$codec: the batch with the most records uses the codec" "compresscodec: ${codec#*-}" \
+        "$(head -1 "$scratch/by-count" | grep -oi 'compresscodec: [a-z0-9]*' | tr 'A-Z' 'a-z')"
 done
 
 dump --verify-index-only --files "$(joined <"$scratch/indexes")" >"$scratch/dumped"

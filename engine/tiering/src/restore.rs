@@ -49,7 +49,7 @@ pub fn must_restore(log: &PartitionLog) -> bool {
 /// Returns the topic whose segments the partition is to take over. One that has had records never does.
 pub(crate) fn restore_source(log: &PartitionLog) -> Option<TopicId> {
     let tiering = &log.config().tiering;
-    tiering.restore_from.filter(|_| tiering.is_enabled && log.log_end() == Offset(0))
+    if tiering.is_enabled && log.log_end() == Offset(0) { tiering.restore_from } else { None }
 }
 
 /// Returns the producer state at the end of the remote log.

@@ -99,8 +99,11 @@ impl Bucket {
     /// Deletes an object or a directory.
     pub(super) fn delete(&mut self, path: &str) -> Result<(), String> {
         let is_deleted = |key: &str| key == path || (path.ends_with('/') && key.starts_with(path));
-        let has_object = self.objects.keys().any(|key| is_deleted(key));
-        for (topic, index, log) in self.live().filter(|_| has_object) {
+        if !self.objects.keys().any(|key| is_deleted(key)) {
+            return Ok(());
+        }
+
+        for (topic, index, log) in self.live() {
             if log.segments.iter().any(|segment| is_deleted(&keys::segment(segment, index))) {
                 return Err(format!("{path} was deleted although the metadata records it"));
             }
@@ -140,8 +143,11 @@ impl Bucket {
             ));
         }
 
+        if log.epochs().latest().is_some() {
+            return Ok(false);
+        }
         let last = remote.segments.iter().find(|segment| segment.end_offset == log.log_end().0);
-        let Some(last) = last.filter(|_| log.epochs().latest().is_none()) else { return Ok(false) };
+        let Some(last) = last else { return Ok(false) };
         match self.recorded[&keys::segment(last, log.index())].iter().find(|id| !log.producers().contains(**id)) {
             Some(id) => Err(format!("started at {} without the state of producer {id}", log.log_end())),
             None => Ok(true),

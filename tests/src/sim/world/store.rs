@@ -219,7 +219,11 @@ impl World {
             self.history.begin_delete_records("trimmed", 0, i64::MAX);
             records.push(MetadataRecord::TopicConfig { topic_id, key: "remote.storage.enable".into(), value: None });
         }
-        let Some(process) = self.nodes[0].process.as_mut().filter(|_| !records.is_empty()) else { return };
+        if records.is_empty() {
+            return;
+        }
+
+        let Some(process) = self.nodes[0].process.as_mut() else { return };
         let core = usize::from(METADATA_SHARD.0);
         let Machine::Shard(shard) = &mut process.cores[core].machine else { panic!("node 0 is a broker") };
         shard.propose(&records).expect("the node is idle");

@@ -154,8 +154,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "delete-records-on-leader-only",
         breaks: "DeleteRecords does not wait for the followers",
         file: MANAGER,
-        original: "followers.chain([log.log_start()]).min()",
-        mutated: "followers.take(if MUTANT { 0 } else { usize::MAX }).chain([log.log_start()]).min()",
+        original: "followers.chain([log.log_start(), ",
+        mutated: "followers.take(if MUTANT { 0 } else { usize::MAX }).chain([log.log_start(), ",
     },
     Mutant {
         name: "leads-before-registration",
