@@ -47,6 +47,7 @@ mod attributes;
 mod builder;
 mod checksum;
 mod compacted;
+pub mod conditional;
 mod control;
 mod header;
 pub mod import;

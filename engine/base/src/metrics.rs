@@ -89,4 +89,17 @@ pub struct LogCounts {
     pub segment_bytes: u64,
     /// Validation failures of produced batches.
     pub invalid: InvalidRecords,
+    /// Checks of conditional produce.
+    pub conditional: ConditionalCounts,
+}
+
+/// Produced batches that name an expected offset, by the result of the check. Duplicates are not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConditionalCounts {
+    /// Every record would get its expected offset.
+    pub met: u64,
+    /// A record would get another offset.
+    pub unmet: u64,
+    /// A header is not an offset.
+    pub malformed: u64,
 }

@@ -9,7 +9,7 @@ use corelog_base::config::{CleanerConfig, SegmentReads, TopicConfig};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask};
 use corelog_base::limits;
-use corelog_base::metrics::{CommitStats, LogCounts, LogStats};
+use corelog_base::metrics::{CommitStats, ConditionalCounts, LogCounts, LogStats};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -363,6 +363,11 @@ impl LogStore {
         }
     }
 
+    /// Returns the counters of conditional produce.
+    pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
+        &mut self.counts.conditional
+    }
+
     /// Counts the validation failures of a produced batch.
     pub fn record_invalid(&mut self, invalid: &InvalidRecords) {
         self.counts.invalid.add(invalid);
@@ -521,7 +526,7 @@ impl LogStore {
         Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
     }
 
-    /// Records that a produced batch was refused with the retriable error `code`. The batches pipelined after it then get
+    /// Records that a produced batch was refused with `code`, and may be sent again. The batches pipelined after it then get
     /// [`AppendError::FollowsRefusal`] until it is sent again. The partition need not exist yet.
     pub fn record_refusal(
         &mut self,

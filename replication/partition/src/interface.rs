@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::Action;
+use corelog_base::metrics::ConditionalCounts;
 use corelog_base::types::{Now, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
@@ -257,6 +258,11 @@ impl Partitions<'_> {
     /// Counts a failed produce request, and its size if that was the reason.
     pub fn record_rejected_produce(&mut self, topic: TopicId, index: i32, oversized_bytes: usize) {
         self.logs.record_rejected_produce(topic, index, oversized_bytes);
+    }
+
+    /// Returns the counters of conditional produce.
+    pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
+        self.logs.conditional_counts()
     }
 
     /// Counts the validation failures of a produced batch.

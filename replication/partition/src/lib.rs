@@ -26,7 +26,7 @@ pub mod transaction_writes;
 pub mod transactions;
 
 // The plain values that the interface takes and returns.
-pub use corelog_storage::log::producer_state::Producer;
+pub use corelog_storage::log::producer_state::{Producer, SequenceCheck};
 pub use corelog_storage::log::segment::OFFSET_MAX;
 pub use corelog_storage::{
     AbortedTransaction, AckPoint, AppendError, Appended, Fetched, FollowerAppendError, FoundOffset, LogEvents, Lookup,

@@ -3,6 +3,7 @@
 //! Exit status 0 means that every line was acknowledged according to `--acks`. On the first failure the command stops
 //! reading, waits for in-flight records and reports how many were written, failed or have an unknown outcome.
 
+mod conditional;
 mod monitor;
 
 use crate::connect::{self, Connect};
@@ -64,6 +65,10 @@ pub(crate) struct Produce {
     /// Send all records to this partition, regardless of key
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
+    /// Write the first line only at this offset, and each further line only directly after the previous one. The topic
+    /// needs corelog.conditional.produce=true
+    #[arg(long, value_name = "OFFSET", conflicts_with = "acks", value_parser = clap::value_parser!(i64).range(0..))]
+    expected_offset: Option<i64>,
     /// Required acknowledgements: 0 (none), 1 (leader) or all (in-sync replicas)
     #[arg(long, value_name = "ACKS", default_value = "all", value_parser = acks)]
     acks: Acks,
@@ -280,6 +285,9 @@ impl Produce {
         if let Some(partition) = self.partition.filter(|partition| *partition as usize >= partitions) {
             return Err(connect::no_such_partition(&self.topic, partition, partitions));
         }
+        if self.expected_offset.is_some() {
+            self.check_conditional(&mut driver, partitions)?;
+        }
 
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for input: {error}")))?;
         let (sender, lines) = sync_channel(BLOCKS_WAITING_MAX);
@@ -318,7 +326,11 @@ impl Produce {
                     for line in block.strip_suffix(b"\n").unwrap_or(&block).split(|byte| *byte == b'\n') {
                         number += 1;
                         let (key, value) = self.split(line, number)?;
-                        self.submit(session, &NewRecord { timestamp, key, value, headers: &headers }, number);
+                        let record = NewRecord { timestamp, key, value, headers: &headers };
+                        match self.expected_offset {
+                            Some(first) => self.submit_conditional(session, &record, number, first),
+                            None => self.submit(session, &record, number),
+                        }
                         if session.stats.failure.is_some() {
                             return Ok(());
                         }

@@ -198,6 +198,8 @@ pub struct TopicConfig {
     pub leader_throttled: ThrottledReplicas,
     /// `follower.replication.throttled.replicas`.
     pub follower_throttled: ThrottledReplicas,
+    /// `corelog.conditional.produce`: records may name the offset that they must get.
+    pub is_conditional: bool,
     /// `corelog.durability`.
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
@@ -238,6 +240,7 @@ impl TopicConfig {
             min_insync_replicas: 0,
             leader_throttled: ThrottledReplicas::None,
             follower_throttled: ThrottledReplicas::None,
+            is_conditional: false,
             durability: Durability::Fsync,
             is_migrating: false,
             tiering: TieringConfig::default(),

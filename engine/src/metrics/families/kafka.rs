@@ -124,6 +124,12 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     ] {
         out.counter(&format!("kafka_server_brokertopicmetrics_{name}records"), help)?.sample(&[], count)?;
     }
+    let conditional = || page.snapshots().map(|(_, reactor)| reactor.shard.logs.counts.conditional);
+    let mut family =
+        out.counter("corelog_conditional_batches", "Produced batches with an expected offset, by result.")?;
+    family.sample(&[("result", "met")], conditional().map(|counts| counts.met).sum())?;
+    family.sample(&[("result", "unmet")], conditional().map(|counts| counts.unmet).sum())?;
+    family.sample(&[("result", "malformed")], conditional().map(|counts| counts.malformed).sum())?;
     let mut family = out.gauge("corelog_topic_leaders", "Partitions of a topic that this node leads.")?;
     for (name, topic) in &page.topics {
         family.sample(&[("topic", name)], topic.partitions)?;

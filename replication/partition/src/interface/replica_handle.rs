@@ -5,10 +5,11 @@ use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::log::producer_state::Producer;
-use corelog_storage::{AckPoint, PartitionId};
+use corelog_storage::log::producer_state::{Producer, ProducerBatch, SequenceCheck};
+use corelog_storage::{AckPoint, AppendError, PartitionId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::RecordBatch;
 
 use crate::offsets::{self, EpochEnd, Offsets};
 use crate::replica_manager::Replicas;
@@ -220,6 +221,17 @@ impl<'a> ReplicaHandle<'a> {
     #[inline]
     pub fn producer(self, producer_id: i64) -> Option<&'a Producer> {
         self.log.producers().get(producer_id)
+    }
+
+    /// Classifies a batch as an append would. A batch without a producer id is always new.
+    ///
+    /// # Errors
+    /// The producer's epoch, sequence or transaction state does not allow a new batch.
+    pub fn check_sequence(self, batch: &RecordBatch<'_>) -> Result<SequenceCheck, AppendError> {
+        match ProducerBatch::of(batch) {
+            Some(producer) => self.log.producers().check(producer),
+            None => Ok(SequenceCheck::New),
+        }
     }
 
     /// Returns the producer's epoch, if it is known.

@@ -1,6 +1,7 @@
 //! Table of topic configuration keys.
 
 use corelog_wire::compression::Compression;
+use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use corelog_wire::record_batch::import;
 
 use super::{CleanupPolicy, Durability, Ratio, ThrottledReplicas, TopicConfig};
@@ -430,6 +431,17 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         doc: "Whether an out-of-sync replica may become leader.",
         // The controller reads the value from the metadata image.
         effect: Effect::Field(|_, _| Ok(())),
+    },
+    ConfigKey {
+        name: CONDITIONAL_CONFIG,
+        kind: Kind::Boolean,
+        default: Some("false"),
+        synonyms: &[],
+        doc: "Whether a record with the header `corelog-expected-offset` is appended only if it gets that offset.",
+        effect: Effect::Field(|config, value| {
+            config.is_conditional = value.boolean();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "corelog.durability",

@@ -11,6 +11,7 @@
 mod admission;
 mod append;
 mod authorization;
+mod conditional;
 mod import;
 mod partition_result;
 mod refusal;
@@ -442,8 +443,10 @@ impl TryComplete<Expired> for DelayedProduce {
                 Some(shard) => !self.pending_shards.contains(&shard),
                 None => partition.commit.is_none() && env.cx.partitions.is_durable(partition.ack),
             };
-            if partition.error.is_none() && !is_done {
+            // This includes the refusal of a conditional batch, which is not final before then.
+            if !is_done {
                 partition.error = ErrorCode::REQUEST_TIMED_OUT;
+                partition.error_detail = None;
                 partition.commit = None;
             }
         }

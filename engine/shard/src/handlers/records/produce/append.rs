@@ -13,7 +13,7 @@ use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencoding, Validated};
 
 use super::admission::{AdmittedBatch, Target, check_append, check_size};
-use super::{AppendStep, PartitionResult, ProduceParams, import, verification};
+use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, verification};
 use crate::context::Context;
 
 /// A batch being recompressed with the topic's `compression.type`.
@@ -136,7 +136,7 @@ fn recompress(
     AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
 }
 
-/// Appends a batch in its final encoding, unless it belongs to a transaction that was not verified.
+/// Appends a batch in its final encoding, unless its transaction was not verified or its condition is not met.
 fn append_batch(
     cx: &mut Context<'_>,
     params: &ProduceParams<'_>,
@@ -161,6 +161,12 @@ fn append_batch(
             }
             return result.with_error_message(code, message);
         }
+    }
+
+    if cx.partitions.replica(target.id).config().is_conditional
+        && let Some(refused) = conditional::check(cx, target, result.index, batch, validated)
+    {
+        return refused;
     }
 
     let mut leader = target.leader(cx);

@@ -1,5 +1,7 @@
 //! Produce handler tests.
 
+mod conditional;
+
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
