@@ -49,7 +49,9 @@ pub use description::{
     describe_topic, described_topic_keys,
 };
 pub use error::{ConfigError, ConfigErrorKind, Hint};
-pub use group::{GroupConfig, MembershipConfig, ShareOffsetReset, group_list_default, is_ignored_for_groups};
+pub use group::{
+    GroupConfig, MembershipConfig, ShareOffsetReset, ShareOrder, group_list_default, is_ignored_for_groups,
+};
 pub use groups::{ConsumerAssignor, GroupsConfig};
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
 pub use loggers::{LOG_LEVELS, LOGGERS, Loggers};

@@ -289,6 +289,16 @@ pub const SHARE_WINDOW_MAX: i64 = 20_000;
 /// Ranges of offsets in the stored state of a share partition. A snapshot of this size fits into a batch.
 pub const SHARE_STATE_BATCHES_MAX: usize = 30_000;
 
+/// Runs of unfinished records with one key that a share partition indexes. Each needs up to three ranges of the stored
+/// state: its first record, its other records, and the finished ones after it.
+pub const SHARE_KEY_RUNS_MAX: usize = SHARE_STATE_BATCHES_MAX / 3;
+
+/// The runs that a share partition may index when the shard's memory for them is used up.
+pub const SHARE_KEY_RUNS_MIN: usize = 64;
+
+/// Estimated memory of such a run, with its part of the window.
+pub const SHARE_KEY_RUN_BYTES: u64 = 256;
+
 /// Cap on a share partition's start offset, so that offsets in its window cannot overflow.
 pub const SHARE_START_OFFSET_MAX: i64 = i64::MAX / 2;
 

@@ -5,8 +5,10 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
+use corelog_client::admin::{self, Resource};
 use corelog_client::groups::{self, GroupDescription, ListedGroup, MemberDescription, TopicRef};
 use corelog_client::share;
+use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::api::list_offsets::LATEST_TIMESTAMP;
 use corelog_wire::error_code::ErrorCode;
 
@@ -83,6 +85,21 @@ impl Group {
             }
             _ => session.call(groups::describe_group(broker, id), groups::decode_describe_group),
         }?
+    }
+
+    /// Describes `corelog.share.ordered`, if this is a share group whose configs the visitor may read.
+    fn order(&self, session: &mut Session) -> Option<&'static str> {
+        if self.kind() != "share" {
+            return None;
+        }
+        let resource = Resource { kind: GROUP_RESOURCE, name: self.listed.id.clone() };
+        let call = admin::describe_configs(vec![resource], Some(vec!["corelog.share.ordered".to_owned()]), false);
+        let (_, configs) = session.call(call, admin::decode_describe_configs)?.pop()?;
+        Some(match &*configs.ok()?.pop()?.value?.to_lowercase() {
+            "key" => "By key",
+            "true" => "By partition",
+            _ => "None",
+        })
     }
 
     /// Loads the offsets. The lag of a share group comes with them, because it excludes finished records (KIP-1226).
@@ -200,6 +217,7 @@ struct GroupPage<'a> {
     query: &'a Query,
     group: &'a Group,
     description: &'a GroupDescription,
+    order: Option<&'static str>,
     rows: Vec<PartitionRow<'a>>,
     pager: Markup,
     members: Vec<&'a MemberDescription>,
@@ -237,8 +255,9 @@ pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
         PartitionRow { topic, index, offset, end, lag, owner }
     });
     let (members, member_pager) = query.paginate("members", ROWS, description.members.iter())?;
+    let order = group.order(session);
     let group = &group;
     let description = &description;
     let rows = rows.collect();
-    Ok(Markup::of(&GroupPage { query, group, description, rows, pager, members, member_pager }))
+    Ok(Markup::of(&GroupPage { query, group, description, order, rows, pager, members, member_pager }))
 }

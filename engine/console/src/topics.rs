@@ -5,6 +5,7 @@ use askama::filters::HtmlSafe;
 use corelog_client::admin::{self, ConfigEntry, PartitionDescription, Resource, TopicDescription};
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
+use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 
 use crate::format;
 use crate::page::{Markup, PageError, PageResult, Query, ROWS};
@@ -138,6 +139,13 @@ struct TopicPage<'a> {
     pager: Markup,
     /// The topic's overrides; `None` if they cannot be described.
     configs: Option<Vec<ConfigEntry>>,
+}
+
+impl TopicPage<'_> {
+    fn is_conditional(&self) -> bool {
+        let config = self.configs.iter().flatten().find(|config| config.name == CONDITIONAL_CONFIG);
+        config.and_then(|config| config.value.as_deref()).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
 }
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {

@@ -12,6 +12,7 @@
 mod chunk;
 pub mod coordinator;
 mod dead_letters;
+mod keys;
 mod partition;
 mod reader;
 pub mod sessions;
@@ -22,7 +23,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::config::ShareOffsetReset;
+use corelog_base::config::{ShareOffsetReset, ShareOrder};
 use corelog_base::limits;
 use corelog_base::metrics::{ShareCounts, SharePartitionStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, Principal, RequestId};
@@ -32,6 +33,7 @@ use corelog_partition::{LogEvents, PartitionId, ReadId, ReadOwner, ReplicaHandle
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
 
+use self::keys::KeyIndex;
 use self::partition::SharePartition;
 use self::sessions::TopicPartition;
 use crate::context::Context;
@@ -156,7 +158,7 @@ struct Settings {
     locks_max: i64,
     offset_reset: ShareOffsetReset,
     is_read_committed: bool,
-    is_ordered: bool,
+    order: ShareOrder,
     may_renew: bool,
     dead_letter_topic: Option<String>,
     copies_dead_letters: bool,
@@ -172,7 +174,7 @@ impl Settings {
             locks_max: config.share_record_locks_max as i64,
             offset_reset: config.share_offset_reset,
             is_read_committed: config.share_reads_committed,
-            is_ordered: config.share_is_ordered,
+            order: config.share_order,
             may_renew: config.share_allows_renew,
             dead_letter_topic: config.dead_letter_topic.clone(),
             copies_dead_letters: config.dead_letter_copies_record,
@@ -183,6 +185,11 @@ impl Settings {
 /// Returns a group's acquisition lock duration in milliseconds.
 pub fn lock_duration_ms(cx: &Context<'_>, group: &str) -> i32 {
     i32::try_from(Settings::of(cx, group).lock_duration.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// Returns the bytes that a shard's share partitions may use, and separately their key indexes.
+fn memory_limit(cx: &Context<'_>) -> u64 {
+    cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count)
 }
 
 /// A log and a group id.
@@ -199,6 +206,8 @@ struct Shared {
     /// The share partitions that hold a read-ahead chunk, and the memory of those.
     read_ahead: BTreeSet<Key>,
     read_ahead_memory: usize,
+    /// The runs of all key indexes.
+    key_runs: usize,
     /// The dead-letter topics that should be created.
     missing_topics: Vec<Arc<str>>,
     counts: ShareCounts,
@@ -217,10 +226,19 @@ impl Shared {
         (Self::read_ahead_limit(cx) / (2 * readers)).clamp(READ_AHEAD_BYTES_MIN, READ_AHEAD_BYTES_MAX)
     }
 
-    /// Updates the read-ahead memory that is accounted to a share partition.
+    /// Returns the number of runs that the key indexes may still add.
+    fn free_key_runs(&self, cx: &Context<'_>) -> usize {
+        ((memory_limit(cx) / limits::SHARE_KEY_RUN_BYTES) as usize).saturating_sub(self.key_runs)
+    }
+
+    /// Updates the read-ahead memory and the key runs that are accounted to a share partition.
     fn account(&mut self, partition: &mut SharePartition) {
+        let key_runs = partition.keys.run_count();
+        self.key_runs = self.key_runs + key_runs - partition.key_runs;
+        partition.key_runs = key_runs;
+
         let before = partition.memory;
-        let after = partition.reader.memory();
+        let after = partition.reader.memory() + partition.key_reader.memory();
         partition.memory = after;
         self.read_ahead_memory = self.read_ahead_memory + after - before;
 
@@ -268,9 +286,8 @@ impl Table {
             return Ok(());
         }
 
-        let memory = cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
         let entries = self.partitions.len() * StateKey::weight(&key.1);
-        if entries as u64 >= memory / limits::SHARE_PARTITION_BYTES {
+        if entries as u64 >= memory_limit(cx) / limits::SHARE_PARTITION_BYTES {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));
@@ -385,6 +402,7 @@ impl SharePartitions {
         for (read, result) in events.reads_of(ReadOwner::SharePartition) {
             if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
                 partition.reader.handle_read(*read, result);
+                partition.key_reader.handle_read(*read, result);
             }
         }
 
@@ -416,7 +434,8 @@ impl SharePartitions {
             self.timers.remove(&(timer, key.clone()));
         }
 
-        partition.reader.release_below(Offset::MAX);
+        partition.release_chunks();
+        partition.keys = KeyIndex::default();
         self.shared.account(&mut partition);
         partition.unload(&mut self.shared);
     }
@@ -470,7 +489,7 @@ impl SharePartitions {
             let Some(key) = others.find(|key| *key != newest) else { break };
 
             let partition = self.table.partitions.get_mut(key).expect("unloading frees the chunk");
-            partition.reader.release_below(Offset::MAX);
+            partition.release_chunks();
             self.shared.account(partition);
         }
     }
@@ -511,7 +530,8 @@ impl SharePartitions {
             let (start_offset, (acquired, lag)) = partition.progress(log.offsets().high_watermark)?;
             let group = String::from(&**group);
             let topic = String::from(log.topic());
-            Some(SharePartitionStats { group, topic, partition: log.index(), start_offset, acquired, lag })
+            let blocked = partition.keys.blocked_records();
+            Some(SharePartitionStats { group, topic, partition: log.index(), start_offset, acquired, blocked, lag })
         })
     }
 }

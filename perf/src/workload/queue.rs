@@ -40,6 +40,10 @@ pub struct Queue {
     /// Enforce --max-records instead of rounding it up to whole batches (share.acquire.mode=record_limit)
     #[arg(long)]
     record_limit: bool,
+    /// Time for which a member sleeps per record before it acknowledges a fetch. The run then measures one group for
+    /// --duration after the warm-up, so the topic must have enough records
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    processing_ms: Option<u32>,
     /// Config of the share group; may be repeated
     #[arg(long = "group-config", value_name = "KEY=VALUE", value_parser = setting)]
     group_configs: Vec<(String, String)>,
@@ -60,6 +64,34 @@ struct Pass {
     is_over: AtomicBool,
 }
 
+/// The time, the acknowledged records and the broker's usage at one moment of a pass.
+struct PassSample {
+    at: Instant,
+    acknowledged: u64,
+    usage: Option<Sample>,
+}
+
+impl Pass {
+    /// Sleeps for `records` records, or until the pass is over.
+    fn process(&self, records: i64, per_record: Duration) {
+        for _ in (0..records).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
+            std::thread::sleep(per_record);
+        }
+    }
+
+    fn sample(&self, pid: Option<u32>) -> Result<PassSample> {
+        let acknowledged = self.acknowledged.load(Ordering::Relaxed);
+        Ok(PassSample { at: Instant::now(), acknowledged, usage: pid.map(Sample::take).transpose()? })
+    }
+
+    /// Returns the seconds, records and cost since `first`.
+    fn since(&self, first: PassSample, pid: Option<u32>) -> Result<(f64, u64, Option<Cost>)> {
+        let last = self.sample(pid)?;
+        let cost = first.usage.zip(last.usage).map(|(first, last)| first.until(&last));
+        Ok(((last.at - first.at).as_secs_f64(), last.acknowledged - first.acknowledged, cost))
+    }
+}
+
 impl Queue {
     /// Runs the workload. New groups read the whole topic until the warm-up and the duration are over. The time that a
     /// group needs to form is not measured.
@@ -73,11 +105,12 @@ impl Queue {
             self.fill.fill(bench, topic, &self.records)?;
             let (begin, end) = topic.range(&mut bench.driver)?;
             let total = end.iter().map(|(partition, end)| (end - begin[partition]) as u64).sum();
+            let period = self.processing_ms.map(|_| (timing.warm_up, timing.duration));
             let mut warm_up = 0.0;
             let mut measured = Measurement::default();
             while measured.seconds < timing.duration.as_secs_f64() && !bench.stop.load(Ordering::Relaxed) {
-                let (seconds, records, cost) = self.pass(bench, topic, total, pid)?;
-                if warm_up < timing.warm_up.as_secs_f64() {
+                let (seconds, records, cost) = self.pass(bench, topic, total, pid, period)?;
+                if period.is_none() && warm_up < timing.warm_up.as_secs_f64() {
                     warm_up += seconds;
                     continue;
                 }
@@ -104,6 +137,7 @@ impl Queue {
                 .with("max-records", self.max_records)
                 .with("record-limit", self.record_limit)
                 .with("partitions", topic.leaders.len());
+            let recorded = self.processing_ms.iter().fold(recorded, |all, ms| all.with("processing-ms", ms));
             let recorded = self.group_configs.iter().fold(recorded, |all, (key, value)| all.with(key, value));
             let mut outcome = outcome("queue", &self.run, recorded.records(&self.records), measured);
             outcome.metrics.clear();
@@ -117,12 +151,14 @@ impl Queue {
     }
 
     /// Consumes `total` records with a new group. Returns the seconds, records and cost from just before the first acknowledgement.
+    /// With a `period` of a warm-up and a duration, measures only the latter.
     fn pass(
         &self,
         bench: &mut Bench<'_>,
         topic: &Topic,
         total: u64,
         pid: Option<u32>,
+        period: Option<(Duration, Duration)>,
     ) -> Result<(f64, u64, Option<Cost>)> {
         let group: Arc<str> = format!("corelog-bench-{:x}", random_id() as u32).into();
         self.configure(&mut bench.driver, &group, SET_OPERATION)?;
@@ -136,7 +172,10 @@ impl Queue {
                 result
             };
             let members: Vec<_> = (0..self.consumers).map(|_| scope.spawn(member)).collect();
-            let result = watch(&pass, total, pid, bench.stop);
+            let result = match period {
+                Some(period) => watch_period(&pass, total, pid, period, bench.stop),
+                None => watch(&pass, total, pid, bench.stop),
+            };
             pass.is_over.store(true, Ordering::Relaxed);
             members.into_iter().try_for_each(|member| member.join().expect("a member does not panic")).and(result)
         });
@@ -172,6 +211,9 @@ impl Queue {
                     ShareEvent::Acquired(acquired) => acquired.ranges.iter().for_each(|range| {
                         let first = range.first_offset;
                         let last = range.last_offset;
+                        if let Some(ms) = self.processing_ms {
+                            pass.process(last - first + 1, Duration::from_millis(ms.into()));
+                        }
                         consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
                     }),
                     ShareEvent::Acknowledged(_, ranges, ErrorCode::NONE) => {
@@ -196,16 +238,13 @@ impl Queue {
 
 /// Measures a pass until `total` records are acknowledged.
 fn watch(pass: &Pass, total: u64, pid: Option<u32>, stop: &AtomicBool) -> Result<(f64, u64, Option<Cost>)> {
-    let sample = || {
-        Ok::<_, Error>((Instant::now(), pass.acknowledged.load(Ordering::Relaxed), pid.map(Sample::take).transpose()?))
-    };
-    let mut first = sample()?;
+    let mut first = pass.sample(pid)?;
     let mut progress = (Instant::now(), 0);
     while !pass.is_over.load(Ordering::Relaxed) && !stop.load(Ordering::Relaxed) {
         std::thread::sleep(POLL_INTERVAL);
         match pass.acknowledged.load(Ordering::Relaxed) {
             count if count >= total => break,
-            0 if progress.0.elapsed() < STALL_TIMEOUT => first = sample()?,
+            0 if progress.0.elapsed() < STALL_TIMEOUT => first = pass.sample(pid)?,
             count if count > progress.1 => progress = (Instant::now(), count),
             count if progress.0.elapsed() >= STALL_TIMEOUT => {
                 return Err(Error::Aborted(format!("the group stalled after {count} of {total} records")));
@@ -213,10 +252,30 @@ fn watch(pass: &Pass, total: u64, pid: Option<u32>, stop: &AtomicBool) -> Result
             _ => {}
         }
     }
-    let last = sample()?;
-    Ok((
-        (last.0 - first.0).as_secs_f64(),
-        last.1 - first.1,
-        first.2.zip(last.2).map(|(first, last)| first.until(&last)),
-    ))
+    pass.since(first, pid)
+}
+
+/// Measures a part of a pass: `duration`, after a warm-up that starts with the first acknowledgement.
+fn watch_period(
+    pass: &Pass,
+    total: u64,
+    pid: Option<u32>,
+    (warm_up, duration): (Duration, Duration),
+    stop: &AtomicBool,
+) -> Result<(f64, u64, Option<Cost>)> {
+    let sleep = |time: Duration| {
+        let start = Instant::now();
+        while start.elapsed() < time && !pass.is_over.load(Ordering::Relaxed) && !stop.load(Ordering::Relaxed) {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    };
+
+    watch(pass, 1, None, stop)?;
+    sleep(warm_up);
+    let first = pass.sample(pid)?;
+    sleep(duration);
+    if pass.acknowledged.load(Ordering::Relaxed) >= total {
+        return Err(Error::Aborted(format!("the group finished all {total} records too early; raise --fill")));
+    }
+    pass.since(first, pid)
 }

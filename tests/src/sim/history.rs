@@ -171,7 +171,7 @@ pub struct History {
     pub is_zero_copy: bool,
     /// The time at which each node last started, by node id.
     pub started_at: BTreeMap<i32, std::time::Duration>,
-    /// The numbers of the records whose Produce request failed authorization.
+    /// The numbers of the records whose Produce request failed authorization, or was refused for a taken offset.
     pub denied_records: Vec<u32>,
     /// Records that were acknowledged.
     pub acknowledged: u64,
@@ -295,7 +295,7 @@ impl History {
     /// Checks that no denied record was read.
     pub fn check_denied_records(&mut self) {
         if let Some(record) = self.denied_records.iter().find(|record| self.sent[**record as usize].offset >= 0) {
-            self.fail(format!("record {record} was stored although its producer was denied"));
+            self.fail(format!("record {record} was stored although its request was refused"));
         }
     }
 

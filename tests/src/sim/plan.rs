@@ -6,6 +6,7 @@
 mod auto_placement;
 mod cluster;
 mod compaction;
+mod conditional;
 mod consumer_groups;
 mod fault_free;
 mod limited_disk;
@@ -73,6 +74,8 @@ pub enum ClientPlan {
     Member(GroupConfig),
     /// Sends admin requests: mean interval, and the DeleteRecords topic with its partition count.
     Admin(Duration, Option<(String, i32)>),
+    /// Competes for the offsets of a topic with conditional batches.
+    ConditionalProducer(String),
     /// Sends duplicates and sequence gaps to a topic.
     DuplicateProducer(String),
     /// Pipelines idempotent batches, and raises its epoch after sequence errors.

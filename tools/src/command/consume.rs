@@ -7,6 +7,7 @@ mod group;
 mod printer;
 mod queue;
 mod queue_end;
+mod queue_order;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -75,6 +76,10 @@ pub(crate) struct Consume {
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "group", "from", "isolation"],
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     queue: Option<String>,
+    /// First set the share group's corelog.share.ordered, for all members: one record in flight per key (key), per
+    /// partition (true), or any number (false)
+    #[arg(long, value_name = "ORDER", requires = "queue", value_parser = ["key", "true", "false"])]
+    ordered: Option<String>,
     /// Static member id (group.instance.id); restarting within 45 seconds causes no rebalance
     #[arg(long, value_name = "NAME", requires = "group",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -127,6 +132,9 @@ impl Consume {
             return self.run_in_group(&mut driver, group, partition_count);
         }
         if let Some(group) = &self.queue {
+            if let Some(order) = &self.ordered {
+                queue_order::set_order(&mut driver, group, order)?;
+            }
             return self.run_in_queue(&mut driver, group, partition_count);
         }
         let partitions = self.partitions(partition_count)?;

@@ -173,6 +173,15 @@ fn queue_acknowledges_whole_passes() {
 }
 
 #[test]
+fn queue_measures_a_period_with_slow_members() {
+    let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
+    let line = "bench queue --partitions 1 --fill 20000 --keys uniform:20 --processing-ms 5 --warm-up 0 --duration 2 \
+                --group-config corelog.share.ordered=key --json";
+    let outcome: Value = serde_json::from_str(&cluster.run_ok(&line.split(' ').collect::<Vec<_>>())).unwrap();
+    assert!((1.0..20_000.0).contains(&number(&outcome["output"]["records"])), "{outcome}");
+}
+
+#[test]
 fn transactions_commit_whole_with_both_versions() {
     let cluster = in_memory();
     for (option, version) in [(&[][..], "2"), (&["--transaction-version", "1"], "1")] {

@@ -136,6 +136,8 @@ fn records_are_found_by_offset_and_time() {
     let topic = get(&broker, "/topic?name=t");
     assert_eq!(topic.column("partitions", 6), ["60", "0"]);
     assert_eq!(topic.rows("configs"), ["retention.ms|-1"]);
+    run(&broker.bootstrap(), "config set topic:t corelog.conditional.produce=true");
+    assert!(!topic.body.contains("Conditional") && get(&broker, "/topic?name=t").body.contains("Conditional produce"));
 
     for (path, status) in [
         ("/records?topic=t&partition=2", 404),
@@ -217,7 +219,7 @@ fn groups_of_every_type_have_members_and_lag() {
     let run = |line: &str| run(&cli.bootstrap, line);
     run("topic create t --partitions 2");
     fill(&cli, "t", 2, 5);
-    run("consume t --queue share --exit");
+    run("consume t --queue share --ordered key --exit");
     run("group reset-offsets share --topic t --to 3 --execute");
     let protocols = [
         ("classic", GroupProtocol::Classic),
@@ -244,6 +246,7 @@ fn groups_of_every_type_have_members_and_lag() {
     assert_eq!(get(&broker, "/groups?type=share").column("groups", 0), ["share"]);
     assert_eq!(get(&broker, "/groups?filter=SUM").column("groups", 0), ["consumer"]);
     assert_eq!(get(&broker, "/group?id=classic&by-lag=on").rows("partitions"), ["t|1|–|1|5|4", "t|0|–|4|5|1"]);
+    assert!(get(&broker, "/group?id=share").body.contains("<dt>Order</dt><dd>By key</dd>"));
     assert_eq!(get(&broker, "/group?id=share").rows("partitions"), ["t|0|–|3|5|2", "t|1|–|3|5|2"]);
 }
 

@@ -70,6 +70,16 @@ fn queue_accepts_only_printed_records() {
 }
 
 #[test]
+fn queue_is_ordered_by_key() {
+    let cluster = Cluster::spawn(&[]);
+    cluster.run_ok(&["topic", "create", "t"]);
+    cluster.run_ok_with(&["produce", "t", "--key-separator", ":"], b"x:x1\nx:x2\nx:x3\ny:y1\ny:y2\n");
+    cluster.run_ok(&["group", "reset-offsets", "g", "--queue", "--topic", "t", "--to", "0", "--execute"]);
+    let out = cluster.run_ok(&["consume", "t", "--queue", "g", "--ordered", "key", "--exit"]);
+    assert_eq!(out, "x1\ny1\nx2\ny2\nx3\n");
+}
+
+#[test]
 fn queue_exit_waits_for_unavailable_records() {
     let cluster = Cluster::start();
     let topic = unique_name("queue");

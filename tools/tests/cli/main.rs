@@ -85,6 +85,22 @@ fn topic_lifecycle() {
 }
 
 #[test]
+fn produce_at_an_expected_offset() {
+    let cluster = Cluster::spawn(&[]);
+    cluster.run_ok(&["topic", "create", "t", "--config", "corelog.conditional.produce=true"]);
+    cluster.run_ok_with(&["produce", "t", "--expected-offset", "0"], b"a\nb\n");
+
+    // The second line would get the offset that it expects.
+    let refused = cluster.run_with(&["produce", "t", "--expected-offset", "1"], b"c\nd\n");
+    assert!(refused.status == 1 && refused.err.contains("the log end offset is 2"), "{}", refused.err);
+    assert_eq!(cluster.run_ok(&["consume", "t", "--exit"]), "a\nb\n");
+
+    cluster.run_ok(&["topic", "create", "plain", "--partitions", "2"]);
+    cluster.assert_fails(&["produce", "plain", "--expected-offset", "0"], 1, "needs --partition");
+    cluster.assert_fails(&["produce", "plain", "-p", "0", "--expected-offset", "0"], 1, "corelog.conditional.produce");
+}
+
+#[test]
 fn topic_if_exists_and_if_not_exists() {
     let cluster = Cluster::start();
     let topic = unique_name("there");

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use Kind::{Boolean, Choice, Int, List, Text};
+use Kind::{AnyCase, Boolean, Choice, Int, List, Text};
 
 use super::error::ConfigErrorKind;
 use super::key::{ConfigKey, Effect, Kind, Synonym, Value, find, set_defaults};
@@ -28,7 +28,7 @@ pub struct GroupConfig {
     /// `share.renew.acknowledge.enable`.
     pub share_allows_renew: bool,
     /// `corelog.share.ordered`.
-    pub share_is_ordered: bool,
+    pub share_order: ShareOrder,
     /// `corelog.share.retry.backoff.ms`.
     pub share_retry_backoff_ms: u64,
     /// `errors.deadletterqueue.topic.name`; `None` if empty.
@@ -66,6 +66,18 @@ pub enum ShareOffsetReset {
     Earliest,
     /// The first record that is at most this many milliseconds old.
     ByDuration(i64),
+}
+
+/// The records of a partition that a share group processes one after another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ShareOrder {
+    /// `false`: none.
+    #[default]
+    None,
+    /// `true`: all.
+    Partition,
+    /// `key`: those with the same key.
+    Key,
 }
 
 impl GroupConfig {
@@ -146,9 +158,10 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "consumer.session.timeout.ms", Int(1, I32_MAX) => Some("45000"), of "group.consumer.session.timeout.ms",
         "Session timeout for members of the consumer group.",
         |config, value| config.consumer.session_timeout_ms = value.int();
-    "corelog.share.ordered", Boolean => Some("false"),
-        "Whether a record is delivered only after the previous one of its partition is finished.",
-        |config, value| config.share_is_ordered = value.boolean();
+    "corelog.share.ordered", AnyCase(&["false", "true", "key"]) => Some("false"),
+        "Whether a record is delivered only after the previous one of its partition (true) or of its key (key) is \
+         finished.",
+        |config, value| config.share_order = share_order(value.text());
     "corelog.share.retry.backoff.ms", Int(0, I32_MAX) => Some("0"),
         "Delay before a record is delivered again after it was released or its lock expired.",
         |config, value| config.share_retry_backoff_ms = value.unsigned();
@@ -220,6 +233,14 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "streams.task.offset.interval.ms", Int(1, I32_MAX) => Some("60000"),
         "Interval at which members report the offsets of their tasks.";
 };
+
+fn share_order(text: &str) -> ShareOrder {
+    match &*text.to_ascii_lowercase() {
+        "true" => ShareOrder::Partition,
+        "key" => ShareOrder::Key,
+        _ => ShareOrder::None,
+    }
+}
 
 fn offset_reset(text: &str) -> Result<ShareOffsetReset, ConfigErrorKind> {
     match text {

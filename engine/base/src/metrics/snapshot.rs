@@ -131,6 +131,8 @@ pub struct SharePartitionStats {
     pub start_offset: Offset,
     /// Locked offsets.
     pub acquired: i64,
+    /// Records that are known to wait for an earlier one with the same key.
+    pub blocked: i64,
     /// Unfinished offsets below the high watermark.
     pub lag: i64,
 }

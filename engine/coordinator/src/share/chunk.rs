@@ -82,6 +82,15 @@ impl Chunk {
         })
     }
 
+    /// Returns the bytes of a batch in one piece.
+    pub(super) fn copy(&self, batch: &Batch) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(batch.bytes.len());
+        for slice in self.slice(batch.bytes.clone()) {
+            bytes.extend_from_slice(&slice);
+        }
+        bytes
+    }
+
     /// Returns the estimated size in bytes.
     pub(super) fn memory(&self) -> usize {
         self.batches.last().map_or(0, |batch| batch.bytes.end) + size_of_val(&*self.batches)

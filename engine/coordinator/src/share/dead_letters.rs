@@ -71,9 +71,7 @@ pub(super) fn build(
     if let Some(chunk) = source {
         let source_end = match chunk.batches_from(letters.first).first() {
             Some(batch) if batch.first <= letters.first => {
-                for slice in chunk.slice(batch.bytes.clone()) {
-                    bytes.extend_from_slice(&slice);
-                }
+                bytes = chunk.copy(batch);
                 batch.end
             }
             Some(batch) => batch.first,

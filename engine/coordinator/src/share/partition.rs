@@ -8,6 +8,7 @@
 //! - Nothing is acquired before the start offset is stored, so a restart cannot apply the reset policy again.
 //! - In a cluster, records are delivered only after a write that began after their acquisition. A replaced leader
 //!   therefore cannot deliver records that its successor has finished.
+//! - In an ordered group, a record is delivered only after it is stored that its predecessor is finished.
 //! - A record is written to the dead-letter topic only after that decision is stored, and archived only afterwards.
 
 use alloc::collections::VecDeque;
@@ -15,7 +16,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use core::ops::Range;
 
-use corelog_base::config::ShareOffsetReset;
+use corelog_base::config::{ShareOffsetReset, ShareOrder};
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
@@ -25,8 +26,10 @@ use corelog_partition::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget}
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 
 use super::chunk::Chunk;
+use super::keys::{self, KeyIndex, ScanLimits};
 use super::reader::{Reader, Wanted};
 use super::window::{DeadLetters, Run, Window};
 use super::{
@@ -110,6 +113,10 @@ pub(super) struct SharePartition {
     /// Long polls with their `min_bytes`, oldest first.
     pub(super) waiters: VecDeque<(RequestId, u64)>,
     pub(super) reader: Reader,
+    /// Empty unless the group is ordered by key.
+    pub(super) keys: KeyIndex,
+    /// Reads for the key index, which is ahead of the records that are being delivered.
+    pub(super) key_reader: Reader,
     /// The dead letters being written, until the call succeeds.
     dead_letters: Option<DeadLetters>,
     dead_letter_call: Option<CallId>,
@@ -122,6 +129,8 @@ pub(super) struct SharePartition {
     pub(super) is_queued: bool,
     /// The read-ahead memory that is accounted to the partition.
     pub(super) memory: usize,
+    /// The runs of the key index that are accounted to it.
+    pub(super) key_runs: usize,
 }
 
 impl SharePartition {
@@ -144,6 +153,8 @@ impl SharePartition {
             confirmations: VecDeque::new(),
             waiters: VecDeque::new(),
             reader: Reader::default(),
+            keys: KeyIndex::default(),
+            key_reader: Reader::default(),
             dead_letters: None,
             dead_letter_call: None,
             dead_letter_retry_at: None,
@@ -151,6 +162,7 @@ impl SharePartition {
             timer: None,
             is_queued: false,
             memory: 0,
+            key_runs: 0,
         }
     }
 
@@ -176,9 +188,11 @@ impl SharePartition {
         if self.settings_offset != offset {
             self.settings_offset = offset;
             let previous = core::mem::replace(&mut self.settings, Settings::of(cx, &self.key.1));
-            if previous.is_read_committed != self.settings.is_read_committed {
-                // The chunk was indexed for the other isolation level.
+            if previous.is_read_committed != self.settings.is_read_committed || previous.order != self.settings.order {
+                // The chunks and keys were indexed for the other settings.
                 self.reader = Reader::default();
+                self.key_reader = Reader::default();
+                self.keys = KeyIndex::default();
             }
             self.coordinator = None;
         }
@@ -193,12 +207,17 @@ impl SharePartition {
         cx.partitions.replica(self.key.0).readable_end(self.settings.is_read_committed)
     }
 
-    /// Returns the offsets that can be acquired now, if they amount to `min_bytes`.
-    fn next_run(&self, cx: &Context<'_>, min_bytes: u64) -> Option<Run> {
-        let PartitionStage::Active(first_version) = self.stage else { return None };
+    /// Returns whether enough of the window is stored to acquire records.
+    fn may_acquire(&self) -> bool {
+        let PartitionStage::Active(first_version) = self.stage else { return false };
         // After a fail-over, an unstored acknowledgement would let its record follow the next one.
-        let required = if self.settings.is_ordered { self.window.version() } else { first_version };
-        if self.stored_version < required || self.retry_at.is_some() {
+        let required = if self.settings.order == ShareOrder::Partition { self.window.version() } else { first_version };
+        self.stored_version >= required && self.retry_at.is_none()
+    }
+
+    /// Returns the offsets that can be acquired now, if they amount to `min_bytes`. There are none below `from`.
+    fn next_run(&self, cx: &Context<'_>, from: Offset, min_bytes: u64) -> Option<Run> {
+        if !self.may_acquire() {
             return None;
         }
 
@@ -206,7 +225,42 @@ impl SharePartition {
         let has_enough = |run: &Run| {
             min_bytes <= 1 || cx.partitions.replica(self.key.0).available_bytes(run.first, end) >= min_bytes
         };
-        self.window.next_run(end, &self.settings).filter(has_enough)
+        let run = match self.settings.order {
+            ShareOrder::None | ShareOrder::Partition => self.window.next_run(end, &self.settings),
+            ShareOrder::Key => self.keys.next_run(&self.window, from..end, self.settings.delivery_limit),
+        };
+        run.filter(has_enough)
+    }
+
+    /// Returns the offset and the limits of a scan for keys, if one is needed and no disk read for it is in flight.
+    fn next_scan(&self, cx: &Context<'_>, shared: &Shared) -> Option<(Offset, ScanLimits)> {
+        if self.settings.order != ShareOrder::Key || !self.may_acquire() || self.key_reader.in_flight().is_some() {
+            return None;
+        }
+
+        let config = cx.partitions.replica(self.key.0).config();
+        let limits = ScanLimits {
+            readable_end: self.readable_end(cx),
+            runs_max: keys::runs_max(self.key_runs, shared.free_key_runs(cx)),
+            locks_max: self.settings.locks_max,
+            decompressed_bytes_max: config.reencoded_bytes_max().min(DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT),
+        };
+        Some((self.keys.scan_from(&self.window, &limits)?, limits))
+    }
+
+    /// Brings the key index up to date, and extends it by one chunk if it needs more keys.
+    fn index_keys(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> Result<(), ErrorCode> {
+        self.keys.update(&self.window);
+        let Some((from, limits)) = self.next_scan(cx, shared) else { return Ok(()) };
+
+        let wanted = self.wanted(cx, shared, from..limits.readable_end, shared.read_ahead_bytes(cx));
+        if let Some(chunk) = self.key_reader.read(cx, self.key.0, wanted)? {
+            self.keys.scan(&mut self.window, &chunk, &limits);
+        }
+        if let Some(read) = self.key_reader.in_flight() {
+            shared.reads.insert(read, self.key.clone());
+        }
+        Ok(())
     }
 
     /// Acquires records within `budget` and subtracts them from it.
@@ -225,13 +279,24 @@ impl SharePartition {
         self.used_at = cx.now.monotonic;
         self.refresh(cx);
 
+        let is_by_key = self.settings.order == ShareOrder::Key;
+        let mut indexed = Ok(());
+        let mut runs_max = RUNS_MAX;
+        if is_by_key {
+            indexed = self.index_keys(cx, shared);
+            let quota = self.keys.quota(&self.window, holder, self.waiters.len(), self.settings.locks_max);
+            runs_max = runs_max.min(quota.max(0) as usize);
+        }
+
         let mut acquisition = Acquisition::default();
+        let mut from = Offset::MIN;
         let mut sent_end = Offset::MIN;
         let mut last_chunk: Option<Arc<Chunk>> = None;
-        for _ in 0..RUNS_MAX {
+        for _ in 0..runs_max {
             let is_empty = acquisition.ranges.is_empty();
             let min_bytes = if is_empty { budget.min_bytes } else { 0 };
-            let Some(mut run) = self.next_run(cx, min_bytes) else { break };
+            let Some(mut run) = self.next_run(cx, from, min_bytes) else { break };
+            from = run.first;
             if budget.records <= 0 || (run.is_isolated && !is_empty) {
                 break;
             }
@@ -273,10 +338,20 @@ impl SharePartition {
             last_chunk = Some(chunk);
         }
 
-        acquisition.needs_confirmation = !acquisition.ranges.is_empty() && cx.partitions.is_clustered();
+        // The records that are indexed already can be delivered although the next ones are unreadable.
+        if acquisition.ranges.is_empty() {
+            return indexed.map(|()| acquisition);
+        }
+        self.window.normalize();
+
         // The new version forces a write, which fails if another leader has loaded the state since.
-        if acquisition.needs_confirmation {
+        if cx.partitions.is_clustered() {
             self.window.raise_version();
+        }
+        // Unlike a whole partition, a key cannot wait until all changes are stored: other keys keep making more.
+        let may_follow_unstored = is_by_key && self.stored_version < self.window.version();
+        acquisition.needs_confirmation = cx.partitions.is_clustered() || may_follow_unstored;
+        if acquisition.needs_confirmation {
             self.confirm(cx, request, entry, Write::Acquisition);
         }
         Ok(acquisition)
@@ -291,19 +366,29 @@ impl SharePartition {
         soft_end: Offset,
         max_bytes: usize,
     ) -> Result<Option<Arc<Chunk>>, ErrorCode> {
-        let wanted = Wanted {
-            first,
-            soft_end,
-            readable_end: self.readable_end(cx),
-            max_bytes,
-            read_ahead_bytes: shared.read_ahead_bytes(cx),
-            is_read_committed: self.settings.is_read_committed,
-        };
+        let wanted = self.wanted(cx, shared, first..soft_end, max_bytes);
         let result = self.reader.read(cx, self.key.0, wanted);
         if let Some(read) = self.reader.in_flight() {
             shared.reads.insert(read, self.key.clone());
         }
         result
+    }
+
+    fn wanted(&self, cx: &Context<'_>, shared: &Shared, offsets: Range<Offset>, max_bytes: usize) -> Wanted {
+        Wanted {
+            first: offsets.start,
+            soft_end: offsets.end,
+            readable_end: self.readable_end(cx),
+            max_bytes,
+            read_ahead_bytes: shared.read_ahead_bytes(cx),
+            is_read_committed: self.settings.is_read_committed,
+        }
+    }
+
+    /// Frees the read-ahead memory.
+    pub(super) fn release_chunks(&mut self) {
+        self.reader.release_below(Offset::MAX);
+        self.key_reader.release_below(Offset::MAX);
     }
 
     /// Applies acknowledgements. On `Ok`, a [`Reply::Confirmed`] follows.
@@ -438,6 +523,11 @@ impl SharePartition {
             let stored_version = self.stored_version;
             self.reply(shared, ErrorCode::NONE, |it| it.version <= stored_version);
             self.send_dead_letters(cx, shared);
+            if self.settings.order == ShareOrder::Key {
+                self.window.join_finished();
+                self.keys.update(&self.window);
+                self.key_reader.release_below(self.window.start());
+            }
             if may_call && stored_version < self.window.version() {
                 self.send_changes(cx, shared);
             }
@@ -455,9 +545,14 @@ impl SharePartition {
     /// Wakes the oldest long poll that can make progress. One is enough: its request advances the partition again,
     /// whether or not it acquires.
     fn wake_one(&mut self, cx: &Context<'_>, shared: &mut Shared) {
-        let is_ready =
-            |min_bytes| self.stage == PartitionStage::Uninitialized || self.next_run(cx, min_bytes).is_some();
-        if self.waiters.is_empty() || self.reader.in_flight().is_some() || !is_ready(0) {
+        if self.waiters.is_empty() || self.reader.in_flight().is_some() {
+            return;
+        }
+
+        let is_due = self.stage == PartitionStage::Uninitialized || self.next_scan(cx, shared).is_some();
+        let may_lock = self.keys.may_lock(&self.window, self.settings.locks_max);
+        let is_ready = |min_bytes| is_due || (may_lock && self.next_run(cx, Offset::MIN, min_bytes).is_some());
+        if !is_ready(0) {
             return;
         }
 

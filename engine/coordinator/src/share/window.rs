@@ -5,12 +5,13 @@
 //!
 //! Invariants:
 //! - The spans are contiguous, and the first one is unfinished.
-//! - An offset is acquired only while it is available. A finished offset never changes.
+//! - An offset is acquired only while it is available. A finished offset stays finished.
 //! - Every change that must be stored raises the version and marks its spans.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::config::ShareOrder;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Offset};
 use corelog_partition::share_state::{DeliveryState, StateBatch};
@@ -111,6 +112,8 @@ impl Window {
         let mut window = Self { start, spans: Vec::new(), version: 0 };
         for batch in batches.iter().filter(|batch| batch.last >= start.0) {
             let state = match batch.state {
+                // A record that waited for its key has not failed.
+                DeliveryState::Available if batch.deliveries == 0 && settings.order == ShareOrder::Key => AVAILABLE,
                 DeliveryState::Available => SpanState::Available { not_before: now + settings.retry_backoff },
                 DeliveryState::Acknowledged => SpanState::Acknowledged,
                 DeliveryState::Archiving => {
@@ -156,9 +159,47 @@ impl Window {
         (acquired, unfinished.max(0))
     }
 
-    /// Returns the lowest offsets below `readable_end` that can be acquired.
+    /// Returns the span that has `offset`.
+    fn span_at(&self, offset: Offset) -> Option<&Span> {
+        self.spans.get(self.spans.partition_point(|span| span.end <= offset)).filter(|span| span.first <= offset)
+    }
+
+    pub(super) fn is_finished(&self, offset: Offset) -> bool {
+        offset < self.start || self.span_at(offset).is_some_and(Span::is_finished)
+    }
+
+    pub(super) fn is_available(&self, offset: Offset) -> bool {
+        offset >= self.start && self.span_at(offset).is_none_or(|span| span.state == AVAILABLE)
+    }
+
+    /// Returns the member that has locked `offset`.
+    pub(super) fn holder(&self, offset: Offset) -> Option<&ShareMember> {
+        if let SpanState::Acquired { holder, .. } = &self.span_at(offset)?.state { Some(holder) } else { None }
+    }
+
+    /// Returns the first unfinished offset from `from` on.
+    pub(super) fn next_unfinished(&self, from: Offset) -> Offset {
+        let mut offset = from.max(self.start);
+        while let Some(span) = self.span_at(offset).filter(|span| span.is_finished()) {
+            offset = span.end;
+        }
+        offset
+    }
+
+    /// Returns a run of only `offset`, if that can be acquired.
+    pub(super) fn single_run(&self, offset: Offset, delivery_limit: i16) -> Option<Run> {
+        if !self.is_available(offset) {
+            return None;
+        }
+        let deliveries = self.span_at(offset).map_or(0, |span| span.deliveries);
+        let is_isolated = shrink(1, deliveries, delivery_limit).is_some();
+        Some(Run { first: offset, soft_end: offset + 1, end: offset + 1, is_isolated })
+    }
+
+    /// Returns the lowest offsets below `readable_end` that can be acquired, unless the group is ordered by key.
     pub(super) fn next_run(&self, readable_end: Offset, settings: &Settings) -> Option<Run> {
-        let mut run = if settings.is_ordered { self.next_ordered_run()? } else { self.next_unordered_run(settings) };
+        let is_ordered = settings.order == ShareOrder::Partition;
+        let mut run = if is_ordered { self.next_ordered_run()? } else { self.next_unordered_run(settings) };
         run.end = run.end.min(readable_end);
         run.soft_end = run.soft_end.min(run.end);
         if run.first < run.soft_end { Some(run) } else { None }
@@ -187,10 +228,12 @@ impl Window {
 
         let shrunk = shrink(span.first_delivery_len, span.deliveries, settings.delivery_limit);
         let end = shrunk.map_or(span.end, |len| span.end.min(span.first + len));
+        // The window is longer than the limit only if the group was ordered by key.
+        let end = end.min(self.start + limits::SHARE_WINDOW_MAX);
         Run { first: span.first, soft_end: end, end, is_isolated: shrunk.is_some() }
     }
 
-    /// Locks a prefix of the last run. Returns its delivery count.
+    /// Locks a prefix of the last run. Returns its delivery count. [`Self::normalize`] must follow the last call.
     pub(super) fn acquire(&mut self, first: Offset, end: Offset, holder: &Arc<ShareMember>, deadline: Instant) -> i16 {
         let [span] = self.select(first, end) else { panic!("a run is within one span") };
         assert_eq!(span.state, AVAILABLE, "only available records are acquired");
@@ -200,13 +243,17 @@ impl Window {
             span.first_delivery_len = end - first;
         }
         span.deliveries = span.deliveries.saturating_add(1);
-        let deliveries = span.deliveries;
-        self.normalize();
-        deliveries
+        span.deliveries
     }
 
     /// Archives the available offsets in `first..end`, which have no records to deliver.
     pub(super) fn skip(&mut self, first: Offset, end: Offset) {
+        self.skip_unnormalized(first, end);
+        self.normalize();
+    }
+
+    /// Like [`Self::skip`], for many ranges in a row. [`Self::normalize`] must follow the last call.
+    pub(super) fn skip_unnormalized(&mut self, first: Offset, end: Offset) {
         self.archive(first, end, |state| matches!(state, SpanState::Available { .. }));
     }
 
@@ -216,6 +263,7 @@ impl Window {
         let mut deleted = self.spans.iter().take_while(|span| span.first < log_start);
         if self.end() < log_start || deleted.any(|span| is_lost(&span.state)) {
             self.archive(self.start, log_start, is_lost);
+            self.normalize();
         }
     }
 
@@ -327,6 +375,7 @@ impl Window {
     /// Archives dead letters that were written or cannot be written.
     pub(super) fn finish_dead_letters(&mut self, first: Offset, end: Offset) {
         self.archive(first, end, |state| matches!(state, SpanState::Archiving { .. }));
+        self.normalize();
     }
 
     /// Returns the spans that changed since the last call.
@@ -347,6 +396,21 @@ impl Window {
         changes
     }
 
+    /// Joins finished neighbours, so that a window which one record holds open does not grow with the later records.
+    ///
+    /// The result takes precedence over each of its parts in the stored state, which therefore joins them too.
+    pub(super) fn join_finished(&mut self) {
+        self.spans.dedup_by(|next, span| {
+            let is_joined = span.is_finished() && next.is_finished();
+            if is_joined {
+                span.end = next.end;
+                span.deliveries = span.deliveries.max(next.deliveries);
+                span.set(SpanState::Archived);
+            }
+            is_joined
+        });
+    }
+
     /// Includes every span in the next changes, after a write failed.
     pub(super) fn mark_all_changed(&mut self) {
         for span in &mut self.spans {
@@ -361,7 +425,6 @@ impl Window {
             }
         }
         self.version += 1;
-        self.normalize();
     }
 
     /// Returns the spans of exactly `first..end`, splitting spans and extending the window as needed.
@@ -396,7 +459,7 @@ impl Window {
     }
 
     /// Advances the start offset and joins equal neighbours.
-    fn normalize(&mut self) {
+    pub(super) fn normalize(&mut self) {
         let finished = self.spans.iter().take_while(|span| span.is_finished()).count();
         if let Some(last) = self.spans.drain(..finished).next_back() {
             self.start = last.end;

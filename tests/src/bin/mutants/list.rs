@@ -3,6 +3,7 @@
 //! Invariants: each `original` occurs exactly once in its file, ignoring whitespace. Patterns do not overlap, and names
 //! are unique.
 
+mod conditional;
 mod consumer_groups;
 mod groups;
 mod journal;
@@ -34,7 +35,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 21] = [
+const LISTS: [(&[Mutant], &[&str]); 23] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -52,6 +53,8 @@ const LISTS: [(&[Mutant], &[&str]); 21] = [
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
+    (queues::KEY_ORDER_MUTANTS, &["--scenario", "standalone-key-order"]),
+    (conditional::MUTANTS, &["--cluster", "--scenario", "conditional"]),
     (tiering::MUTANTS, &["--scenario", "standalone-tiering"]),
     (tiering::CLUSTER_MUTANTS, &["--cluster", "--scenario", "tiering"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),

@@ -5,10 +5,14 @@
 //! - A record is dead-lettered only if it was rejected or reached the delivery limit.
 //! - Every record ends accepted or dead-lettered.
 //! - An ordered group gets one record at a time, and never goes back to an earlier one.
+//! - A group that is ordered by key gets one record of a key at a time, and never goes back to an earlier one of that key.
+//!   It gets a record only after the previous one with its key was accepted, or else that one is dead-lettered.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
+use corelog_base::config::ShareOrder;
 use corelog_client::share::{Acknowledgement, Acquired};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::api::share_fetch::{ACCEPT, REJECT, RENEW};
@@ -29,7 +33,7 @@ pub struct QueueRules {
     /// The group id and topic name.
     pub name: String,
     /// `corelog.share.ordered`.
-    pub is_ordered: bool,
+    pub order: ShareOrder,
     /// `corelog.share.retry.backoff.ms`.
     pub backoff_ms: u32,
 }
@@ -51,6 +55,8 @@ struct Delivery {
     has_survivor: bool,
     may_be_accepted: bool,
     may_be_rejected: bool,
+    /// A later record with its key was delivered before any member accepted it.
+    needs_dead_letter: bool,
     confirmed_at: Option<Duration>,
     is_dead_lettered: bool,
 }
@@ -60,6 +66,8 @@ struct QueuePartition {
     records: BTreeMap<i64, Delivery>,
     /// The highest offset delivered, with the time of its arrival.
     highest: (i64, Duration),
+    /// The same for each key.
+    highest_by_key: BTreeMap<Vec<u8>, (i64, Duration)>,
 }
 
 /// The observations of all share groups.
@@ -70,6 +78,36 @@ pub struct Queues {
     pub counters: BTreeMap<&'static str, u64>,
     /// The groups are configured, so members may start.
     pub is_ready: bool,
+}
+
+impl QueuePartition {
+    /// Checks the order of the keys in `acquired`.
+    fn check_key_order(&mut self, acquired: &Acquired, now: Duration) -> Option<String> {
+        let mut violation = None;
+        let mut keys = BTreeMap::new();
+        // The member reports corrupt batches.
+        let _ = acquired.records(|record| {
+            let Some(key) = record.key else { return ControlFlow::<()>::Continue(()) };
+            let offset = record.offset;
+            if let Some(other) = keys.insert(key.to_vec(), offset) {
+                violation = Some(format!("offsets {other} and {offset} have one key and were delivered together"));
+            }
+
+            let (highest, arrived_at) = self.highest_by_key.entry(key.to_vec()).or_insert((offset, now));
+            if offset < *highest && *arrived_at < acquired.requested_at {
+                violation = Some(format!("offset {offset} was delivered after {highest}, which has the same key"));
+            }
+            if offset > *highest {
+                // Unless it was accepted, it must have been rejected or have reached the delivery limit.
+                let previous = self.records.entry(*highest).or_default();
+                previous.needs_dead_letter |= !previous.may_be_accepted;
+                *highest = offset;
+                *arrived_at = now;
+            }
+            ControlFlow::Continue(())
+        });
+        violation
+    }
 }
 
 impl Queues {
@@ -113,10 +151,15 @@ impl History {
             record.rivals = held.map_or(Vec::new(), |held| vec![held.member, member]);
             record.has_survivor = false;
             let (highest, arrived_at) = partition.highest;
-            if rules.is_ordered && (offsets.len() > 1 || offset < highest && arrived_at < acquired.requested_at) {
+            if rules.order == ShareOrder::Partition
+                && (offsets.len() > 1 || offset < highest && arrived_at < acquired.requested_at)
+            {
                 violation = Some(format!("offsets {offsets:?} were delivered after {highest}"));
             }
             partition.highest = if offset > highest { (offset, now) } else { partition.highest };
+        }
+        if rules.order == ShareOrder::Key {
+            violation = violation.or(partition.check_key_order(acquired, now));
         }
         *self.queues.counters.entry("queue: records delivered").or_default() += offsets.len() as u64;
         if let Some(violation) = violation {
@@ -182,7 +225,9 @@ impl History {
         (0..partitions).find_map(|partition| {
             let records = self.queues.partitions.get(&(queue.to_owned(), partition)).map(|it| &it.records);
             let is_finished = |offset: &i64| {
-                records.and_then(|all| all.get(offset)).is_some_and(|it| it.may_be_accepted || it.is_dead_lettered)
+                records
+                    .and_then(|all| all.get(offset))
+                    .is_some_and(|it| (it.may_be_accepted && !it.needs_dead_letter) || it.is_dead_lettered)
             };
             let offset = (0..self.visible(queue, partition)).find(|offset| !is_finished(offset))?;
             Some(format!("share group {queue} has not finished offset {offset} of partition {partition}"))

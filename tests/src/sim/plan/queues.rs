@@ -2,16 +2,40 @@
 
 use std::time::Duration;
 
+use corelog_base::config::ShareOrder;
+use corelog_wire::compression::Compression;
+
 use super::super::history::QueueRules;
 use super::super::random::Random;
 use super::super::workload::TopicSpec;
 use super::cluster::{producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target};
 
+/// A group's name and order, the partitions of its topic, the milliseconds between bursts of records, and its members.
+type QueuePlan = (&'static str, ShareOrder, i32, u64, usize);
+
 impl Plan {
     /// Returns a short plan with an unordered and an ordered share group.
     pub(super) fn dense_queues(seed: u64, is_cluster: bool) -> Self {
-        let mut plan = Self::dense(seed, is_cluster, Target::ShareCoordinator, Self::configure_queues);
+        Self::dense_share_groups(seed, is_cluster, |plan, random| {
+            let groups = [("jobs", ShareOrder::None, 2, 50, 4), ("steps", ShareOrder::Partition, 1, 300, 2)];
+            plan.configure_queues(random, &groups)
+        })
+    }
+
+    /// Returns a short plan with a share group that is ordered by key.
+    pub(super) fn dense_key_order(seed: u64, is_cluster: bool) -> Self {
+        Self::dense_share_groups(seed, is_cluster, |plan, random| {
+            plan.configure_queues(random, &[("orders", ShareOrder::Key, 1, 100, 4)])
+        })
+    }
+
+    fn dense_share_groups(
+        seed: u64,
+        is_cluster: bool,
+        configure: fn(&mut Self, &mut Random) -> Vec<ClientPlan>,
+    ) -> Self {
+        let mut plan = Self::dense(seed, is_cluster, Target::ShareCoordinator, configure);
         if is_cluster {
             // Members still reach the leader after it has been replaced.
             let isolation = Fault::Partition(super::cluster::ALL, Direction::Both, Duration::from_millis(2_500));
@@ -21,7 +45,7 @@ impl Plan {
         plan
     }
 
-    fn configure_queues(&mut self, random: &mut Random) -> Vec<ClientPlan> {
+    fn configure_queues(&mut self, random: &mut Random, groups: &[QueuePlan]) -> Vec<ClientPlan> {
         let settings = [
             ("group.share.min.record.lock.duration.ms", "1000"),
             ("group.share.assignment.interval.ms", "0"),
@@ -40,12 +64,20 @@ impl Plan {
         }
         let mut queues = Vec::new();
         let mut clients = Vec::new();
-        for (name, partitions, interval_ms, members) in [("jobs", 2, 50, 4), ("steps", 1, 300, 2)] {
+        for &(name, order, partitions, interval_ms, members) in groups {
             let backoff_ms = *random.one_of(&[0, 0, 30, 300]);
-            let rules = QueueRules { name: name.to_owned(), is_ordered: name == "steps", backoff_ms };
+            let rules = QueueRules { name: name.to_owned(), order, backoff_ms };
             let topic =
                 TopicSpec { replication_factor: self.is_cluster().then_some(3), ..topic(name, partitions, &[]) };
             clients.push(producer(&topic, interval_ms, true));
+            if order == ShareOrder::Key {
+                let ClientPlan::Producer(mut plan, mut config) = producer(&topic, interval_ms, true) else {
+                    unreachable!("the plan is that of a producer")
+                };
+                plan.keys = *random.one_of(&[3, 8, 30]);
+                config.compression = *random.one_of(&[Compression::None, Compression::Lz4]);
+                clients.push(ClientPlan::Producer(plan, config));
+            }
             clients.extend((0..members).map(|_| ClientPlan::QueueMember(rules.clone())));
             self.topics.push(topic);
             queues.push(rules);

@@ -53,6 +53,14 @@ pub enum Scenario {
     Queues,
     /// Share groups on one node with random faults
     StandaloneQueues,
+    /// A share group that is ordered by key, on a cluster with random faults
+    KeyOrder,
+    /// A share group that is ordered by key, on one node with random faults
+    StandaloneKeyOrder,
+    /// Conditional produce on a cluster with random faults
+    Conditional,
+    /// Conditional produce on one node with random faults
+    StandaloneConditional,
     /// The imports of a migration into a cluster with random faults
     Import,
     /// The imports of a migration into one node with random faults
@@ -103,6 +111,10 @@ impl Scenario {
             | Self::StreamsGroups
             | Self::Queues
             | Self::StandaloneQueues
+            | Self::KeyOrder
+            | Self::StandaloneKeyOrder
+            | Self::Conditional
+            | Self::StandaloneConditional
             | Self::Import
             | Self::StandaloneImport
             | Self::LimitedDisk
@@ -191,6 +203,12 @@ impl Plan {
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
+                Scenario::KeyOrder | Scenario::StandaloneKeyOrder => {
+                    Self::dense_key_order(seed, scenario == Scenario::KeyOrder)
+                }
+                Scenario::Conditional | Scenario::StandaloneConditional => {
+                    Self::dense(seed, scenario == Scenario::Conditional, Target::Leader, Self::configure_conditional)
+                }
                 Scenario::Tiering | Scenario::StandaloneTiering => {
                     Self::dense_tiering(seed, scenario == Scenario::Tiering)
                 }

@@ -11,6 +11,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::Segments;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
+use corelog_wire::record_batch::conditional::EXPECTED_OFFSET_HEADER;
 use corelog_wire::record_batch::{
     BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NewRecord, Record, RecordBatch,
 };
@@ -88,12 +89,24 @@ impl Batch {
     }
 
     /// Returns the same records with other producer fields.
-    pub(super) fn with_producer(&self, (id, epoch, sequence): ProducerSequence) -> Self {
+    pub(super) fn with_producer(&self, producer: ProducerSequence) -> Self {
+        self.rebuild(producer, None)
+    }
+
+    /// Returns the same batch for conditional produce at base offset `offset`.
+    pub(super) fn expecting(&self, offset: i64) -> Self {
+        let (batch, _) = RecordBatch::split_from(&self.bytes).expect("the batch is complete");
+        self.rebuild((batch.producer_id(), batch.producer_epoch(), batch.base_sequence()), Some(offset))
+    }
+
+    fn rebuild(&self, (id, epoch, sequence): ProducerSequence, expected_offset: Option<i64>) -> Self {
         let (batch, _) = RecordBatch::split_from(&self.bytes).expect("the batch is complete");
         let mut builder = BatchBuilder::new().producer(id, epoch, sequence);
         for record in batch.records(batch.payload()) {
-            let Record { timestamp, key, value, .. } = record.expect("the batch is valid");
-            builder.append(&NewRecord { timestamp, key, value, headers: &[] });
+            let Record { timestamp, key, value, offset, .. } = record.expect("the batch is valid");
+            let expected = expected_offset.map(|base| (base + offset).to_string());
+            let header = expected.as_ref().map(|text| (EXPECTED_OFFSET_HEADER.as_bytes(), Some(text.as_bytes())));
+            builder.append(&NewRecord { timestamp, key, value, headers: header.as_slice() });
         }
         Self { bytes: builder.build().into(), records: self.records.clone() }
     }

@@ -6,6 +6,7 @@
 mod acl_prober;
 mod admin;
 mod batch;
+mod conditional_producer;
 mod duplicate_producer;
 mod epoch_producer;
 mod final_producer;
@@ -36,6 +37,7 @@ use super::random::Random;
 
 pub use acl_prober::{AclProber, PROBER};
 pub use admin::Admin;
+pub use conditional_producer::ConditionalProducer;
 pub use duplicate_producer::DuplicateProducer;
 pub use epoch_producer::{EpochProducer, EpochProducerPlan};
 pub use final_producer::FinalProducer;
@@ -83,6 +85,8 @@ pub enum Role {
     Admin(Admin),
     /// Creates the initial topics.
     TopicSetup(TopicSetup),
+    /// Competes for offsets with conditional batches.
+    ConditionalProducer(ConditionalProducer),
     /// Sends duplicates and sequence gaps.
     DuplicateProducer(DuplicateProducer),
     /// Raises its epoch after sequence errors.
@@ -132,6 +136,7 @@ impl Role {
             Self::Member(role) => role.step(cx),
             Self::Admin(role) => role.step(cx),
             Self::TopicSetup(role) => role.step(cx),
+            Self::ConditionalProducer(role) => role.step(cx),
             Self::DuplicateProducer(role) => role.step(cx),
             Self::EpochProducer(role) => role.step(cx),
             Self::PipelinedProducer(role) => role.step(cx),
@@ -171,6 +176,7 @@ impl Role {
             Self::QueueObserver(role) => role.next_at(),
             Self::TransactionalProducer(role) => role.next_at(),
             Self::TransactionObserver(role) => role.next_at(),
+            Self::ConditionalProducer(role) => role.next_at(),
             Self::DuplicateProducer(role) => role.next_at(),
             Self::EpochProducer(role) => role.next_at(),
             Self::PipelinedProducer(role) => role.next_at(),
@@ -190,6 +196,7 @@ impl Role {
             Self::Reader(role) => role.finish(),
             Self::Member(_) | Self::TopicSetup(_) | Self::TopicCreationRacer(_) | Self::QuotaAdmin(_) => {}
             Self::SessionReader(role) => role.finish(),
+            Self::ConditionalProducer(role) => role.finish(),
             Self::DuplicateProducer(role) => role.finish(),
             Self::EpochProducer(role) => role.finish(),
             Self::PipelinedProducer(role) => role.finish(),
@@ -233,6 +240,7 @@ impl Role {
             Self::Member(role) => role.pending_work(client, history),
             Self::Admin(role) => role.pending_work(),
             Self::TopicSetup(role) => role.pending_work(),
+            Self::ConditionalProducer(role) => role.pending_work(),
             Self::DuplicateProducer(role) => role.pending_work(),
             Self::EpochProducer(role) => role.pending_work(),
             Self::PipelinedProducer(role) => role.pending_work(),

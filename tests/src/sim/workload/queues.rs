@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use corelog_base::config::ShareOrder;
 use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
 use corelog_client::call::{Call, CallId};
 use corelog_client::consumer::{Position, ReadEvent};
@@ -210,6 +211,11 @@ impl QueueObserver {
             );
         }
         let configs = |rules: &QueueRules| {
+            let order = match rules.order {
+                ShareOrder::None => "false",
+                ShareOrder::Partition => "true",
+                ShareOrder::Key => "key",
+            };
             let settings = [
                 ("share.auto.offset.reset", "earliest".to_owned()),
                 ("share.delivery.count.limit", DELIVERY_LIMIT.to_string()),
@@ -217,7 +223,7 @@ impl QueueObserver {
                 ("share.partition.max.record.locks", "100".to_owned()),
                 ("errors.deadletterqueue.topic.name", DEAD_LETTER_TOPIC.to_owned()),
                 ("errors.deadletterqueue.copy.record.enable", "true".to_owned()),
-                ("corelog.share.ordered", rules.is_ordered.to_string()),
+                ("corelog.share.ordered", order.to_owned()),
                 ("corelog.share.retry.backoff.ms", rules.backoff_ms.to_string()),
             ];
             let changes = settings.map(|(name, value)| ConfigChange {

@@ -19,10 +19,10 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter, Member, Mover, Observer,
-    Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role,
-    SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
-    TransactionalProducer, WorkloadContext,
+    AclProber, Admin, ConditionalProducer, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter,
+    Member, Mover, Observer, Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver,
+    QuotaAdmin, Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup,
+    TopicSpec, TransactionObserver, TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -158,6 +158,9 @@ impl World {
             }
             ClientPlan::Member(group) => Role::Member(Member::new(group.clone(), self.senders)),
             ClientPlan::Admin(interval, trimmed) => Role::Admin(Admin::new(self.senders, *interval, trimmed.clone())),
+            ClientPlan::ConditionalProducer(topic) => {
+                Role::ConditionalProducer(ConditionalProducer::new(topic, self.senders))
+            }
             ClientPlan::DuplicateProducer(topic) => {
                 Role::DuplicateProducer(DuplicateProducer::new(topic, self.senders))
             }

@@ -3,6 +3,7 @@
 mod administration;
 mod authorization;
 mod delivery;
+mod key_order;
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -2,6 +2,7 @@
 
 use super::Mutant;
 
+const KEYS: &str = "engine/coordinator/src/share/keys.rs";
 const PARTITION: &str = "engine/coordinator/src/share/partition.rs";
 const WINDOW: &str = "engine/coordinator/src/share/window.rs";
 
@@ -47,5 +48,29 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: "engine/coordinator/src/share/coordinator.rs",
         original: "if sweep.prune_to.is_some() || !exists(cx, key) {",
         mutated: "if sweep.prune_to.is_some() && !MUTANT || !exists(cx, key) {",
+    },
+];
+
+pub(super) const KEY_ORDER_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "key-order-ignored",
+        breaks: "every record is the head of its key",
+        file: KEYS,
+        original: "if self.runs.range(runs_of(key)).next().is_none() {",
+        mutated: "if MUTANT || self.runs.range(runs_of(key)).next().is_none() {",
+    },
+    Mutant {
+        name: "key-successor-not-durable",
+        breaks: "the next record of a key is delivered before the acknowledgement of the previous one is stored",
+        file: PARTITION,
+        original: "let may_follow_unstored = is_by_key &&",
+        mutated: "let may_follow_unstored = !MUTANT && is_by_key &&",
+    },
+    Mutant {
+        name: "key-run-dropped",
+        breaks: "the records that directly follow a finished one with the same key are never delivered",
+        file: KEYS,
+        original: "let first = self.runs.remove(&(key, offset)).unwrap_or(offset);",
+        mutated: "if MUTANT && self.runs.contains_key(&(key, offset)) { return; } let first = self.runs.remove(&(key, offset)).unwrap_or(offset);",
     },
 ];

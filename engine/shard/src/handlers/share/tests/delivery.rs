@@ -10,7 +10,7 @@ use crate::server::testing::{SMALL_SEGMENTS, filler, on_shard};
 
 impl Fixture {
     /// Appends a batch with `keys` to partition 0, bypassing the Produce handler.
-    fn append(&mut self, mut builder: BatchBuilder, keys: &[&str]) {
+    pub(super) fn append(&mut self, mut builder: BatchBuilder, keys: &[&str]) {
         let now = self.host.now;
         let log = self.host.partition(TOPIC, 0);
         for key in keys {
@@ -29,7 +29,7 @@ impl Fixture {
         self.host.commit();
     }
 
-    fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
+    pub(super) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
         let now = self.host.now;
         let log = self.host.partition(TOPIC, 0);
         let marker = Marker {

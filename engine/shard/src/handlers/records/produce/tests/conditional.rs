@@ -170,14 +170,16 @@ fn idempotent_producer_continues_after_a_refusal() {
     // The batch that was pipelined after it must not make it look stored.
     assert_eq!(f.produce(&idempotent(0, 1, "0")).unwrap_err().0, ErrorCode::NOT_ENOUGH_REPLICAS);
     assert_eq!(f.produce(&idempotent(0, 0, "0")), Ok(0));
-
-    assert_eq!(f.produce(&idempotent(0, 1, "0")), unmet(0, 0, 1));
-    assert_eq!(f.produce(&idempotent(0, 2, "1")).unwrap_err().0, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
     assert_eq!(f.produce(&idempotent(0, 1, "1")), Ok(1));
 
+    // No batch awaits a retry any more, so a gap is the producer's fault.
     assert_eq!(f.produce(&idempotent(0, 2, "0")), unmet(0, 0, 2));
-    assert_eq!(f.produce(&idempotent(1, 0, "0")), unmet(0, 0, 2));
-    assert_eq!(f.produce(&idempotent(2, 0, "2")), Ok(2));
+    assert_eq!(f.produce(&idempotent(0, 3, "2")).unwrap_err().0, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(f.produce(&idempotent(0, 2, "2")), Ok(2));
+
+    assert_eq!(f.produce(&idempotent(0, 3, "0")), unmet(0, 0, 3));
+    assert_eq!(f.produce(&idempotent(1, 0, "0")), unmet(0, 0, 3));
+    assert_eq!(f.produce(&idempotent(2, 0, "3")), Ok(3));
 }
 
 #[test]

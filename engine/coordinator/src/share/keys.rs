@@ -1,0 +1,285 @@
+//! The keys of a share partition's unfinished records, for `corelog.share.ordered=key`.
+//!
+//! The *head* of a key is its first unfinished record. Only heads are acquired, and a record without a key is its own
+//! head. The index is not stored: a new leader builds it again from the window and the log.
+//!
+//! Invariants:
+//! - Every unfinished offset below `scanned_end` is in exactly one run.
+//! - Keys are compared by checksum. A collision orders two keys together, which costs only parallelism.
+//! - The number of runs is limited, which also limits the spans of the window and the size of the stored state.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use corelog_base::limits;
+use corelog_base::types::Offset;
+use corelog_wire::record_batch::{RecordBatch, crc_of};
+
+use super::ShareMember;
+use super::chunk::{Batch, Chunk};
+use super::window::{Run, Window};
+
+/// The bytes of records after which a scan lets other requests run.
+const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// The records that must be processed one after another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum OrderKey {
+    /// Those whose key has this checksum.
+    Checksum(u32),
+    /// Only the one at this offset.
+    Unordered(Offset),
+}
+
+/// The limits of one scan.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ScanLimits {
+    pub(super) readable_end: Offset,
+    /// The number of runs that the index may have.
+    pub(super) runs_max: usize,
+    /// `share.partition.max.record.locks`. Further keys are of no use while this many heads are available or locked.
+    pub(super) locks_max: i64,
+    pub(super) decompressed_bytes_max: usize,
+}
+
+/// The numbers of heads by state. The others wait for a back-off or the dead-letter topic.
+#[derive(Clone, Copy, Debug, Default)]
+struct HeadCounts {
+    available: i64,
+    locked: i64,
+}
+
+/// The unfinished records of one share partition, by key.
+#[derive(Debug)]
+pub(super) struct KeyIndex {
+    /// *Runs* of consecutive offsets with one key: the first offset, by key and end offset.
+    runs: BTreeMap<(OrderKey, Offset), Offset>,
+    /// The first offset of the first run of each key.
+    heads: BTreeMap<Offset, OrderKey>,
+    scanned_end: Offset,
+    /// The end of the last batch whose keys are unknown. Each of its records is in flight alone.
+    undecodable_end: Offset,
+    /// The version of the window that the heads reflect.
+    version: u64,
+}
+
+impl Default for KeyIndex {
+    fn default() -> Self {
+        Self {
+            runs: BTreeMap::new(),
+            heads: BTreeMap::new(),
+            scanned_end: Offset(0),
+            undecodable_end: Offset::MIN,
+            version: 0,
+        }
+    }
+}
+
+impl KeyIndex {
+    pub(super) fn run_count(&self) -> usize {
+        self.runs.len()
+    }
+
+    /// Returns the number of scanned records that wait for an earlier one with their key.
+    pub(super) fn blocked_records(&self) -> i64 {
+        self.runs.iter().map(|((_, end), first)| *end - *first).sum::<i64>() - self.heads.len() as i64
+    }
+
+    /// Replaces each finished head with the next unfinished record of its key.
+    pub(super) fn update(&mut self, window: &Window) {
+        if self.version == window.version() {
+            return;
+        }
+        self.version = window.version();
+
+        let finished: Vec<_> = self.heads.extract_if(.., |offset, _| window.is_finished(*offset)).collect();
+        for (_, key) in finished {
+            while let Some((&(_, end), first)) = self.runs.range_mut(runs_of(key)).next() {
+                *first = window.next_unfinished(*first);
+                if *first < end {
+                    self.heads.insert(*first, key);
+                    break;
+                }
+                self.runs.remove(&(key, end));
+            }
+        }
+    }
+
+    /// Returns the lowest available head in `offsets`.
+    pub(super) fn next_run(&self, window: &Window, offsets: Range<Offset>, delivery_limit: i16) -> Option<Run> {
+        let mut heads = self.heads.range(offsets.start..).take_while(|(offset, _)| **offset < offsets.end);
+        heads.find_map(|(offset, _)| window.single_run(*offset, delivery_limit))
+    }
+
+    /// Returns whether fewer than `locks_max` heads are locked.
+    pub(super) fn may_lock(&self, window: &Window, locks_max: i64) -> bool {
+        (self.heads.len() as i64) < locks_max || self.count_heads(window).locked < locks_max
+    }
+
+    /// Returns the number of heads that one request of `member` may acquire, while `waiters` others wait for records.
+    ///
+    /// A member processes its records one by one, so a few large fetches would lock all keys and leave the other members
+    /// idle. With several members, about half of the heads stay available for the next one that fetches.
+    pub(super) fn quota(&self, window: &Window, member: &ShareMember, waiters: usize, locks_max: i64) -> i64 {
+        let holders = self.heads.keys().filter_map(|offset| window.holder(*offset));
+        let others: BTreeSet<&str> = holders.filter(|it| !it.is_same_member(member)).map(|it| &*it.member).collect();
+        let parts = 1 + 2 * (others.len() + waiters) as i64;
+
+        let HeadCounts { available, locked } = self.count_heads(window);
+        let usable = (available + locked).min(locks_max);
+        (usable / parts).max(1).min(locks_max - locked)
+    }
+
+    fn count_heads(&self, window: &Window) -> HeadCounts {
+        let mut counts = HeadCounts::default();
+        for offset in self.heads.keys() {
+            counts.available += i64::from(window.is_available(*offset));
+            counts.locked += i64::from(window.holder(*offset).is_some());
+        }
+        counts
+    }
+
+    /// Returns the offset at which to [scan](Self::scan), if more keys are needed and there is room for them.
+    pub(super) fn scan_from(&self, window: &Window, limits: &ScanLimits) -> Option<Offset> {
+        let from = window.next_unfinished(self.scanned_end);
+        // Without the margin, a full index would decode the same batch again for every finished record.
+        let has_room = self.runs.len() <= limits.runs_max - limits.runs_max / 10;
+        let is_blocked = self.scanned_end <= self.undecodable_end && window.start() < self.scanned_end;
+        if from >= limits.readable_end || !has_room || is_blocked {
+            return None;
+        }
+
+        let HeadCounts { available, locked } = self.count_heads(window);
+        (available + locked < limits.locks_max).then_some(from)
+    }
+
+    /// Indexes records of `chunk`, which starts at or before the result of [`Self::scan_from`]. Offsets without deliverable
+    /// records are archived.
+    pub(super) fn scan(&mut self, window: &mut Window, chunk: &Chunk, limits: &ScanLimits) {
+        self.scanned_end = window.next_unfinished(self.scanned_end);
+        assert!(chunk.offsets.contains(&self.scanned_end), "the scan has no hole");
+
+        let batches = chunk.batches_from(self.scanned_end);
+        if batches.is_empty() {
+            self.skip_to(window, chunk.offsets.end);
+        }
+
+        let heads_max = self.heads.len() + limits.locks_max as usize;
+        let mut scanned_bytes = 0;
+        for batch in batches {
+            self.skip_to(window, batch.first);
+            if !batch.is_deliverable {
+                self.skip_to(window, batch.end);
+            } else if window.next_unfinished(self.scanned_end) >= batch.end {
+                self.scanned_end = batch.end;
+            } else {
+                scanned_bytes += self.scan_batch(window, chunk, batch, limits);
+            }
+
+            let is_interrupted = self.scanned_end < batch.end || self.scanned_end <= self.undecodable_end;
+            if is_interrupted || scanned_bytes >= SCAN_BYTES_MAX || self.heads.len() >= heads_max {
+                break;
+            }
+        }
+        window.normalize();
+    }
+
+    /// Indexes the records of `batch` until the index is full. Returns the bytes that were decoded.
+    fn scan_batch(&mut self, window: &mut Window, chunk: &Chunk, batch: &Batch, limits: &ScanLimits) -> usize {
+        if batch.end > self.undecodable_end {
+            let from = self.scanned_end;
+            let decoded = decode_keys(&chunk.copy(batch), from, limits.decompressed_bytes_max, |offset, key| {
+                // Offsets that compaction removed are passed together with the next record.
+                let has_room = self.runs.len() < limits.runs_max;
+                if has_room {
+                    self.skip_to(window, offset);
+                    self.push(window, key);
+                }
+                has_room
+            });
+            match decoded {
+                Some((bytes, true)) => {
+                    self.skip_to(window, batch.end);
+                    return bytes;
+                }
+                Some((bytes, false)) => return bytes,
+                None => self.undecodable_end = batch.end,
+            }
+        }
+
+        // The record may have any key, so all earlier ones must be finished, and later ones wait for it.
+        if window.next_unfinished(window.start()) >= self.scanned_end {
+            self.push(window, OrderKey::Unordered(self.scanned_end));
+        }
+        0
+    }
+
+    /// Passes the offsets below `end`, which have no record to deliver.
+    fn skip_to(&mut self, window: &mut Window, end: Offset) {
+        if end <= self.scanned_end {
+            return;
+        }
+        window.skip_unnormalized(self.scanned_end, end);
+
+        // Offsets that are still locked or dead-lettered need a head, in case that they become available again.
+        loop {
+            self.scanned_end = window.next_unfinished(self.scanned_end).min(end);
+            if self.scanned_end == end {
+                break;
+            }
+            self.push(window, OrderKey::Unordered(self.scanned_end));
+        }
+    }
+
+    /// Passes the record at `scanned_end`, and adds it unless it is finished.
+    fn push(&mut self, window: &Window, key: OrderKey) {
+        let offset = self.scanned_end;
+        self.scanned_end = offset + 1;
+        if window.is_finished(offset) {
+            return;
+        }
+
+        if self.runs.range(runs_of(key)).next().is_none() {
+            self.heads.insert(offset, key);
+        }
+        let first = self.runs.remove(&(key, offset)).unwrap_or(offset);
+        self.runs.insert((key, offset + 1), first);
+    }
+}
+
+/// Returns the number of runs that an index with `run_count` may have, if its shard has memory for `free_runs` more.
+pub(super) fn runs_max(run_count: usize, free_runs: usize) -> usize {
+    (run_count + free_runs).clamp(limits::SHARE_KEY_RUNS_MIN, limits::SHARE_KEY_RUNS_MAX)
+}
+
+fn runs_of(key: OrderKey) -> Range<(OrderKey, Offset)> {
+    (key, Offset::MIN)..(key, Offset::MAX)
+}
+
+/// Calls `visit` with the offset and key of each record from `from` on, while it returns true.
+///
+/// Returns the size of the records and whether all were visited, or `None` if the batch is malformed or too large.
+fn decode_keys(
+    bytes: &[u8],
+    from: Offset,
+    decompressed_bytes_max: usize,
+    mut visit: impl FnMut(Offset, OrderKey) -> bool,
+) -> Option<(usize, bool)> {
+    let (batch, _) = RecordBatch::split_from(bytes).ok()?;
+    let payload = batch.decompressed_payload(decompressed_bytes_max).ok()?;
+
+    let mut next = batch.base_offset();
+    for record in batch.records(&payload) {
+        // The records of imported batches were not validated.
+        let record = record.ok().filter(|record| (next..batch.next_offset()).contains(&record.offset))?;
+        next = record.offset + 1;
+
+        let offset = Offset(record.offset);
+        let key = record.key.map_or(OrderKey::Unordered(offset), |key| OrderKey::Checksum(crc_of(key)));
+        if offset >= from && !visit(offset, key) {
+            return Some((payload.len(), false));
+        }
+    }
+    Some((payload.len(), true))
+}
