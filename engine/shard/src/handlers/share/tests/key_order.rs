@@ -57,7 +57,8 @@ fn each_key_has_one_record_in_flight() {
 
 #[test]
 fn order_holds_through_release_back_off_expiry_and_restart() {
-    let mut f = with_keys(&[("corelog.share.retry.backoff.ms", "1000")], &["x", "y", "x", "y", "y"]);
+    let configs = [("corelog.share.retry.backoff.ms", "1000"), ("share.delivery.count.limit", "4")];
+    let mut f = with_keys(&configs, &["x", "y", "x", "y", "y"]);
     let mut a = f.member("a");
     assert_eq!(offsets(&f.fetch(&mut a, &[])), [0, 1]);
     assert_eq!(f.fetch(&mut a, &[(0, 1, &[RELEASE, ACCEPT])]), [(3, 3, 1)]);
@@ -67,7 +68,7 @@ fn order_holds_through_release_back_off_expiry_and_restart() {
     f.host.advance_ms(30_000);
     f.host.commit();
     f.host.advance_ms(1_000);
-    assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 3)], "a record that keeps failing is delivered alone");
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 3)], "from half the limit on, a record is delivered alone");
     assert_eq!(f.fetch(&mut a, &[]), [(3, 3, 2)]);
     assert_eq!(f.acknowledge(&mut a, &[(3, 3, &[ACCEPT])]), ErrorCode::NONE);
 
