@@ -6,6 +6,7 @@
 mod cluster_id;
 mod log_dirs;
 mod membership;
+mod replacement;
 
 use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -29,6 +30,7 @@ use corelog_storage::paths::TOPICS;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
+use self::replacement::ReplacementWatch;
 use crate::admin::{AdminError, AdminServer, console};
 use crate::config::host_name;
 use crate::log::log;
@@ -141,6 +143,9 @@ pub enum BrokerError {
         /// The error that stopped the node.
         message: String,
     },
+    /// The node has stopped cleanly, because this offline log directory was replaced. The caller must replace the process.
+    #[error("log directory {0} is an empty replacement")]
+    LogDirReplaced(String),
     /// Two log directories claim the same number.
     #[error("log directories {0} and {1} belong to different brokers, or one is a copy of the other")]
     ConflictingLogDirs(String, String),
@@ -213,6 +218,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     };
 
     let _locks = stop.run_interruptible(|| log_dirs::open(&mut options.config))?;
+    options.config.replacement_log_dirs = stop.run_interruptible(|| replacement::find_all(&options.config));
     let directory = PathBuf::from(&options.config.data_dir);
     cluster_id::load(&mut options.config)?;
     log_start(&options.config, cores);
@@ -263,6 +269,12 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let listeners = config.listener_names.iter().cloned().zip(bound).collect();
     let peer_address = peers.as_ref().and_then(|peers| peers.address());
     let offline_log_dirs = report.offline_log_dirs;
+    replacement::record_mount_points(&options.config, offline_log_dirs);
+    let mut watch = None;
+    if !offline_log_dirs.is_empty() {
+        let started = ReplacementWatch::start(options.config.clone(), offline_log_dirs, stop.handle());
+        watch = Some(started.map_err(|error| BrokerError::Directory(directory.clone(), error))?);
+    }
     let is_stopping = stop.watch_signals();
     let conclude = |exit: Result<Exit, ReactorError>| {
         let exit = exit.map_err(BrokerError::Reactor)?;
@@ -271,6 +283,13 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
             && let Some(path) = log_dirs::find_new_failure(&options.config, offline_log_dirs)
         {
             return Err(BrokerError::LogDirFailed { path: path.to_owned(), message: message.clone() });
+        }
+        if let Exit::Stopped(_) = &exit
+            && !is_stopping()
+            && let Some(number) = watch.as_ref().and_then(ReplacementWatch::found)
+        {
+            let path = options.config.log_dirs().nth(number.into()).expect("it is configured");
+            return Err(BrokerError::LogDirReplaced(path.to_owned()));
         }
         Ok(exit)
     };

@@ -59,7 +59,7 @@ pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Opt
 }
 
 /// Tests whether a directory can store data. A full one passes.
-fn probe(dir: &Path) -> io::Result<()> {
+pub(super) fn probe(dir: &Path) -> io::Result<()> {
     let path = dir.join(PROBE);
     let written = File::create(&path).and_then(|mut file| file.write_all(b"probe").and_then(|()| file.sync_all()));
     let removed = fs::remove_file(path);

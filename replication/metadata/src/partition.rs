@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The ISR and the eligible leader replicas (ELR) are disjoint subsets of the replicas. Their members, the
 //!   *candidates*, have every committed record.
-//! - ISR members are unfenced. The leader is in the ISR, and the ISR is empty if there is no leader.
+//! - ISR members are *available*: unfenced, and not in an offline log directory. The leader is in the ISR, and the ISR is empty if there is no leader.
 //! - The ELR is empty unless the ISR is below the minimum, in which case the high watermark does not advance.
 
 use alloc::collections::BTreeMap;
@@ -188,6 +188,8 @@ pub(crate) struct Transition<'a> {
     old: &'a PartitionAssignment,
     new: PartitionAssignment,
     brokers: &'a BTreeMap<BrokerId, BrokerImage>,
+    /// The replicas of `old` that need an offline log directory.
+    offline: BrokerList,
     /// `min.insync.replicas`, not capped at the replication factor.
     min_isr: usize,
     /// The offset of the entry being applied.
@@ -210,6 +212,7 @@ impl<'a> Transition<'a> {
             old,
             new: old.clone(),
             brokers,
+            offline: BrokerList::new(),
             min_isr,
             offset,
             bumps_leader_epoch: false,
@@ -217,8 +220,13 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn is_unfenced(&self, id: BrokerId) -> bool {
-        self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
+    /// Treats these replicas like those of fenced brokers (KIP-858).
+    pub(crate) fn set_offline(&mut self, replicas: BrokerList) {
+        self.offline = replicas;
+    }
+
+    fn is_available(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced) && !self.offline.contains(&id)
     }
 
     pub(crate) fn bump_leader_epoch(&mut self) {
@@ -336,15 +344,15 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Elects any unfenced replica if there is no leader. Committed records may be lost.
+    /// Elects any available replica if there is no leader. Committed records may be lost.
     pub(crate) fn elect_unclean(&mut self) {
         if self.new.leader.is_some() {
             return;
         }
 
         // Prefer the last known ELR, and then the replicas that predate a reassignment.
-        let unfenced = self.new.replicas.iter().copied().filter(|id| self.is_unfenced(*id));
-        let best = unfenced.min_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
+        let available = self.new.replicas.iter().copied().filter(|id| self.is_available(*id));
+        let best = available.min_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
         if let Some(id) = best {
             self.new.elr.clear();
             self.expand_isr(id);
@@ -414,7 +422,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Removes fenced brokers from the ISR, elects a leader if needed and completes a reassignment if possible. Does
+    /// Removes unavailable replicas from the ISR, elects a leader if needed and completes a reassignment if possible. Does
     /// not change the epochs.
     pub(crate) fn settle(mut self) -> PartitionAssignment {
         self.restore_invariants();
@@ -422,12 +430,12 @@ impl<'a> Transition<'a> {
     }
 
     fn restore_invariants(&mut self) {
-        while let Some(id) = self.new.isr.iter().copied().find(|id| !self.is_unfenced(*id)) {
+        while let Some(id) = self.new.isr.iter().copied().find(|id| !self.is_available(*id)) {
             self.shrink_isr(id);
         }
 
-        // Without an ISR, an unfenced ELR member takes over. That loses no committed record.
-        let is_eligible = |id: &BrokerId| self.new.elr.contains(id) && self.is_unfenced(*id);
+        // Without an ISR, an available ELR member takes over. That loses no committed record.
+        let is_eligible = |id: &BrokerId| self.new.elr.contains(id) && self.is_available(*id);
         if self.new.isr.is_empty()
             && let Some(id) = self.new.replicas.iter().copied().find(is_eligible)
         {

@@ -44,8 +44,25 @@ impl Mounted {
     /// If `mount` fails.
     pub fn new(image: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("corelog-mount-").tempdir()?;
-        run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(image).arg(dir.path()))?;
-        Ok(Self { dir })
+        let mounted = Self { dir };
+        mounted.mount(image)?;
+        Ok(mounted)
+    }
+
+    /// Mounts `image` on this directory.
+    ///
+    /// # Errors
+    /// If `mount` fails.
+    pub fn mount(&self, image: &Path) -> Result<()> {
+        run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(image).arg(self.dir.path()))
+    }
+
+    /// Leaves the empty mount point. It is lazy, because files may still be open.
+    ///
+    /// # Errors
+    /// If nothing is mounted.
+    pub fn unmount(&self) -> Result<()> {
+        Ok(umount2(self.dir.path(), MntFlags::MNT_DETACH).map_err(std::io::Error::from)?)
     }
 
     /// Makes the file system fail, as after an error of its device. Its synced data is there at the next mount.
@@ -65,8 +82,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // Unmount lazily, because files may still be open.
-        let _ = umount2(self.dir.path(), MntFlags::MNT_DETACH);
+        let _ = self.unmount();
     }
 }
 

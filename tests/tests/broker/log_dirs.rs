@@ -253,9 +253,9 @@ fn assert_offline(broker: &Broker, offline: &[i32]) {
             client.assert_stored("t", partition, 0, &batch_of_size(900_000));
             continue;
         }
-        assert_eq!(client.fetch("t", partition, 0, 1).unwrap().error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert_eq!(client.fetch("t", partition, 0, 1).unwrap().error, ErrorCode::KAFKA_STORAGE_ERROR);
         let produced = client.produce("t", partition, Some(&batch_of_size(100))).unwrap();
-        assert_eq!(produced.error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert_eq!(produced.error, ErrorCode::KAFKA_STORAGE_ERROR);
     }
 
     // As in Kafka.
@@ -345,4 +345,23 @@ fn sole_replica_starts_empty_only_when_asked() {
     }
     fill(&broker, "new");
     assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("e", 3)]);
+}
+
+#[test]
+fn replacement_is_used_once_its_offline_replicas_are_deleted() {
+    let root = new_work_dir();
+    let mut broker = options(root.path(), "ab").start();
+    fill(&broker, "t");
+    broker.kill();
+    fs::remove_dir_all(root.path().join("b")).unwrap();
+    // The broker's own restart must listen on the same port.
+    broker.restart_at(broker.address());
+    fill(&broker, "new");
+    assert_eq!(root.path().join("b").read_dir().unwrap().count(), 0);
+
+    assert_eq!(Client::connect(broker.address()).unwrap().delete_topic("t").unwrap(), ErrorCode::NONE);
+    wait_until("the broker is ready again", || broker.stdout().matches("ready ").count() == 2);
+    let moved = || root.path().join("a/topics").read_dir().unwrap().count() == 3;
+    wait_until("half of the replicas have moved", moved);
+    assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("b", 3)]);
 }

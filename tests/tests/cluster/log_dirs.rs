@@ -7,6 +7,7 @@ use corelog_tests::crash::mounts::{self, Mounted};
 use corelog_tests::harness::broker::new_work_dir;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::wait_until;
 
 use crate::values;
 
@@ -31,7 +32,7 @@ fn start(root: &Path, second: impl Fn(i32) -> String) -> (Cluster, ClusterClient
 
 #[test]
 #[ignore = "needs root"]
-fn replicas_of_a_failed_device_are_fetched_into_the_other_directory() {
+fn replicas_leave_a_failed_device_and_refill_its_replacement() {
     mounts::enter_namespace().unwrap();
     let image = tempfile::NamedTempFile::new().unwrap();
     image.as_file().set_len(200 << 20).unwrap();
@@ -47,6 +48,24 @@ fn replicas_of_a_failed_device_are_fetched_into_the_other_directory() {
     cluster.node(1).stderr_when(|log| log.contains("restarting without it") && log.contains("fetching it again"));
 
     // Node 1 is a full member again, and takes over partitions when another node fails.
+    ClusterClient::new(&cluster.node(1).bootstrap()).wait_in_sync("t", 3);
+
+    // An unmounted disk is no replacement, but a new file system in its place is. That is refilled.
+    let restarts = |cluster: &Cluster| cluster.node(1).stdout().matches("ready ").count() - 1;
+    disk.unmount().unwrap();
+    cluster.node_mut(1).kill();
+    let address = cluster.address(1);
+    cluster.node_mut(1).respawn(address);
+    cluster.wait_ready();
+    assert_eq!((restarts(&cluster), disk.data_dir().read_dir().unwrap().count()), (0, 0));
+    let replacement = tempfile::NamedTempFile::new().unwrap();
+    replacement.as_file().set_len(200 << 20).unwrap();
+    Mounted::format(replacement.path()).unwrap();
+    disk.mount(replacement.path()).unwrap();
+    wait_until("node 1 has restarted", || restarts(&cluster) == 1);
+    let is_refilled = |partition: &i32| disk.data_dir().join(format!("topics/t-{partition}")).exists();
+    wait_until("half of the replicas have moved", || (0..PARTITIONS).filter(is_refilled).count() == 3);
+
     ClusterClient::new(&cluster.node(1).bootstrap()).wait_in_sync("t", 3);
     cluster.node_mut(2).kill();
     let mut client = ClusterClient::new(&cluster.node(1).bootstrap());

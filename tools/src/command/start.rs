@@ -402,9 +402,10 @@ impl Start {
                 Ok(())
             }
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),
-            Err(error @ BrokerError::LogDirFailed { .. }) => {
+            Err(error @ (BrokerError::LogDirFailed { .. } | BrokerError::LogDirReplaced(_))) => {
                 // The log's own thread would not get to write this.
-                log::write_fatal(&format!("{error}; restarting without it"));
+                let purpose = if matches!(error, BrokerError::LogDirReplaced(_)) { "to use it" } else { "without it" };
+                log::write_fatal(&format!("{error}; restarting {purpose}"));
                 let cause = restart(cpus);
                 Err(Failure::with_status(EXIT_FATAL as u8, format!("{error}; cannot restart: {cause}")))
             }

@@ -31,6 +31,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use core::sync::atomic::AtomicBool;
 
 use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
@@ -263,6 +264,10 @@ pub struct BrokerConfig {
     pub other_log_dirs: Vec<String>,
     /// The log directories that have failed. Recovery adds those that it finds empty. Never has the first.
     pub offline_log_dirs: LogDirSet,
+    /// The log directories that are empty, and not because their file system is unmounted.
+    pub replacement_log_dirs: LogDirSet,
+    /// Set by the metadata shard once the metadata has none of `offline_replicas`. Clones of the configuration share it.
+    pub are_offline_replicas_gone: Arc<AtomicBool>,
     /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
     /// since a later replica of the same partition is not offline.
     pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
@@ -364,6 +369,8 @@ impl Default for BrokerConfig {
             data_dir: String::new(),
             other_log_dirs: Vec::new(),
             offline_log_dirs: LogDirSet::default(),
+            replacement_log_dirs: LogDirSet::default(),
+            are_offline_replicas_gone: Arc::default(),
             offline_replicas: BTreeMap::new(),
             move_throttle: None,
             loggers: Arc::default(),

@@ -67,11 +67,21 @@ fn locate(
     }
 }
 
-/// Returns the error for a request that only the leader serves. As in Kafka, a follower first checks the client's leader
-/// epoch, unless that is -1.
-pub(crate) fn not_leader_error(cx: &Context<'_>, assignment: &PartitionAssignment, client_epoch: i32) -> ErrorCode {
-    let is_follower = assignment.replicas.contains(&BrokerId(cx.config.node_id));
-    if !is_follower || client_epoch == -1 || client_epoch == assignment.leader_epoch.0 {
+/// Returns the error for a request that only the leader serves. As in Kafka, a replica in an offline log directory gives
+/// `KAFKA_STORAGE_ERROR`, and a follower first checks the client's leader epoch, unless that is -1.
+#[cold]
+pub(crate) fn not_leader_error(
+    cx: &Context<'_>,
+    topic: &TopicImage,
+    assignment: &PartitionAssignment,
+    client_epoch: i32,
+) -> ErrorCode {
+    let node = BrokerId(cx.config.node_id);
+    let offline = cx.config.offline_replicas.get(&(topic.id(), assignment.index.0));
+    let is_follower = assignment.replicas.contains(&node);
+    if offline.is_some_and(|identity| assignment.has_replica(node, *identity)) {
+        ErrorCode::KAFKA_STORAGE_ERROR
+    } else if !is_follower || client_epoch == -1 || client_epoch == assignment.leader_epoch.0 {
         ErrorCode::NOT_LEADER_OR_FOLLOWER
     } else if client_epoch < assignment.leader_epoch.0 {
         ErrorCode::FENCED_LEADER_EPOCH

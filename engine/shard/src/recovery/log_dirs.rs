@@ -1,7 +1,7 @@
 //! Verifies the log directories, and initializes new ones.
 //!
-//! A directory that the superblock counts must have its marker. An empty one is most likely an unmounted disk, so it is
-//! offline, and never initialized without `--accept-loss`. A new directory holds no records until a layout change has counted it.
+//! A directory that the superblock counts must have its marker. An empty one is offline. It is initialized if it is no
+//! unmounted disk and no replica needs the old one, or else with `--accept-loss`. A new directory holds no records until a layout change has counted it.
 //!
 //! The other directories also record the last incarnation. If only the first were restored from a backup, recovery would
 //! otherwise discard their newer records and topics.
@@ -9,7 +9,7 @@
 use alloc::string::String;
 use alloc::{format, vec};
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::io::{ENOSPC, OpenMode, Step};
 use corelog_storage::ab_file::read_file;
 use corelog_storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER};
@@ -79,11 +79,23 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Initializes the empty directories that replace lost ones. Call once the layout needs nothing from those.
-    pub(super) fn initialize_replacements(&mut self, contents: &Contents) -> Result<(), StartError> {
-        for number in core::mem::take(&mut self.offline_dirs).iter() {
+    /// Returns the empty directories that replace lost ones now. Call once the layout does without the offline directories.
+    pub(super) fn replacements(&self, config: &BrokerConfig) -> LogDirSet {
+        if self.is_replacing {
+            self.offline_dirs
+        } else if self.offline_replicas.is_empty() {
+            self.offline_dirs.iter().filter(|number| config.replacement_log_dirs.contains(*number)).collect()
+        } else {
+            LogDirSet::default()
+        }
+    }
+
+    /// Initializes the empty directories that replace lost ones.
+    pub(super) fn initialize_replacements(&mut self, dirs: LogDirSet, contents: &Contents) -> Result<(), StartError> {
+        for number in dirs.iter() {
             self.write_marker(number, LogDirMarker { directory_id: contents.directory_id, number })?;
         }
+        self.offline_dirs = self.offline_dirs.iter().filter(|number| !dirs.contains(*number)).collect();
         self.is_replacing = false;
         self.record_incarnation()
     }

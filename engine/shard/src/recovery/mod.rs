@@ -33,6 +33,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, LogDirSet};
@@ -284,11 +285,12 @@ fn recover_directory(
     if needs_relayout {
         recovery.report.events.insert(RecoveryEvent::ShardCountChanged);
         layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
-        if recovery.is_replacing {
-            recovery.initialize_replacements(&contents)?;
-            files = recovery.open_old_shards(layout, &superblock, &config)?;
-            layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
-        }
+        files = recovery.open_shards(layout, &superblock, &config, &mut ids)?;
+    }
+    let replacements = recovery.replacements(&config);
+    if !replacements.is_empty() {
+        recovery.initialize_replacements(replacements, &contents)?;
+        layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
         files = recovery.open_shards(layout, &superblock, &config, &mut ids)?;
     }
     recovery.hide_held_dirs(&image, node)?;
@@ -325,6 +327,7 @@ fn recover_directory(
         .map_err(start_error)?;
     recovery.remove_orphaned_files(&mut logs)?;
     recovery.restart_moves(&mut logs)?;
+    recovery.refill(replacements, &config, &mut logs);
     if recovery.offline_replicas.is_empty() {
         recovery.remove_unused_salvage()?;
     }
@@ -388,14 +391,15 @@ impl Recovery<'_> {
     fn publish_offline_dirs(&mut self, config: &mut BrokerConfig) {
         config.offline_log_dirs = self.offline_dirs;
         config.offline_replicas = self.offline_replicas.clone();
+        config.are_offline_replicas_gone.store(self.offline_replicas.is_empty(), Ordering::Relaxed);
         self.report.offline_log_dirs = self.offline_dirs;
 
         let paths: Vec<_> =
             self.offline_dirs.iter().filter_map(|number| config.log_dirs().nth(number.into())).collect();
         if !paths.is_empty() {
             let line = format!(
-                "log directory {} is offline, with {} replicas; repair it and restart, or replace it with an empty one \
-                 and start once with --accept-loss",
+                "log directory {} is offline, with {} replicas; repair it and restart, or replace it with an empty one, \
+                 which is used once no replica is offline, or after a start with --accept-loss",
                 paths.join(" and "),
                 self.offline_replicas.len()
             );

@@ -1,9 +1,10 @@
-//! Completes the moves between log directories that were committed, and restarts the others.
+//! Completes the moves between log directories that were committed, restarts the others, and refills replaced directories.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::io::{LogLevel, Step};
 use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
@@ -97,5 +98,28 @@ impl Recovery<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Moves the replicas to the directories in `replaced` that would get them as new partitions.
+    pub(super) fn refill(
+        &mut self,
+        replaced: LogDirSet,
+        config: &BrokerConfig,
+        shards: &mut [(ShardTopology, LogStore)],
+    ) {
+        for (path, number) in config.log_dirs().zip(0..=u8::MAX).filter(|(_, number)| replaced.contains(*number)) {
+            let mut count = 0;
+            for (_, logs) in shards.iter_mut() {
+                let misplaced = logs.iter().filter(|log| {
+                    log.log_dir() != number && logs.log_dirs.place(log.topic_id(), log.index()) == number
+                });
+                for id in misplaced.map(|log| log.id()).collect::<Vec<_>>() {
+                    logs.move_replica(id, number);
+                    count += 1;
+                }
+            }
+            let line = format!("log directory {path} replaces the one that was offline; moving {count} replicas to it");
+            self.report.lines.push((LogLevel::Info, line));
+        }
     }
 }

@@ -5,6 +5,7 @@
 //! for them, and a later change recovers them from it.
 //!
 //! Invariants:
+//! - An empty directory replaces an offline one only if no replica is held, or the operator accepts their loss.
 //! - No file of a held replica is written or removed until the metadata shows that the replica was deleted or replaced, or
 //!   the operator accepts its loss.
 //! - A replica is held by at most one layout, and no later layout has state for it.
@@ -17,7 +18,7 @@ use alloc::vec::Vec;
 
 use corelog_base::io::Step;
 use corelog_metadata::MetadataImage;
-use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::ids::BrokerId;
 use corelog_storage::ab_file::read_file;
 use corelog_storage::offline::{OfflineState, PREFIX};
 use corelog_storage::paths;
@@ -31,16 +32,6 @@ use super::{Recovery, StartError, StartErrorKind, run_chain, start_error};
 /// With the generation of its layout appended, the suffix of the partition directory of a held replica. That frees the
 /// name for a later replica or topic.
 const HELD_SUFFIX: &str = "-offline.";
-
-/// Returns whether the metadata still has the replica with this identity.
-pub(super) fn is_current(
-    image: &MetadataImage,
-    node: BrokerId,
-    (topic_id, index): (TopicId, i32),
-    identity: u64,
-) -> bool {
-    image.partition(topic_id, PartitionIndex(index)).is_some_and(|partition| partition.has_replica(node, identity))
-}
 
 /// Returns the usual path of a partition directory, unless the topic is deleted.
 fn partition_path(image: &MetadataImage, log_dir: u8, (topic_id, index): (TopicId, i32)) -> Option<String> {
@@ -89,7 +80,7 @@ impl Recovery<'_> {
     /// Determines the held replicas that the metadata still has.
     pub(super) fn find_offline_replicas(&mut self, image: &MetadataImage, node: BrokerId) {
         let held = self.offline.held.iter().flat_map(|held| &held.replicas);
-        let current = held.filter(|(key, identity)| is_current(image, node, **key, **identity));
+        let current = held.filter(|(key, identity)| image.has_replica(node, **key, **identity));
         self.offline_replicas = current.map(|(key, identity)| (*key, *identity)).collect();
     }
 
@@ -102,7 +93,7 @@ impl Recovery<'_> {
             for held in self.offline.held.iter().filter(|held| !held.offline_dirs.contains(log_dir)) {
                 for (&key, &identity) in &held.replicas {
                     let Some(path) = partition_path(image, log_dir, key) else { continue };
-                    *held_paths.entry(path).or_default() |= is_current(image, node, key, identity);
+                    *held_paths.entry(path).or_default() |= image.has_replica(node, key, identity);
                 }
             }
             UnclaimedDirs::discard_stale(self, log_dir, &held_paths, image)?;
@@ -138,7 +129,7 @@ impl Recovery<'_> {
 
         for held in &self.offline.held {
             let suffix = format!("{HELD_SUFFIX}{}", held.generation);
-            for (&key, _) in held.replicas.iter().filter(|(key, id)| is_current(image, node, **key, **id)) {
+            for (&key, _) in held.replicas.iter().filter(|(key, id)| image.has_replica(node, **key, **id)) {
                 for log_dir in self.offline_dirs.complement(self.log_dirs) {
                     let from = partition_path(image, log_dir, key).expect("the replica is current");
                     if may_belong_to(self.disk, &from, key.0, &mut self.ids)? {
@@ -160,6 +151,6 @@ impl Recovery<'_> {
         let generation: u64 = suffix.strip_prefix(HELD_SUFFIX)?.parse().ok()?;
         let held = self.offline.held.iter().find(|held| held.generation == generation);
         let identity = held.and_then(|held| held.replicas.get(&key));
-        Some(identity.is_some_and(|identity| is_current(image, node, key, *identity)))
+        Some(identity.is_some_and(|identity| image.has_replica(node, key, *identity)))
     }
 }

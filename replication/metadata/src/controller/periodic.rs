@@ -39,9 +39,10 @@ pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) ->
         let value = topic.configs().get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
         value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
     };
-    let is_needed =
-        |it: &PartitionAssignment| it.leader.is_none() && it.replicas.iter().any(|id| image.is_unfenced(*id));
-    elect(true, image.topics().filter(|topic| is_enabled(topic)).flat_map(|topic| select(topic, is_needed)))
+    let topics = image.topics().filter(|topic| is_enabled(topic));
+    let needed = topics
+        .flat_map(|topic| select(topic, move |it| it.leader.is_none() && image.has_available_replica(topic.id(), it)));
+    elect(true, needed)
 }
 
 /// Adds replicas to the partitions of an internal topic that have fewer than `factor`, as far as unfenced brokers are

@@ -222,6 +222,7 @@ impl MetadataImage {
         // With a minimum of 1, only the last members of an ISR stay eligible, as before KIP-966.
         let min_isr = if self.is_elr_enabled() { self.configured_min_isr(topic) } else { 1 };
         let mut transition = Transition::new(old, &self.brokers, min_isr, self.offset.0);
+        transition.set_offline(self.unelectable_replicas(id, old));
         change(topic, &mut transition)?;
         let Some(new) = transition.finish().map_err(|_| ApplyError::EpochExhausted(id, index))? else { return Ok(()) };
 

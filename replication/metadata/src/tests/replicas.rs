@@ -402,3 +402,29 @@ fn cluster_formats_are_stable() {
     assert_eq!(snapshot::to_bytes(&cluster.image), fixture);
     assert_eq!(snapshot::from_bytes(fixture), Ok(cluster.image));
 }
+
+#[test]
+fn replica_in_an_offline_directory_is_not_elected() {
+    let restart = |cluster: &mut Cluster, id, offline: &[((TopicId, i32), u64)]| {
+        let known = cluster.broker(id);
+        let broker = BrokerImage { incarnation: Incarnation(known.incarnation.0 + 1), ..known };
+        let mut records = cluster.image.offline_replica_facts(&broker, &offline.iter().copied().collect());
+        records.push(broker.registration(DURABLE_CRASH));
+        cluster.apply(&records);
+    };
+    let mut cluster = cluster(&[1, 2], 1);
+    cluster.fence(&[1, 2]);
+
+    // The replica stays eligible, because the directory may come back.
+    restart(&mut cluster, 1, &[((TOPIC, 0), 0)]);
+    cluster.expect(-1, 1, &[], &[1, 2]);
+    assert!(controller::elect_unclean_leaders(&cluster.image, true).is_empty());
+    cluster.elect(true);
+    cluster.expect(-1, 1, &[], &[1, 2]);
+
+    let mut repaired = cluster.clone();
+    restart(&mut repaired, 1, &[]);
+    repaired.expect(1, 2, &[1], &[]);
+    restart(&mut cluster, 2, &[]);
+    cluster.expect(2, 2, &[2], &[]);
+}

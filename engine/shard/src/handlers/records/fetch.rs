@@ -45,7 +45,7 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::leader_endpoints::LeaderEndpoints;
 use crate::handlers::messages::{ShardRequest, ShardResponse};
-use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
+use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica, not_leader_error};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::quota::FetchDecision;
 use crate::security::Resource;
@@ -335,7 +335,10 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
         Location::Remote(shard) => {
             return PartitionState { remote_shard: Some(shard), ..PartitionState::with_error(ErrorCode::NONE) };
         }
-        Location::NotLeader => return not_leader(),
+        Location::NotLeader => {
+            let error = not_leader_error(cx, topic, assignment, -1);
+            return PartitionState { leader, ..PartitionState::with_error(error) };
+        }
     };
     let replica = cx.partitions.replica(id);
 

@@ -155,7 +155,7 @@ fn locate(
         _ => locate_partition(cx, topic, assignment),
     };
     match location {
-        Location::NotLeader => Err(not_leader_error(cx, assignment, requested.current_leader_epoch)),
+        Location::NotLeader => Err(not_leader_error(cx, topic, assignment, requested.current_leader_epoch)),
         found => Ok(found),
     }
 }

@@ -94,7 +94,7 @@ fn locate(cx: &Context<'_>, topic: &str, requested: &OffsetForLeaderPartition) -
     let index = PartitionIndex(requested.partition);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match locate_partition(cx, topic, assignment) {
-        Location::NotLeader => Err(not_leader_error(cx, assignment, requested.current_leader_epoch)),
+        Location::NotLeader => Err(not_leader_error(cx, topic, assignment, requested.current_leader_epoch)),
         found => Ok(found),
     }
 }

@@ -376,7 +376,7 @@ pub(super) struct PartitionInfo<'a> {
 
 impl<'a> PartitionInfo<'a> {
     pub(super) fn of(online: &OnlineReplicas, topic_id: TopicId, partition: &'a PartitionAssignment) -> Self {
-        // The controller does not know of failed replicas, so it may have them as leaders or in the ISR.
+        // While a node of release 0.2.0 is a member, failed replicas may still be leaders or in the ISR.
         let is_intact = |id: &BrokerId| !online.failed.contains(&(topic_id, partition.index, *id));
         let is_online = |id: &BrokerId| online.brokers.binary_search(id).is_ok() && is_intact(id);
         let leader = partition.leader.filter(is_intact);

@@ -13,7 +13,7 @@ use corelog_wire::record_batch::import::ACTIVE_CONFIG;
 
 use super::{ACKS_ALL, PartitionResult, ProduceParams, authorization, unknown_topic};
 use crate::context::Context;
-use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
+use crate::handlers::subrequest::{Location, leader_hint, locate_partition, not_leader_error};
 use crate::handlers::topics::metadata;
 
 /// A local partition that has admitted a batch.
@@ -134,7 +134,7 @@ fn not_leader(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssign
         return PartitionResult { remote_shard: Some(owner), ..result };
     }
     let leader = Some(leader_hint(assignment));
-    PartitionResult { is_local, leader, ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
+    PartitionResult { is_local, leader, ..result.with_error(not_leader_error(cx, topic, assignment, -1)) }
 }
 
 /// Rejects an import into an ordinary topic, or an ordinary batch for a topic that is being migrated.
