@@ -19,6 +19,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
 use self::bucket::Bucket;
+use crate::runtime::limits::lower_thread_priority;
 
 fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().thread_name("remote-io").enable_all().build()
@@ -58,7 +59,11 @@ impl StoreLink {
                 });
             }
         };
-        thread::Builder::new().name("remote".to_owned()).spawn(move || runtime.block_on(serve))?;
+        thread::Builder::new().name("remote".to_owned()).spawn(move || {
+            // The runtime's threads for files inherit this.
+            lower_thread_priority();
+            runtime.block_on(serve);
+        })?;
         Ok(Some(Self { requests, results, wakeup }))
     }
 

@@ -3,6 +3,7 @@
 //! Each scenario gets a new cluster. A failed scenario keeps the rows that it completed and does not stop the others.
 
 mod nodes;
+mod tiering;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +58,8 @@ enum Scenario {
     Partitions,
     /// Leader changes during --load-minutes of full load
     Stability,
+    /// Corelog's tiered storage with 30 ms per request: remote reads, producers' latency and replacing a node
+    Tiering,
 }
 
 /// Options of `corelog bench cluster`.
@@ -92,6 +95,12 @@ pub struct ClusterBench {
     /// Duration of the stability scenario
     #[arg(long, value_name = "MINUTES", default_value = "10")]
     load_minutes: f64,
+    /// Object store of the tiering scenario, which should be empty and not share the nodes' disk [default: in /dev/shm]
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+    /// Data of the node that the tiering scenario replaces
+    #[arg(long, value_name = "MB", default_value = "3000", value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    megabytes: u64,
 }
 
 /// Results of [`ClusterBench::run`].
@@ -105,8 +114,14 @@ pub struct Results {
     pub failures: Vec<String>,
 }
 
-/// Measures the synced writes that the disk of a directory allows, in bytes per second, unless the flag interrupts it.
-pub type WriteLimit = fn(&Path, &AtomicBool) -> Result<f64>;
+/// Measurements without a broker, in bytes per second.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The synced writes that the disk of a directory allows, unless the flag interrupts the measurement.
+    pub write: fn(&Path, &AtomicBool) -> Result<f64>,
+    /// Downloads of the segments at a URL, with a delay for each request and a number of them in parallel.
+    pub download: fn(&str, Duration, usize) -> Result<f64>,
+}
 
 /// One scenario of one system.
 struct Trial<'a> {
@@ -114,14 +129,14 @@ struct Trial<'a> {
     system: &'a System,
     nodes: Nodes<'a>,
     stop: &'a AtomicBool,
-    write_limit: WriteLimit,
+    limits: Limits,
     results: &'a mut Results,
     log: &'a mut dyn FnMut(&str),
 }
 
 impl ClusterBench {
     /// Runs the scenarios, passing progress lines to `log`. Fails only if the options are invalid.
-    pub fn run(&self, stop: &AtomicBool, write_limit: WriteLimit, log: &mut dyn FnMut(&str)) -> Result<Results> {
+    pub fn run(&self, stop: &AtomicBool, limits: Limits, log: &mut dyn FnMut(&str)) -> Result<Results> {
         let binary = self.corelog.clone().map_or_else(std::env::current_exe, Ok).map_err(Error::other)?;
         let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
         systems.extend(self.kafka.clone().map(|jars| System::Kafka { jars }));
@@ -132,16 +147,26 @@ impl ClusterBench {
         for (scenario, system) in self.scenarios.iter().flat_map(|one| systems.iter().map(move |system| (one, system)))
         {
             let start_time = Instant::now();
-            let settings = if *scenario == Scenario::Stability { RETENTION_SETTINGS } else { &[] };
+            let store = match (scenario, system) {
+                (Scenario::Tiering, System::Kafka { .. }) => continue,
+                (Scenario::Tiering, System::Corelog { .. }) => Some(tiering::Store::open(self.store.as_deref())?),
+                _ => None,
+            };
+            let settings = match &store {
+                Some(store) => store.settings.iter().map(String::as_str).collect(),
+                None if *scenario == Scenario::Stability => RETENTION_SETTINGS.to_vec(),
+                None => Vec::new(),
+            };
             // Do not charge the previous scenario's writes to this one.
             nix::unistd::sync();
-            let result = Nodes::start(system, &self.dir, settings, stop).and_then(|nodes| {
-                let mut trial = Trial { options: self, system, nodes, stop, write_limit, results: &mut results, log };
+            let result = Nodes::start(system, &self.dir, &settings, stop).and_then(|nodes| {
+                let mut trial = Trial { options: self, system, nodes, stop, limits, results: &mut results, log };
                 let result = match scenario {
                     Scenario::Failover => trial.failover(),
                     Scenario::Throughput => trial.throughput(),
                     Scenario::Partitions => trial.partitions(),
                     Scenario::Stability => trial.stability(),
+                    Scenario::Tiering => tiering::run(&mut trial, store.as_ref().expect("opened above")),
                 };
                 // A crash explains more than the client's error.
                 trial.nodes.check().and(result)
@@ -166,8 +191,11 @@ impl ClusterBench {
 
 /// Parses the options of a workload.
 fn workload<T: Args>(name: &str, arguments: &str) -> Result<T> {
-    let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));
-    let matches = command.try_get_matches_from(arguments.split(' ').chain(["--existing", "--name", name]));
+    parse(arguments.split(' ').chain(["--existing", "--name", name]))
+}
+
+fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
+    let matches = T::augment_args(clap::Command::new("bench").no_binary_name(true)).try_get_matches_from(arguments);
     matches.and_then(|matches| T::from_arg_matches(&matches)).map_err(Error::other)
 }
 
@@ -200,8 +228,12 @@ impl Trial<'_> {
     }
 
     fn create_topic(&mut self, name: &str, partitions: i32) -> Result<Topic> {
+        self.create_topic_with(name, partitions, Vec::new())
+    }
+
+    fn create_topic_with(&mut self, name: &str, partitions: i32, configs: Vec<(String, String)>) -> Result<Topic> {
         let first = Some(partitions.min(self.system.partitions_per_step()));
-        let defaults = TopicOptions { topic: name.to_owned(), ..TopicOptions::default() };
+        let defaults = TopicOptions { topic: name.to_owned(), configs, ..TopicOptions::default() };
         let options = TopicOptions { partitions: first, replication_factor: Some(3), ..defaults };
         let mut topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
         while topic.leaders.len() < partitions as usize {
@@ -291,7 +323,7 @@ impl Trial<'_> {
             let needed = crate::number::bytes(needed);
             return Err(Error::Options(format!("needs {needed} of free disk space; change --dir or reduce --seconds")));
         }
-        let disk = (self.write_limit)(&self.options.dir, self.stop)?;
+        let disk = (self.limits.write)(&self.options.dir, self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
         let usage = self.nodes.usage();

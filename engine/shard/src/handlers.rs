@@ -377,7 +377,7 @@ delayed_operations! {
         [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
         gathers Vec<(usize, records::fetch::PartitionState)>;
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
-    ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone]
+    ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone, Expired]
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
     OffsetForLeaderEpoch(DelayedGather<PerPartition<api::offset_for_leader_epoch::EpochEndOffset>>): []
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;

@@ -1,6 +1,7 @@
 //! Runs a [`StoreRequest`] with the `object_store` crate.
 
 use std::error::Error;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -58,7 +59,8 @@ impl Bucket {
         }
 
         // The client would create a missing directory, and so write to the local disk while a share is not mounted.
-        if let Some(directory) = self.url.strip_prefix("file://").map(PathBuf::from) {
+        let root = self.url.strip_prefix("file://").map(PathBuf::from);
+        if let Some(directory) = root.clone() {
             let exists = async { tokio::task::spawn_blocking(move || directory.is_dir()).await.map_err(describe) };
             if !bounded(exists).await? {
                 return Err(format!("the directory of {} does not exist", self.url));
@@ -78,7 +80,10 @@ impl Bucket {
                 let directories = directories.iter().filter_map(Path::filename).map(|name| format!("{name}/"));
                 Ok(StoreResponse::Names(objects.chain(directories).collect()))
             }
-            StoreRequest::Delete(key) if key.ends_with('/') => delete_directory(&store, Path::from(key)).await,
+            StoreRequest::Delete(key) if key.ends_with('/') => match root {
+                Some(root) => bounded(remove_directory(root, key)).await,
+                None => delete_directory(&store, Path::from(key)).await,
+            },
             StoreRequest::Delete(key) => delete(store, Path::from(key)).await,
         }
     }
@@ -160,4 +165,23 @@ async fn delete_directory(store: &Arc<dyn ObjectStore>, directory: Path) -> Stor
         }
     }
     Ok(StoreResponse::Done)
+}
+
+/// Deletes a directory of a `file://` store. The client would leave the temporary files of writes that a crash has ended.
+async fn remove_directory(root: PathBuf, key: String) -> StoreResult {
+    let remove = move || {
+        let directory = root.join(key);
+        if let Err(error) = std::fs::remove_dir_all(&directory)
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(describe(error));
+        }
+
+        // This succeeds after the last partition of a topic.
+        if let Some(parent) = directory.parent().filter(|parent| *parent != root) {
+            let _ = std::fs::remove_dir(parent);
+        }
+        Ok(StoreResponse::Done)
+    };
+    tokio::task::spawn_blocking(remove).await.map_err(describe)?
 }

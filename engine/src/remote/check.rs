@@ -50,7 +50,7 @@ fn remediation(url: &str, error: &str) -> &'static str {
         "create or mount the directory, and let this user write to it"
     } else if !url.starts_with("s3://") {
         "use s3://BUCKET/PREFIX or file:///DIRECTORY"
-    } else if has(&["169.254.169.254"]) {
+    } else if has(&["/latest/api/token", "/latest/meta-data"]) {
         "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the instance a role; ~/.aws/credentials is not read"
     } else if has(&["NoSuchBucket"]) {
         "create the bucket, or correct its name"

@@ -13,6 +13,7 @@ use corelog_base::io::Action;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::remote::RemoteSegment;
+use corelog_storage::PartitionId;
 use corelog_wire::record_batch::crc_of;
 
 use crate::format::SegmentIndex;
@@ -23,6 +24,8 @@ use crate::requests::{Owner, Requests};
 const FAILURE_MEMORY: Micros = Micros::from_millis(250);
 /// An object that is unused for this long is dropped.
 const IDLE_MAX: Micros = Micros::from_secs(60);
+/// A partition that was not read for this long gives up its share of the read-ahead.
+const READER_IDLE_MAX: Micros = Micros::from_secs(5);
 /// The least memory that an entry is taken to use, which also bounds their number.
 const ENTRY_BYTES_MIN: usize = 4_096;
 /// Downloads in flight at once.
@@ -67,6 +70,8 @@ pub(crate) struct Cache {
     pub(crate) now: Instant,
     entries: BTreeMap<String, Entry>,
     downloads: BTreeMap<StoreRequestId, String>,
+    /// The partitions that are being read, each with the time of its last read.
+    readers: BTreeMap<PartitionId, Instant>,
     cached_bytes: usize,
     downloading_bytes: usize,
     uses: u64,
@@ -80,6 +85,14 @@ impl Cache {
     /// Returns whether downloads use less than half of the memory, so that reading ahead delays no reader.
     pub(crate) fn has_spare_room(&self) -> bool {
         self.downloading_bytes < self.bytes_max / 2 && self.downloads.len() < DOWNLOADS_MAX / 2
+    }
+
+    /// Notes a read of `partition`, and returns the bytes that may be downloaded ahead of it.
+    ///
+    /// The partitions share half of the memory. Otherwise, each would evict the unread objects of the others.
+    pub(crate) fn share_read_ahead(&mut self, partition: PartitionId) -> usize {
+        self.readers.insert(partition, self.now);
+        self.bytes_max / 2 / self.readers.len()
     }
 
     /// Returns the index of a segment of partition `partition`, or starts its download.
@@ -178,6 +191,8 @@ impl Cache {
     ///
     /// Call it after the readers have seen the new objects.
     pub(crate) fn evict(&mut self) -> Option<Instant> {
+        self.readers.retain(|_, read_at| self.now < *read_at + READER_IDLE_MAX);
+
         let expiry = |entry: &Entry| match entry.object {
             Ok(_) => Some(entry.used_at + IDLE_MAX),
             Err(Miss::Failed) => Some(entry.used_at + FAILURE_MEMORY),

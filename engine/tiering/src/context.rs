@@ -50,9 +50,9 @@ impl Context<'_> {
         self.is_registered && leader == Some(BrokerId(self.config.node_id))
     }
 
-    /// Returns the memory of the read cache: half of that for segment reads. Uploads use about as much again.
+    /// Returns the memory of the read cache. Uploads use the other half of the budget.
     pub(crate) fn cache_bytes(&self) -> usize {
-        self.config.memory.reads as usize / 2
+        self.config.memory.remote as usize / 2
     }
 
     /// Returns the size that a chunk should have.

@@ -9,6 +9,7 @@
 use alloc::format;
 use alloc::string::String;
 
+use corelog_metadata::ids::PartitionIndex;
 use corelog_metadata::remote::RemoteSegment;
 use corelog_wire::ids::TopicId;
 
@@ -57,6 +58,13 @@ pub fn parse_topic(name: &str) -> Option<TopicId> {
 /// Returns the directory of a partition.
 pub fn partition(id: TopicId, index: i32) -> String {
     format!("{}{index}/", topic(id))
+}
+
+/// Returns the partition in whose directory `key` is.
+pub(crate) fn parse_partition(key: &str) -> Option<(TopicId, PartitionIndex)> {
+    let mut parts = key.split_inclusive('/');
+    let id = parse_topic(parts.next()?)?;
+    Some((id, PartitionIndex(parts.next()?.strip_suffix('/')?.parse().ok()?)))
 }
 
 /// Returns the key of a partition's manifest as of `metadata_offset`.

@@ -22,6 +22,9 @@ use crate::upload::{Progress, Upload};
 /// The retry delay doubles this often while uploads fail.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
+/// After this many failures, an upload does without the index of the last segment.
+const INDEX_FAILURES_MAX: u32 = 2;
+
 /// The parts of [`crate::Tiering`] that a leader uses.
 pub(crate) struct Shared<'a> {
     pub(crate) cache: &'a mut Cache,
@@ -258,7 +261,11 @@ impl Leader {
         }
 
         let Some(target) = policy::upload_end(log, remote, cx.now.wall_ms, self.forced_end) else { return Ok(()) };
-        let producers = restore::producers_at_end(log, remote, shared.cache, cx.actions)?;
+        let producers = match restore::producers_at_end(log, remote, shared.cache, cx.actions) {
+            // One lost object must not stop the uploads, or the disk would fill up. In an outage, this upload fails too.
+            Err(Miss::Failed) if self.failures >= INDEX_FAILURES_MAX => restore::producers_idle_since(log, remote),
+            result => result?,
+        };
         match shared.upload_slot.take() {
             Some(attempt) => self.upload = Some(Upload::new(log, remote, target, producers, attempt)),
             None => self.wake.on_upload_slot = true,
@@ -270,7 +277,7 @@ impl Leader {
         let Some(upload) = &mut self.upload else { return Ok(()) };
         match upload.poll(cx, &mut shared.cache.requests) {
             Progress::Waiting => {}
-            Progress::Yielded => self.wake.by(cx.now.monotonic + Micros(1)),
+            Progress::Paused(until) => self.wake.by(until),
             Progress::Done(change) => {
                 self.upload = None;
                 self.failures = 0;

@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::format::{Aborted, SegmentIndex};
 
 /// Objects that are downloaded ahead of a reader, at most.
-const READ_AHEAD: usize = 8;
+const READ_AHEAD: usize = 16;
 
 /// The batches that a read found, and the aborted transactions that overlap them.
 type Found = (Bytes, Vec<AbortedTransaction>);
@@ -161,7 +161,7 @@ impl RemoteRead {
     }
 }
 
-/// Starts downloading the objects after chunk `current` of the first segment, up to half of the cache and to the local log.
+/// Starts downloading the objects after chunk `current` of the first segment, up to the partition's share and to the local log.
 fn read_ahead(
     log: &PartitionLog,
     cache: &mut Cache,
@@ -170,10 +170,23 @@ fn read_ahead(
     current: usize,
     actions: &mut Vec<Action>,
 ) {
+    let bytes_max = cache.share_read_ahead(log.id());
+
+    // The next index comes early, so that the downloads do not pause at the end of this segment.
+    if let Some(next) = segments.get(1).filter(|next| next.base_offset < log.log_start().0)
+        && cache.has_spare_room()
+    {
+        let _ = cache.index(next, log.index(), actions);
+    }
+
     let mut objects = 0;
     let mut bytes = 0;
     for (position, segment) in segments.iter().enumerate() {
-        if objects >= READ_AHEAD || segment.base_offset >= log.log_start().0 || !cache.has_spare_room() {
+        if objects >= READ_AHEAD
+            || bytes >= bytes_max
+            || segment.base_offset >= log.log_start().0
+            || !cache.has_spare_room()
+        {
             return;
         }
         let index =
@@ -188,7 +201,7 @@ fn read_ahead(
         for number in first..index.chunks.len() {
             objects += 1;
             bytes += index.chunks[number].bytes as usize;
-            if objects > READ_AHEAD || bytes > cache.bytes_max / 2 || !cache.has_spare_room() {
+            if objects > READ_AHEAD || bytes > bytes_max || !cache.has_spare_room() {
                 return;
             }
             // A reader that gets there sees any failure.

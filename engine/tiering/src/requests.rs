@@ -1,7 +1,7 @@
 //! The requests in flight to the object store, and the verification of writes.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,12 +11,16 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::TieringStats;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse, StoreResult};
 use corelog_base::types::{Instant, Micros};
+use corelog_metadata::MetadataImage;
 use corelog_storage::PartitionId;
 
 use crate::context::Key;
+use crate::keys;
 
 /// How often an object is written before the write fails. Otherwise, rare errors would stop every large segment.
 const WRITE_ATTEMPTS: u32 = 3;
+/// Directories that [`Requests::delete_late_writes`] deletes at once.
+const LATE_DELETIONS_MAX: usize = 16;
 /// The least time between two warnings.
 const WARNING_INTERVAL: Micros = Micros::from_secs(10);
 
@@ -28,6 +32,7 @@ pub(crate) enum Owner {
     Restore(PartitionId),
     Sweep(Key),
     GroupOffsets,
+    LateWrites(Key),
 }
 
 #[derive(Debug)]
@@ -43,6 +48,8 @@ struct InFlight {
 pub(crate) struct Requests {
     last_id: u64,
     in_flight: BTreeMap<StoreRequestId, InFlight>,
+    /// The partitions into whose directories this process has written.
+    written: BTreeSet<Key>,
     next_warning: Instant,
     pub(crate) stats: TieringStats,
 }
@@ -69,7 +76,33 @@ impl Requests {
         data: Bytes,
         actions: &mut Vec<Action>,
     ) -> StoreRequestId {
+        self.written.insert(keys::parse_partition(&key).expect("every object belongs to a partition"));
         self.send(owner, StoreRequest::Put { key, data }, actions)
+    }
+
+    /// Deletes the directories of deleted topics once more, if this process has written to them.
+    ///
+    /// Its metadata or its writes may have been so late that the last sweep has missed the objects.
+    pub(crate) fn delete_late_writes(&mut self, image: &MetadataImage, actions: &mut Vec<Action>) {
+        if self.in_flight.values().any(|request| matches!(request.owner, Owner::LateWrites(_))) {
+            return;
+        }
+
+        let is_swept = |key: &Key| image.topic_by_id(key.0).is_none() && !image.remote_logs().contains_key(key);
+        let swept: Vec<Key> = self.written.iter().copied().filter(is_swept).take(LATE_DELETIONS_MAX).collect();
+        for key in swept {
+            let directory = keys::partition(key.0, key.1.0);
+            if !self.in_flight.values().any(|request| request.key.starts_with(&directory)) {
+                self.send(Owner::LateWrites(key), StoreRequest::Delete(directory), actions);
+            }
+        }
+    }
+
+    /// Ends a deletion that [`Self::delete_late_writes`] has started, and that has succeeded.
+    pub(crate) fn handle_late_writes_deleted(&mut self, key: Key, actions: &mut Vec<Action>) {
+        self.written.remove(&key);
+        let message = format!("object store: {} is deleted", keys::partition(key.0, key.1.0));
+        actions.push(Action::Log { level: LogLevel::Debug, message });
     }
 
     fn submit(&mut self, id: StoreRequestId, request: StoreRequest, actions: &mut Vec<Action>) {

@@ -68,6 +68,21 @@ pub(crate) fn producers_at_end(
     ProducerCheckpoint::restore_all(kept, Offset(last.end_offset)).ok_or(Miss::Failed)
 }
 
+/// Returns the local state of the producers that have written no records after the remote log.
+///
+/// This stands in for a lost index. A replica learns of the other producers from their later batches.
+pub(crate) fn producers_idle_since(log: &PartitionLog, remote: &RemoteLog) -> ProducerState {
+    let end = Offset(remote.end());
+    let mut idle = ProducerState::default();
+    for (id, producer) in log.producers().iter() {
+        let has_later_batch = producer.batches.iter().any(|batch| batch.last_offset >= end);
+        if !has_later_batch && producer.transaction_first_offset.is_none_or(|first| first < end) {
+            idle.restore(id, producer.clone());
+        }
+    }
+    idle
+}
+
 /// Writes the markers of the transactions that began in the remote log and are still open.
 ///
 /// Only ended transactions are uploaded, so the markers were lost. The last index has the outcomes.

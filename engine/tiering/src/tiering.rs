@@ -290,13 +290,19 @@ impl Tiering {
                 }
             }
             Owner::GroupOffsets => self.offsets.handle_written(id, response.is_some(), requests, cx.actions),
+            Owner::LateWrites(key) => {
+                if response.is_some() {
+                    requests.handle_late_writes_deleted(key, cx.actions);
+                }
+            }
         }
     }
 
     /// Schedules all partitions, since rolled segments and the passing of time cause no event.
-    fn scan(&mut self, cx: &Context<'_>) {
+    fn scan(&mut self, cx: &mut Context<'_>) {
         self.scan_at = cx.now.monotonic + cx.config.remote.task_interval;
         self.are_offsets_due = true;
+        self.cache.requests.delete_late_writes(cx.image, cx.actions);
         self.leaders.due.extend(self.leaders.tiered.iter().map(|id| (Instant::ZERO, *id)));
         self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.topology.owns(key.0, key.1.0)));
     }

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_base::store::StoreRequestId;
-use corelog_base::types::Offset;
+use corelog_base::types::{Instant, Micros, Offset};
 use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteSegment};
 use corelog_storage::checkpoint::ProducerCheckpoint;
 use corelog_storage::log::partition_log::PartitionLog;
@@ -25,14 +25,17 @@ use crate::requests::{Owner, Requests};
 const WRITES_MAX: usize = 6;
 /// The size of a local read, which is the work of one upload in one iteration of the event loop.
 const READ_BYTES: usize = 256 << 10;
+/// The rate of an upload that has neither a backlog after it nor an interval to keep. A burst at full speed would
+/// raise the producers' latency.
+const PACED_BYTES_PER_MICROSECOND: usize = 64;
 
 /// The result of advancing an upload.
 #[derive(Debug)]
 pub(crate) enum Progress {
     /// It continues after a read or a write has ended.
     Waiting,
-    /// It continues in the next iteration.
-    Yielded,
+    /// It continues at this time.
+    Paused(Instant),
     /// All objects are verified. This change records them.
     Done(RemoteChange),
     /// The local log or the store failed.
@@ -56,6 +59,7 @@ pub(crate) struct Upload {
     chunk_max_timestamp_ms: i64,
     read: Option<ReadId>,
     read_result: Option<Result<Fetched, ErrorCode>>,
+    next_read_at: Instant,
     has_read_all: bool,
     writes: BTreeSet<StoreRequestId>,
     has_failed: bool,
@@ -95,6 +99,7 @@ impl Upload {
             chunk_max_timestamp_ms: -1,
             read: None,
             read_result: None,
+            next_read_at: Instant::ZERO,
             has_read_all: false,
             writes: BTreeSet::new(),
             has_failed: false,
@@ -158,11 +163,22 @@ impl Upload {
     }
 
     fn read_next(&mut self, cx: &mut Context<'_>) -> Progress {
+        let now = cx.now.monotonic;
+        if now < self.next_read_at {
+            return Progress::Paused(self.next_read_at);
+        }
+
         let log = cx.logs.partition(self.partition);
+        let max_bytes = READ_BYTES.min(cx.chunk_bytes() - self.chunk.len());
+        let has_backlog = log.segments().back().is_some_and(|active| active.base_offset > self.target);
+        if !has_backlog && log.config().tiering.upload_interval_ms < 0 {
+            self.next_read_at = now + Micros((max_bytes / PACED_BYTES_PER_MICROSECOND) as u64);
+        }
+
         let request = ReadRequest {
             from: Offset(self.segment.end_offset),
             end: log.last_stable_offset(log.committed_end()),
-            max_bytes: READ_BYTES.min(cx.chunk_bytes() - self.chunk.len()),
+            max_bytes,
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Tiering,
@@ -170,7 +186,7 @@ impl Upload {
         match cx.logs.read_committed(self.partition, request, cx.actions) {
             (Read::Records { segments, .. }, aborted) => {
                 self.read_result = Some(Ok(Fetched::Memory(segments).with_aborted(aborted)));
-                Progress::Yielded
+                Progress::Paused(now + Micros(1))
             }
             (Read::Pending(read), _) => {
                 self.read = Some(read);

@@ -176,6 +176,16 @@ impl<'a> Nodes<'a> {
         self.servers[index(id)].take().expect("the node is running")
     }
 
+    /// Kills a node and deletes its data.
+    pub(super) fn destroy(&mut self, id: i32) -> Result<()> {
+        let server = self.take(id);
+        server.signal(Signal::SIGKILL);
+        server.wait_for_exit()?;
+
+        let data = self.path(id, "");
+        fs::remove_dir_all(&data).map_err(Error::at_path(&data))
+    }
+
     pub(super) fn bootstrap(&self) -> Vec<Address> {
         self.ports.iter().map(|[client, _]| Address::new("127.0.0.1", *client)).collect()
     }

@@ -32,9 +32,11 @@ impl FillOptions {
     /// Fills the topic if it is empty.
     pub fn fill(&self, bench: &mut Bench<'_>, topic: &Topic, records: &RecordOptions) -> Result<()> {
         let (begin, end) = topic.range(&mut bench.driver)?;
-        if begin != end {
-            return Ok(());
-        }
+        if begin == end { self.append(bench, topic, records) } else { Ok(()) }
+    }
+
+    /// Writes the records, whatever the topic has already.
+    pub(crate) fn append(&self, bench: &mut Bench<'_>, topic: &Topic, records: &RecordOptions) -> Result<()> {
         let bytes = self.fill * records.record_size.mean() as u64;
         topic.check_disk_space(&mut bench.driver, bytes)?;
         let sending = SendOptions::default();

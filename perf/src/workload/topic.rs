@@ -213,7 +213,7 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
     Ok(())
 }
 
-fn delete(driver: &mut Driver, name: &str) -> Result<()> {
+pub(crate) fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     let response = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
     let deleted = admin::decode_delete_topics(&response).map_err(Error::protocol)?;
     if let Some(Err(rejected)) = deleted.into_iter().next().map(|topic| topic.result) {

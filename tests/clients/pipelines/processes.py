@@ -1,10 +1,17 @@
-"""Child processes and the three-node cluster."""
+"""Child processes, the three-node cluster, and the frame of a scenario that uses them."""
 
 import os
 import random
+import shutil
+import signal
 import socket
 import subprocess
+import sys
+import tempfile
+import time
 from pathlib import Path
+
+from confluent_kafka import KafkaException
 
 CACHE = Path(os.environ["CLIENTS_CACHE"])
 JAVA = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
@@ -90,3 +97,34 @@ group.initial.rebalance.delay.ms=500
         nodes.append(Process(directory, f"node-{node}", command))
         nodes[-1].start()
     return nodes, ",".join(clients)
+
+
+class Failure(Exception):
+    pass
+
+
+def wait_until(label, condition):
+    """Polls `condition` for up to five minutes. The errors of librdkafka's calls count as false."""
+    deadline, error = time.monotonic() + 300, ""
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except KafkaException as exception:
+            error = f" ({exception!r})"
+        time.sleep(0.2)
+    raise Failure(f"timed out: {label}{error}")
+
+
+def run_scenario(name, scenario):
+    """Calls `scenario` with a temporary directory, which is kept after a failure. Ends all processes."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    directory = Path(tempfile.mkdtemp(prefix=f"corelog-{name}-"))
+    try:
+        scenario(directory)
+    except (Failure, KafkaException) as failure:
+        print(f"FAILED  {failure}\n        logs and data are in {directory}")
+        sys.exit(1)
+    finally:
+        Process.kill_all()
+    shutil.rmtree(directory)

@@ -7,18 +7,15 @@ multiples of 7, accepts the rest, and prints `accept VALUE DELIVERY_COUNT` befor
 import json
 import logging
 import os
-import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from concurrent import futures
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
-from processes import CACHE, JAVA, Process, start_cluster
+from processes import CACHE, JAVA, Failure, Process, run_scenario, start_cluster
 
 HERE = Path(__file__).resolve().parent
 WAIT_SECONDS = 300
@@ -41,10 +38,6 @@ COMMANDS = {
     "librdkafka": [sys.executable, "-u", HERE / "librdkafka_queue.py"],
     "go": [CACHE / "go-client"],
 }
-
-
-class Failure(Exception):
-    pass
 
 
 class Scenario:
@@ -159,17 +152,4 @@ class Scenario:
         return all(lag(name) == [0] * PARTITIONS for name in COMMANDS)
 
 
-def main():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    directory = Path(tempfile.mkdtemp(prefix="corelog-queues-"))
-    try:
-        Scenario(sys.argv[1], directory).run()
-    except (Failure, KafkaException) as failure:
-        print(f"FAILED  {failure}\n        logs and data are in {directory}")
-        sys.exit(1)
-    finally:
-        Process.kill_all()
-    shutil.rmtree(directory)
-
-
-main()
+run_scenario("queues", lambda directory: Scenario(sys.argv[1], directory).run())

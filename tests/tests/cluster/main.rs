@@ -14,6 +14,7 @@ mod refusals;
 mod repair;
 mod replication;
 mod roles;
+mod tiering;
 mod upgrade;
 
 /// Returns `count` distinct values of about 1 KB.

@@ -205,6 +205,13 @@ final class NodeConfig {
         }
         properties.put("log.dirs", text(directories));
 
+        // A directory that the brokers share takes the place of the test's storage plugin.
+        if ("true".equals(properties.get("remote.log.storage.system.enable"))) {
+            File store = new File(System.getProperty("java.io.tmpdir"), "remote-" + node.cluster.id);
+            store.mkdirs();
+            properties.put("corelog.remote.storage.url", "file://" + store.getAbsolutePath());
+        }
+
         // Small journals shorten the start, and some tests need tiny segments.
         properties.put("corelog.journal.file.bytes", "2097152");
         properties.put("corelog.journal.files.max", "3");

@@ -1,12 +1,16 @@
 package shim;
 
+import java.io.File;
 import java.util.List;
 import kafka.cluster.Partition;
 import org.apache.kafka.common.IsolationLevel;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.message.DescribeLogDirsRequestData;
 import org.apache.kafka.common.message.ListOffsetsRequestData;
 import org.apache.kafka.common.message.MetadataResponseData.MetadataResponsePartition;
+import org.apache.kafka.common.requests.DescribeLogDirsRequest;
+import org.apache.kafka.common.requests.DescribeLogDirsResponse;
 import org.apache.kafka.common.requests.ListOffsetsRequest;
 import org.apache.kafka.common.requests.ListOffsetsResponse;
 import org.apache.kafka.storage.internals.log.LogConfig;
@@ -35,6 +39,7 @@ record Replica(Node node, TopicPartition id) {
         if (state() == null) return null;
         return Stub.of(UnifiedLog.class, (method, arguments) -> switch (method) {
             case "config" -> config();
+            case "dir" -> new File(logDir(), id.toString());
             case "logStartOffset" -> offset(ListOffsetsRequest.EARLIEST_TIMESTAMP, IsolationLevel.READ_UNCOMMITTED);
             case "highWatermark", "logEndOffset" -> offset(ListOffsetsRequest.LATEST_TIMESTAMP, IsolationLevel.READ_UNCOMMITTED);
             case "lastStableOffset" -> offset(ListOffsetsRequest.LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED);
@@ -59,6 +64,16 @@ record Replica(Node node, TopicPartition id) {
     private LogConfig config() {
         ConfigResource topic = new ConfigResource(ConfigResource.Type.TOPIC, id.topic());
         return new LogConfig(MetadataView.configs(node, topic, true), MetadataView.configs(node, topic, false).keySet());
+    }
+
+    private String logDir() {
+        var request = new DescribeLogDirsRequest.Builder(new DescribeLogDirsRequestData().setTopics(null));
+        DescribeLogDirsResponse response = node.send(request.build());
+        for (var directory : response.data().results()) {
+            var replicas = directory.topics().stream().filter(topic -> topic.name().equals(id.topic())).flatMap(topic -> topic.partitions().stream());
+            if (replicas.anyMatch(replica -> replica.partitionIndex() == id.partition() && !replica.isFutureKey())) return directory.logDir();
+        }
+        throw new IllegalStateException("no log directory has " + id);
     }
 
     private long offset(long timestamp, IsolationLevel isolation) {

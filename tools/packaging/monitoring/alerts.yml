@@ -95,6 +95,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} corrupt files."
+      - alert: CorelogObjectStoreErrors
+        expr: sum by (job, instance) (rate(corelog_shard_remote_errors_total{job=~"corelog.*"}[5m])) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to the object store keep failing."
       - alert: CorelogCompactionStopped
         expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job=~"corelog.*"} > 0
         for: 10m

@@ -4,6 +4,7 @@
 //! file is checked before the run, and the result is printed even if writing that file fails.
 
 mod compare;
+mod download;
 mod machine;
 mod report;
 
@@ -13,7 +14,7 @@ use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
-use corelog_perf::cluster::ClusterBench;
+use corelog_perf::cluster::{ClusterBench, Limits};
 use corelog_perf::file::check_writable;
 use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
@@ -179,7 +180,8 @@ fn compare_clusters(
     file: Option<&Path>,
 ) -> Result<(), Failure> {
     let mut log = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
-    let results = bench.run(stop, machine::write_limit, &mut log).map_err(Failure::new)?;
+    let limits = Limits { write: machine::write_limit, download: download::rate };
+    let results = bench.run(stop, limits, &mut log).map_err(Failure::new)?;
     let saved = file.map_or(Ok(()), |file| results.outcomes.iter().try_for_each(|outcome| append(file, outcome)));
     show(|output| {
         if is_json {

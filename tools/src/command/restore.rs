@@ -34,7 +34,7 @@ const DROPPED_KEYS: [&str; 3] =
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "The brokers need the same URL in corelog.remote.storage.url, and {ENABLE_KEY}=true.\n\
-     docs/tiered-storage.md has the procedure.\n\n\
+     docs/disaster-recovery.md has the procedure.\n\n\
      Examples:\n  corelog restore --from s3://bucket/prefix --dry-run\n  \
      corelog restore --from s3://bucket/prefix --topic orders\n\n{CLIENT_HELP}"
 ))]
@@ -42,7 +42,7 @@ pub(crate) struct Restore {
     /// The object store: s3://BUCKET/PREFIX or file:///DIRECTORY
     #[arg(long, value_name = "URL")]
     from: String,
-    /// Restore only this topic; may be repeated [default: all]
+    /// Restore only the topic with this name or id; may be repeated [default: all]
     #[arg(long, value_name = "NAME")]
     topic: Vec<String>,
     /// Replicas of each partition [default: as before]

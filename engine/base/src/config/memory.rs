@@ -7,6 +7,8 @@
 //! | 1/8 | segment reads |
 //! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction |
 //!
+//! With tiered storage, the tail cache gives up 1/8: half for the cache of remote objects, and half for uploads.
+//!
 //! One request at a time may exceed the frame budget, up to the size of the last quarter, which is rarely in use.
 //!
 //! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because data that exists only in the journal
@@ -32,6 +34,8 @@ pub struct MemoryBudget {
     pub frames: u64,
     /// Segment reads.
     pub reads: u64,
+    /// The part of `tail` that tiered storage takes if it is enabled.
+    pub remote: u64,
     /// Compaction offset map.
     pub cleaner: u64,
 }
@@ -42,7 +46,17 @@ impl MemoryBudget {
     pub const fn from_total(total: u64) -> Self {
         let journal = if total / 4 < JOURNAL_BYTES_MAX { total / 4 } else { JOURNAL_BYTES_MAX };
         let tail = total / 2;
-        Self { total, journal, tail, dirty: tail - tail / 4, frames: total / 8, reads: total / 8, cleaner: total / 16 }
+        let eighth = total / 8;
+        Self {
+            total,
+            journal,
+            tail,
+            dirty: tail - tail / 4,
+            frames: eighth,
+            reads: eighth,
+            remote: eighth,
+            cleaner: total / 16,
+        }
     }
 
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
@@ -51,7 +65,15 @@ impl MemoryBudget {
         let journal = self.journal / shards;
         let tail = self.tail / shards;
         let reads = self.reads / shards;
-        Self { journal, tail, dirty: tail - tail / 4, reads, cleaner: self.cleaner / shards, ..self }
+        Self {
+            journal,
+            tail,
+            dirty: tail - tail / 4,
+            reads,
+            remote: self.remote / shards,
+            cleaner: self.cleaner / shards,
+            ..self
+        }
     }
 }
 

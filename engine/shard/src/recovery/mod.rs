@@ -576,7 +576,7 @@ impl Recovery<'_> {
 
 fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
     LogLimits {
-        tail_bytes: config.memory.tail as usize,
+        tail_bytes: (config.memory.tail - if config.remote.is_enabled { config.memory.remote } else { 0 }) as usize,
         read_bytes: config.memory.reads as usize,
         segment_reads: config.segment_reads,
         placement: config.placement,

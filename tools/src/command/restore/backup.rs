@@ -37,6 +37,10 @@ impl SavedTopic {
         self.manifests.values().max_by_key(|manifest| manifest.written_ms).expect("a saved topic has a manifest")
     }
 
+    fn is_named(&self, name_or_id: &str) -> bool {
+        self.newest().topic == name_or_id || self.id.to_string() == name_or_id
+    }
+
     /// Returns whether an interrupted restore created the topic, and its source has all that it has.
     fn is_unfinished_copy(&self) -> bool {
         let mut segments = self.manifests.values().flat_map(|manifest| &manifest.segments);
@@ -147,24 +151,25 @@ impl Reader<'_> {
 }
 
 impl Backup {
-    /// Reads the topics named in `only`, or all if that is empty. Of several with one name, it takes the one saved last.
+    /// Reads the topics whose name or id is in `only`, or all if that is empty. Of several with one name, it takes the one saved last.
     pub(super) fn read(url: &str, only: &[String]) -> Result<Self, Failure> {
         let client = StoreClient::new(url, Duration::ZERO).map_err(Failure::new)?;
         let reader = Reader { url: url.trim_end_matches('/'), client };
 
         let mut found = Vec::new();
         for id in reader.list(&[String::new()])?.concat().iter().filter_map(|name| keys::parse_topic(name)) {
-            found.extend(reader.topic(id)?.filter(|topic| only.is_empty() || only.contains(&topic.newest().topic)));
+            found.extend(reader.topic(id)?.filter(|topic| only.is_empty() || only.iter().any(|it| topic.is_named(it))));
         }
-        found.sort_by_key(|topic| topic.newest().written_ms);
-
-        found.sort_by_key(|topic| !topic.is_unfinished_copy());
+        found.sort_by_key(|topic| (!topic.is_unfinished_copy(), topic.newest().written_ms));
 
         let mut by_name = BTreeMap::new();
         for topic in found {
-            by_name.insert(topic.newest().topic.clone(), topic);
+            if let Some(older) = by_name.insert(topic.newest().topic.clone(), topic) {
+                let name = &older.newest().topic;
+                notice(format_args!("ignoring an older topic {name}; --topic={} selects it", older.id));
+            }
         }
-        if let Some(missing) = only.iter().find(|name| !by_name.contains_key(*name)) {
+        if let Some(missing) = only.iter().find(|name| !by_name.values().any(|topic| topic.is_named(name))) {
             return Err(Failure::new(format!("{url} has no topic {missing}")));
         }
         if by_name.is_empty() {

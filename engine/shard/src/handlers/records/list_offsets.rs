@@ -17,11 +17,11 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, LookupDone, Status, TryComplete, Wait};
 use crate::handlers::gather::Collector;
 use crate::handlers::records::fetch::READ_COMMITTED;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition, locate_replica, not_leader_error};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::security::Resource;
 
 /// The first version with leader epochs (KIP-320).
@@ -45,6 +45,8 @@ struct PendingLookup {
     read: ReadId,
     /// A record at or above this offset is not visible to the client.
     visible_end: Offset,
+    /// Whether it may also wait for the object store.
+    is_tiered: bool,
 }
 
 pub(crate) fn handle(
@@ -62,6 +64,7 @@ pub(crate) fn handle(
     let is_read_committed = request.isolation_level == READ_COMMITTED;
     let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
+    let mut may_wait_for_store = false;
     for topic in request.topics {
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.name));
         for partition in topic.partitions {
@@ -89,7 +92,8 @@ pub(crate) fn handle(
             };
             match outcome {
                 Ok(None) => {}
-                Ok(Some(PendingLookup { read, visible_end })) => {
+                Ok(Some(PendingLookup { read, visible_end, is_tiered })) => {
+                    may_wait_for_store |= is_tiered;
                     let entry = pending.partitions.len();
                     lookups.push((read, entry));
                     pending.pending_lookups.insert(entry, visible_end);
@@ -106,7 +110,11 @@ pub(crate) fn handle(
     }
     let shards = pending.partitions.pending_shards().to_vec();
     let weight = core::mem::size_of::<ListOffsetsPartitionResponse>() * pending.partitions.len();
-    Ok(Wait::new(weight).lookups(lookups).shards(shards).delay(pending))
+
+    // Without a timeout in the request (KIP-1075), each lookup ends after `remote.list.offsets.request.timeout.ms`.
+    let has_timeout = may_wait_for_store && request.timeout_ms > 0;
+    let deadline = has_timeout.then(|| deadline(cx.now.monotonic, request.timeout_ms.into()));
+    Ok(Wait::new(weight).lookups(lookups).shards(shards).deadline(deadline).delay(pending))
 }
 
 /// Partitions that the request names more than once.
@@ -215,12 +223,13 @@ fn look_up(
 
     // The lookup itself stops at the high watermark.
     let visible_end = if is_read_committed { replica.last_stable_offset() } else { Offset::MAX };
+    let is_tiered = replica.last_tiered().is_some();
     match cx.partitions.lookup_timestamp(id, ReadOwner::Request, target, cx.actions) {
         Lookup::Done(found) => {
             fill_in(response, found, visible_end);
             Ok(None)
         }
-        Lookup::Pending(read) => Ok(Some(PendingLookup { read, visible_end })),
+        Lookup::Pending(read) => Ok(Some(PendingLookup { read, visible_end, is_tiered })),
         Lookup::Failed(error) => Err(error),
     }
 }
@@ -264,10 +273,20 @@ impl DelayedOperation for DelayedListOffsets {
 
 impl TryComplete<LookupDone> for DelayedListOffsets {
     fn try_complete(&mut self, _: &mut Env<'_>, LookupDone(index, result): LookupDone) -> Status {
-        let end = self.pending_lookups.remove(&index).expect("the lookup is pending");
+        // The lookup may have timed out while another shard has yet to respond.
+        let Some(end) = self.pending_lookups.remove(&index) else { return Status::Pending };
         match result {
             Ok(found) => fill_in(self.partitions.result_mut(index), found, end),
             Err(error) => self.partitions.result_mut(index).error_code = error,
+        }
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Expired> for DelayedListOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        for index in core::mem::take(&mut self.pending_lookups).into_keys() {
+            self.partitions.result_mut(index).error_code = ErrorCode::REQUEST_TIMED_OUT;
         }
         Status::complete_if(self.is_complete())
     }

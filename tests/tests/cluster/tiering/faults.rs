@@ -1,0 +1,125 @@
+//! A store that is unreachable, slow or corrupt.
+
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
+
+use super::*;
+
+/// Kafka 4.4.0 also keeps the local segments, but reports UNKNOWN_SERVER_ERROR, which librdkafka does not retry.
+#[test]
+fn unreachable_store_blocks_only_remote_reads() {
+    let store = Store::new();
+    let broker = store.options().start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..4);
+    partition.wait_until_remote(3);
+    assert_eq!(metric(&broker, "errors_total"), 0);
+
+    store.disconnect();
+    assert_eq!(partition.fetch_error(0), ErrorCode::KAFKA_STORAGE_ERROR);
+    assert_eq!(partition.list_offsets(11, timestamp(1), 0).error_code, ErrorCode::KAFKA_STORAGE_ERROR);
+    let check = try_run(&broker, &format!("check --remote-storage {}", store.url()));
+    assert!(!check.status.success() && String::from_utf8_lossy(&check.stdout).contains("mount the directory"));
+
+    // The remote segment expires, but none that waits for its upload.
+    partition.append(4..13);
+    run(&broker, "config set topic:t retention.bytes=1");
+    wait_until("the remote segment has expired", || partition.log_start() == 3);
+    let errors = metric(&broker, "errors_total");
+    wait_until("more requests have failed", || metric(&broker, "errors_total") > errors + 10);
+    assert!(metric(&broker, "copy_lag_bytes") > 9_000);
+    partition.assert_has(3..13);
+
+    store.connect();
+    wait_until("the other segments have expired", || partition.log_start() == 12 && store.segments().is_empty());
+}
+
+/// Kafka 4.4.0 discards such a read, so that the consumer never advances.
+#[test]
+fn read_that_outlasts_the_fetch_is_kept() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..4);
+    partition.wait_until_remote(3);
+
+    broker.kill();
+    broker.change_options(|it| {
+        it.set("corelog.remote.storage.added.latency.ms", "300").set("remote.fetch.max.wait.ms", "10")
+    });
+    broker.restart();
+    Partition::connect(&broker, "t").assert_has(0..4);
+}
+
+#[test]
+fn hanging_read_times_out_and_blocks_nothing_else() {
+    let store = Store::new();
+    let broker = store.options().set("remote.list.offsets.request.timeout.ms", "3600000").start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..7);
+    partition.wait_until_remote(6);
+
+    // Opening a FIFO blocks.
+    let chunk = store.files(".log").remove(0);
+    fs::remove_file(&chunk).unwrap();
+    mkfifo(&chunk, Mode::S_IRWXU).unwrap();
+
+    // As in Kafka 4.4.0.
+    assert_eq!(partition.list_offsets(10, timestamp(0), 100).error_code, ErrorCode::REQUEST_TIMED_OUT);
+    assert_eq!(partition.client.fetch("t", 0, 0, 1 << 20).unwrap().records, b"");
+
+    partition.append(7..13);
+    partition.wait_until_remote(12);
+    partition.assert_has(3..13);
+}
+
+#[test]
+fn corrupt_or_missing_objects_are_never_served() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..16);
+    partition.wait_until_remote(15);
+    broker.kill();
+
+    let indexes = store.files("index");
+    let first_chunk = |segment: usize| indexes[segment].with_file_name("000000.log");
+    flip_last_byte(&first_chunk(0));
+    flip_last_byte(&indexes[1]);
+    fs::remove_file(first_chunk(2)).unwrap();
+    // Valid batches at the wrong offsets.
+    fs::copy(first_chunk(4), first_chunk(3)).unwrap();
+
+    broker.restart();
+    let mut partition = Partition::connect(&broker, "t");
+    for offset in [0, 3, 6, 9] {
+        assert_eq!(partition.fetch_error(offset), ErrorCode::KAFKA_STORAGE_ERROR);
+        assert_eq!(partition.list_offsets(11, timestamp(offset), 0).error_code, ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+    partition.assert_has(12..16);
+    assert!(metric(&broker, "errors_total") >= 4);
+
+    flip_last_byte(&first_chunk(0));
+    wait_until("the repaired object is served", || !partition.client.fetch("t", 0, 0, 1).unwrap().records.is_empty());
+}
+
+#[test]
+fn read_cache_stays_within_its_budget() {
+    const CACHE_BYTES: u64 = 4 << 20;
+    let store = Store::new();
+    let options = store.options().set("corelog.memory.bytes", &(16 * CACHE_BYTES).to_string());
+    let broker =
+        options.set("corelog.journal.file.bytes", "4194304").set("corelog.remote.chunk.bytes", "262144").start();
+    let mut partition = Partition::create(&broker, "t", ALL_REMOTE);
+    run(&broker, "config set topic:t segment.bytes=4000000");
+    let batch = corelog_tests::harness::client::batch_of_size(200_000);
+    (0..60).for_each(|offset| assert_eq!(partition.produce(&batch), offset));
+    partition.wait_until_remote(60);
+
+    for offset in 0..60 {
+        wait_until("the batch is read", || !partition.client.fetch("t", 0, offset, 1).unwrap().records.is_empty());
+        assert!(metric(&broker, "cache_bytes") <= CACHE_BYTES, "at offset {offset}");
+    }
+    let downloaded = metric(&broker, "downloaded_bytes_total");
+    assert!((12_000_000..13_000_000).contains(&downloaded), "each chunk is downloaded once: {downloaded}");
+}

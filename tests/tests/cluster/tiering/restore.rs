@@ -1,0 +1,129 @@
+//! `corelog restore`, and the commands of the disaster recovery guide.
+
+use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tiering::format::{GroupOffsets, Manifest};
+
+use super::*;
+
+const GUIDE: &str = include_str!("../../../../docs/disaster-recovery.md");
+
+/// Returns the guide's code blocks in `language`, for this store.
+fn blocks(language: &str, store: &Store) -> Vec<String> {
+    let blocks = GUIDE.split("```").filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    blocks.map(|block| block.replace("s3://bucket/prefix", &store.url())).collect()
+}
+
+#[track_caller]
+fn run_script(bootstrap: &str, script: &str) -> String {
+    let mut shell = Command::new("bash");
+    shell.args(["-euc", &format!("corelog() {{ \"$0\" \"$@\"; }}\n{script}")]).arg(binary());
+    let output = shell.env("CORELOG_BOOTSTRAP", bootstrap).output().unwrap();
+    assert!(output.status.success(), "{script}{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
+    let is_current = |path: &PathBuf| {
+        let manifest = fs::read(path).ok().and_then(|bytes| Manifest::decode(&bytes).ok());
+        manifest.is_some_and(|manifest| manifest.topic == topic && manifest.end() == end)
+    };
+    wait_until("the manifest is written", || store.files(".manifest").iter().any(is_current));
+}
+
+fn wait_for_saved_offset(store: &Store, group: &str, offset: i64) {
+    let is_current = |path: &PathBuf| {
+        let saved = fs::read(path).ok().and_then(|bytes| GroupOffsets::decode(&bytes).ok());
+        saved.is_some_and(|saved| saved.offsets.contains(&(group.to_owned(), 0, offset)))
+    };
+    wait_until("the offset is saved", || store.files(".offsets").iter().any(is_current));
+}
+
+fn start_cluster(options: Options) -> Cluster {
+    let cluster = Cluster::start_with(3, options);
+    ClusterClient::new(&cluster.bootstrap()).wait_for_brokers(&[1, 2, 3]);
+    cluster
+}
+
+fn leader_of(cluster: &Cluster, topic: &'static str) -> Partition {
+    let leader = ClusterClient::new(&cluster.bootstrap()).wait_in_sync(topic, 3)[0].leader.unwrap();
+    Partition::connect(cluster.node(leader), topic)
+}
+
+#[test]
+fn guide_restores_a_cluster() {
+    let store = Store::new();
+    let [prepare, inspect, restore, verify] = blocks("sh", &store).try_into().unwrap();
+    let old = start_cluster(store.options());
+    run_script(&old.bootstrap(), &prepare.replace("interval.ms=60000", "interval.ms=100"));
+
+    // No segment is closed, so only the interval causes the upload.
+    let mut partition = leader_of(&old, "orders");
+    partition.append(0..20);
+    partition.client.delete_records("orders", 0, 2).unwrap();
+    run(old.node(1), "group reset-offsets billing --topic orders:0 --to 15 --execute");
+    wait_for_manifest(&store, "orders", 20);
+    wait_for_saved_offset(&store, "billing", 15);
+    wait_until("every partition is saved", || {
+        let listing = try_run(old.node(1), &format!("restore --dry-run --from {}", store.url()));
+        listing.stderr.is_empty() && String::from_utf8_lossy(&listing.stdout).contains(" 18 ")
+    });
+    let configs = run(old.node(1), "config get topic:orders");
+    drop(old);
+
+    assert!(run_script("127.0.0.1:1", &inspect).contains("orders"));
+    let properties = blocks("properties", &store).concat();
+    let settings = properties.lines().map(|line| line.split_once('=').unwrap());
+    let new = start_cluster(settings.fold(store.options(), |options, (key, value)| options.set(key, value)));
+    run_script(&new.bootstrap(), &restore);
+
+    // Each replica needs the last index, but no chunk.
+    let mut partition = leader_of(&new, "orders");
+    for id in new.ids() {
+        assert!(metric(new.node(id), "downloaded_bytes_total") < 1_000);
+    }
+    assert!(run_script(&new.bootstrap(), &verify).contains(&lines([2])));
+    wait_until("the configs are equal", || run(new.node(1), "config get topic:orders") == configs);
+    assert_eq!(partition.log_start(), 2);
+    assert_eq!(partition.offset(timestamp(7)), 7);
+    partition.append(20..22);
+    partition.assert_has(2..22);
+    assert_eq!(run(new.node(1), "consume orders --group billing --exit"), lines(15..22));
+}
+
+#[test]
+fn restored_topic_can_be_restored_again() {
+    let store = Store::new();
+    let restore = format!("restore --from {}", store.url());
+    let allowing = || store.options().set("corelog.remote.restore.enable", "true");
+
+    // The group has read beyond the uploads.
+    let first = store.options().start();
+    assert_fails(&first, &restore, "has no topics");
+    Partition::create(&first, "t", TIERED).append(0..8);
+    run(&first, "consume t --group g --exit");
+    wait_for_manifest(&store, "t", 6);
+    wait_for_saved_offset(&store, "g", 8);
+    assert_fails(&first, &restore, "corelog.remote.restore.enable=true");
+    drop(first);
+
+    let second = allowing().start();
+    assert_fails(&second, &format!("{restore} --topic other"), "has no topic other");
+    run(&second, &restore);
+    let mut partition = Partition::connect(&second, "t");
+    assert_eq!(partition.client.committed_offsets("g", "t", 1).unwrap(), Some(vec![6]));
+    partition.append(6..10);
+    wait_for_manifest(&store, "t", 9);
+    wait_for_saved_offset(&store, "g", 6);
+    drop(second);
+
+    let third = allowing().start();
+    run(&third, &restore);
+    let mut partition = Partition::connect(&third, "t");
+    partition.append(9..10);
+    partition.assert_has(0..10);
+    drop(third);
+
+    fs::remove_dir_all(store.files("index")[0].parent().unwrap()).unwrap();
+    let fourth = allowing().start();
+    assert_fails(&fourth, &restore, "topic t lacks");
+}
