@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use clap::Args;
 use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
+use corelog_client::call::{Call, Target};
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::groups::{self, PartitionResult};
 use corelog_client::offsets::offsets;
-use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::incremental_alter_configs::DELETE_OPERATION;
 use corelog_wire::error_code::ErrorCode;
 
@@ -86,8 +87,8 @@ impl Restore {
         let cluster =
             request(driver, admin::describe_cluster(), admin::decode_describe_cluster)?.map_err(Failure::new)?;
         for broker in cluster.brokers {
-            let kind = corelog_wire::api::describe_configs::BROKER_RESOURCE;
-            let configs = describe(driver, Resource { kind, name: broker.id.to_string() })?;
+            let resource = Resource { kind: BROKER_RESOURCE, name: broker.id.to_string() };
+            let configs = describe(driver, Target::Broker(broker.id), resource)?;
             for (key, wanted) in [("corelog.remote.storage.url", self.from.as_str()), (ENABLE_KEY, "true")] {
                 if configs.get(key).map(|value| value.trim_end_matches('/')) != Some(wanted.trim_end_matches('/')) {
                     return Err(Failure::new(format!("broker {} must be started with {key}={wanted}", broker.id)));
@@ -101,7 +102,7 @@ impl Restore {
         let name = &topic.newest().topic;
         let resource = Resource { kind: TOPIC_RESOURCE, name: name.clone() };
         if !self.create(driver, topic)?
-            && describe(driver, resource.clone())?.get(SOURCE_KEY) != Some(&topic.id.to_string())
+            && describe(driver, Target::Any, resource.clone())?.get(SOURCE_KEY) != Some(&topic.id.to_string())
         {
             notice(format_args!("skipping topic {name}: it exists"));
             return Ok(());
@@ -187,18 +188,17 @@ impl Restore {
 
 fn request<T, E: ToString>(
     driver: &mut Driver,
-    call: corelog_client::call::Call,
+    call: Call,
     decode: impl Fn(&corelog_client::connection::Response) -> Result<T, E>,
 ) -> Result<T, Failure> {
     decode(&driver.call(call).map_err(Failure::new)?).map_err(Failure::new)
 }
 
 /// Returns the configs of a resource that have a value.
-fn describe(driver: &mut Driver, resource: Resource) -> Result<BTreeMap<String, String>, Failure> {
+fn describe(driver: &mut Driver, target: Target, resource: Resource) -> Result<BTreeMap<String, String>, Failure> {
     let mut values = BTreeMap::new();
-    for (_, result) in
-        request(driver, admin::describe_configs(vec![resource], None, false), admin::decode_describe_configs)?
-    {
+    let call = admin::describe_configs(vec![resource], None, false).to(target);
+    for (_, result) in request(driver, call, admin::decode_describe_configs)? {
         values.extend(result.map_err(Failure::new)?.into_iter().filter_map(|entry| Some((entry.name, entry.value?))));
     }
     Ok(values)

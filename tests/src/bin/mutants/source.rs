@@ -23,12 +23,13 @@ pub(crate) const BINARY: &str = "mutated_sim";
 const SIMULATOR: &str = "tests/src/bin/sim";
 
 /// The crates that may contain mutants. Each depends on the first, which gets the switches.
-const MUTATED_CRATES: [&str; 7] = [
+const MUTATED_CRATES: [&str; 8] = [
     "replication/metadata",
     "replication/control",
     "replication/partition",
     "engine/base",
     "engine/storage",
+    "engine/tiering",
     "engine/coordinator",
     "engine/shard",
 ];
@@ -114,9 +115,6 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
         let manifest = format!("{dir}/Cargo.toml");
         replace(&mut files, &manifest, "version.workspace = true edition", "version = \"0.0.1\"\nedition")?;
     }
-    // The switches are in the metadata crate, which storage does not use otherwise.
-    let with_metadata = "[dependencies]\ncorelog-metadata.workspace = true";
-    replace(&mut files, "engine/storage/Cargo.toml", "[dependencies]", with_metadata)?;
     let with_switches = "extern crate alloc;\nextern crate self as corelog_metadata;\npub mod mutants;";
     replace(&mut files, "replication/metadata/src/lib.rs", "extern crate alloc;", with_switches)?;
     replace(&mut files, "tests/Cargo.toml", "name = \"sim\"", &format!("name = {BINARY:?}"))?;

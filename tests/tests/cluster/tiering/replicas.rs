@@ -79,9 +79,7 @@ fn emptied_replica_copies_only_the_local_records() {
         replica.assert_has(0..20);
         assert_eq!(replica.offset(timestamp(4)), 4);
     }
-    assert!(
-        cluster.node(first).stderr_when(|log| log.contains("after its remote log")).contains("after its remote log")
-    );
+    wait_until("it has logged its start", || cluster.node(first).stderr().contains("after its remote log"));
 
     // It has never had a record of that producer or of that epoch.
     elect(&mut admin, first);

@@ -65,7 +65,8 @@ fn guide_restores_a_cluster() {
     wait_for_saved_offset(&store, "billing", 15);
     wait_until("every partition is saved", || {
         let listing = try_run(old.node(1), &format!("restore --dry-run --from {}", store.url()));
-        listing.stderr.is_empty() && String::from_utf8_lossy(&listing.stdout).contains(" 18 ")
+        listing.stderr.is_empty()
+            && String::from_utf8_lossy(&listing.stdout).split_whitespace().any(|word| word == "18")
     });
     let configs = run(old.node(1), "config get topic:orders");
     drop(old);

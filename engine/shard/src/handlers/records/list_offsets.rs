@@ -182,7 +182,7 @@ fn look_up(
 
     let target = match requested.timestamp {
         // A new leader must not return a lower offset than its predecessor did (KIP-207).
-        LATEST_TIMESTAMP | MAX_TIMESTAMP | 0.. if replica.is_high_watermark_stale() => {
+        LATEST_TIMESTAMP | MAX_TIMESTAMP | 0.. if cx.partitions.is_leader(id) && replica.is_high_watermark_stale() => {
             let is_known = version >= FIRST_WITH_OFFSET_NOT_AVAILABLE;
             return Err(if is_known { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
         }

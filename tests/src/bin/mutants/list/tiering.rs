@@ -99,7 +99,7 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
         name: "leader-behind-store",
         breaks: "a leader that has lost uploaded records assigns their offsets again",
         file: "engine/tiering/src/restore.rs",
-        original: "let end = Offset(remote.end());",
-        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) };",
+        original: "let end = Offset(remote.end()); if remote.state",
+        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) }; if remote.state",
     },
 ];
