@@ -137,7 +137,7 @@ fn metric(broker: &Broker, name: &str) -> u64 {
         let is_stale = |line: &str| line.starts_with("corelog_shard_responding") && line.ends_with(" 0");
         let values = page.lines().filter(|line| line.starts_with(&prefix)).map(|line| line.rsplit(' ').next().unwrap());
         let sum = values.map(|value| value.parse::<u64>().unwrap()).reduce(|sum, value| sum + value);
-        sum.filter(|_| !page.lines().any(is_stale))
+        if page.lines().any(is_stale) { None } else { sum }
     };
     poll(WAIT_MAX, sum).expect(name)
 }

@@ -78,11 +78,12 @@ impl Store {
         })
     }
 
-    fn corrupted(&mut self, data: &Bytes) -> Bytes {
+    /// Flips `bit` in one byte. Writes and reads flip different bits, or a read could hide the corruption of a write.
+    fn corrupted(&mut self, data: &Bytes, bit: u8) -> Bytes {
         let mut changed = data.to_vec();
         // Half of the changes hit the base offset of a chunk's first batch, which the batch's CRC does not cover.
         let at = if self.random.chance(50) { 7 } else { self.random.below(data.len()) };
-        changed[at] ^= 1;
+        changed[at] ^= bit;
         changed.into()
     }
 
@@ -91,7 +92,7 @@ impl Store {
         Ok(match request {
             _ if fault == StoreFault::Error => Err("injected error".to_owned()),
             StoreRequest::Put { key, data } => {
-                let data = if fault == StoreFault::Corruption { self.corrupted(&data) } else { data };
+                let data = if fault == StoreFault::Corruption { self.corrupted(&data, 1) } else { data };
                 if fault != StoreFault::LostWrite {
                     self.bucket.objects.insert(key, data);
                 }
@@ -99,7 +100,7 @@ impl Store {
             }
             StoreRequest::Get { key, bytes_max } => match self.bucket.objects.get(&key).cloned() {
                 Some(data) if data.len() > bytes_max => Err("too large".to_owned()),
-                Some(data) if fault == StoreFault::Corruption => Ok(StoreResponse::Data(self.corrupted(&data))),
+                Some(data) if fault == StoreFault::Corruption => Ok(StoreResponse::Data(self.corrupted(&data, 2))),
                 Some(data) => Ok(StoreResponse::Data(data)),
                 None => Err("not found".to_owned()),
             },

@@ -1,5 +1,6 @@
 //! A store that is unreachable, slow or corrupt.
 
+use corelog_tests::harness::client::batch_of_size;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
@@ -54,7 +55,7 @@ fn read_that_outlasts_the_fetch_is_kept() {
 #[test]
 fn hanging_read_times_out_and_blocks_nothing_else() {
     let store = Store::new();
-    let broker = store.options().set("remote.list.offsets.request.timeout.ms", "3600000").start();
+    let mut broker = store.options().set("remote.list.offsets.request.timeout.ms", "3600000").start();
     let mut partition = Partition::create(&broker, "t", TIERED);
     partition.append(0..7);
     partition.wait_until_remote(6);
@@ -71,6 +72,7 @@ fn hanging_read_times_out_and_blocks_nothing_else() {
     partition.append(7..13);
     partition.wait_until_remote(12);
     partition.assert_has(3..13);
+    assert!(broker.stop().success());
 }
 
 #[test]
@@ -112,7 +114,7 @@ fn read_cache_stays_within_its_budget() {
         options.set("corelog.journal.file.bytes", "4194304").set("corelog.remote.chunk.bytes", "262144").start();
     let mut partition = Partition::create(&broker, "t", ALL_REMOTE);
     run(&broker, "config set topic:t segment.bytes=4000000");
-    let batch = corelog_tests::harness::client::batch_of_size(200_000);
+    let batch = batch_of_size(200_000);
     (0..60).for_each(|offset| assert_eq!(partition.produce(&batch), offset));
     partition.wait_until_remote(60);
 

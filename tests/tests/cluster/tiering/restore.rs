@@ -22,7 +22,7 @@ fn run_script(bootstrap: &str, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
+pub(super) fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
     let is_current = |path: &PathBuf| {
         let manifest = fs::read(path).ok().and_then(|bytes| Manifest::decode(&bytes).ok());
         manifest.is_some_and(|manifest| manifest.topic == topic && manifest.end() == end)

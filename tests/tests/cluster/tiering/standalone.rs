@@ -205,6 +205,16 @@ fn read_committed_skips_a_transaction_whose_abort_marker_is_local() {
     writer.end(true, 16);
     assert_eq!(run(&broker, "consume t --exit"), lines([0, 1, 2, 3, 15]));
     assert_eq!(run(&broker, "consume t --exit --isolation read_uncommitted"), lines((0..4).chain(5..14).chain([15])));
+
+    // The store lacks the marker, so a restore writes it again.
+    restore::wait_for_manifest(&store, "t", 13);
+    drop(broker);
+    let restored = store.options().set("corelog.remote.restore.enable", "true").start();
+    run(&restored, &format!("restore --from {}", store.url()));
+    let mut partition = Partition::connect(&restored, "t");
+    wait_until("the marker is written", || partition.offset(LATEST_TIMESTAMP) == 14);
+    partition.append(14..15);
+    assert_eq!(run(&restored, "consume t --exit"), lines([0, 1, 2, 3, 14]));
 }
 
 /// As in Kafka 4.4.0, except that batches are whole, and that a remote read takes only its own size of the limit.
