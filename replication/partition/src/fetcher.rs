@@ -132,6 +132,9 @@ enum StreamAction {
     Resubscribe,
 }
 
+/// Limits the back-off to 40 ms while a replica waits to start from the object store.
+const STORE_BACKOFF_DOUBLINGS_MAX: u32 = 3;
+
 /// Returns the delay after `failures` consecutive failures: 5 ms, doubling up to 640 ms.
 fn backoff(failures: u32) -> Micros {
     Micros::from_millis(5 << failures.min(7))
@@ -574,6 +577,10 @@ fn start_from_store(
 ) -> StreamAction {
     let log = cx.logs.partition(id);
     let Some(start) = table.tiering.replica_start(log, leader_start, cx.actions) else {
+        // After a long back-off, another upload would have replaced the index that is being downloaded, again and again.
+        if let Some(following) = table.following_mut(id) {
+            following.failures = following.failures.min(STORE_BACKOFF_DOUBLINGS_MAX);
+        }
         return StreamAction::Resubscribe;
     };
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::quorum::Role;
 use corelog_storage::paths;
@@ -100,12 +99,6 @@ impl World {
     /// Describes a node that should be running but is not a registered, unfenced member with current metadata.
     fn pending_membership(&self) -> Option<String> {
         let image = &self.history.metadata;
-        // Uploads can change the metadata so often that some shard is always applying one.
-        let lacks_only_uploads = |known: &MetadataImage| {
-            self.store.is_some() && known.brokers() == image.brokers() && known.topics().eq(image.topics())
-        };
-        let is_old = |known: &MetadataImage| known.offset() < image.offset() && !lacks_only_uploads(known);
-
         self.nodes.iter().enumerate().filter(|(_, node)| node.is_enabled).find_map(|(index, node)| {
             let is_broker = node.config.cluster.as_ref().is_some_and(|cluster| cluster.is_broker);
             let broker = image.brokers().get(&BrokerId(index as i32));
@@ -114,7 +107,9 @@ impl World {
                 Some(_) if node.is_stopping => "is still stopping",
                 Some(process) if !process.is_ready => "is not ready",
                 Some(_) if is_broker && broker.is_none_or(|broker| broker.is_fenced) => "is fenced",
-                Some(process) if process.shards().any(|it| is_old(it.metadata().image())) => "has old metadata",
+                Some(process) if process.shards().any(|it| it.metadata().image().offset() < image.offset()) => {
+                    "has old metadata"
+                }
                 Some(_) => return None,
             };
             Some(format!("node {index} {state}"))
