@@ -220,7 +220,8 @@ impl World {
             self.history.begin_delete_records("trimmed", 0, i64::MAX);
             records.push(MetadataRecord::TopicConfig { topic_id, key: "remote.storage.enable".into(), value: None });
         }
-        if records.is_empty() {
+        // After a violation, the nodes have not settled.
+        if records.is_empty() || self.history.violation().is_some() {
             return;
         }
 

@@ -80,10 +80,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "deleted-topic-leaked",
-        breaks: "the segments of a deleted topic stay",
+        breaks: "no broker sweeps a deleted topic",
         file: SWEEP,
-        original: "if is_deleted { vec![directory.clone()] }",
-        mutated: "if is_deleted && !MUTANT { vec![directory.clone()] }",
+        original: "first.is_some_and(|broker| broker.id",
+        mutated: "!MUTANT && first.is_some_and(|broker| broker.id",
     },
 ];
 
