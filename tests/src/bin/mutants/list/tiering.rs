@@ -80,10 +80,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "deleted-topic-leaked",
-        breaks: "the segments of a deleted topic stay",
+        breaks: "no broker sweeps a deleted topic",
         file: SWEEP,
-        original: "if is_deleted { vec![directory.clone()] }",
-        mutated: "if is_deleted && !MUTANT { vec![directory.clone()] }",
+        original: "first.is_some_and(|broker| broker.id",
+        mutated: "!MUTANT && first.is_some_and(|broker| broker.id",
     },
 ];
 
@@ -99,7 +99,7 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
         name: "leader-behind-store",
         breaks: "a leader that has lost uploaded records assigns their offsets again",
         file: "engine/tiering/src/restore.rs",
-        original: "let end = Offset(remote.end());",
-        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) };",
+        original: "let end = Offset(remote.end()); if remote.state",
+        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) }; if remote.state",
     },
 ];
