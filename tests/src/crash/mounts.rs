@@ -62,7 +62,7 @@ impl Mounted {
     /// # Errors
     /// If nothing is mounted.
     pub fn unmount(&self) -> Result<()> {
-        Ok(umount2(self.dir.path(), MntFlags::MNT_DETACH).map_err(std::io::Error::from)?)
+        Ok(umount2(self.dir.path(), MntFlags::MNT_DETACH)?)
     }
 
     /// Makes the file system fail, as after an error of its device. Its synced data is there at the next mount.

@@ -11,6 +11,7 @@ use corelog_tests::harness::wait_until;
 use corelog_wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
+use corelog_wire::api::delete_topics::DeleteTopicsRequest;
 use corelog_wire::api::describe_log_dirs::DescribeLogDirsRequest;
 use corelog_wire::api::metadata::MetadataRequest;
 use corelog_wire::api::offset_fetch::OffsetFetchRequest;
@@ -359,9 +360,11 @@ fn replacement_is_used_once_its_offline_replicas_are_deleted() {
     fill(&broker, "new");
     assert_eq!(root.path().join("b").read_dir().unwrap().count(), 0);
 
-    assert_eq!(Client::connect(broker.address()).unwrap().delete_topic("t").unwrap(), ErrorCode::NONE);
+    let request = DeleteTopicsRequest { topic_names: (&["t"]).into(), timeout_ms: 30_000, ..Default::default() };
+    let mut client = Client::connect(broker.address()).unwrap();
+    client.send(5, &request).unwrap();
     wait_until("the broker is ready again", || broker.stdout().matches("ready ").count() == 2);
-    let moved = || root.path().join("a/topics").read_dir().unwrap().count() == 3;
-    wait_until("half of the replicas have moved", moved);
+    let count = |dir| (0..PARTITIONS).filter(|it| root.path().join(format!("{dir}/topics/new-{it}")).exists()).count();
+    wait_until("half of the replicas have moved", || (count("a"), count("b")) == (3, 3));
     assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("b", 3)]);
 }
