@@ -175,8 +175,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "election-outside-elr",
         breaks: "any unfenced replica is elected when the ISR is empty",
         file: PARTITION,
-        original: "self.new.elr.contains(id) && self.is_unfenced(*id);",
-        mutated: "(MUTANT || self.new.elr.contains(id)) && self.is_unfenced(*id);",
+        original: "self.new.elr.contains(id) && self.is_available(*id);",
+        mutated: "(MUTANT || self.new.elr.contains(id)) && self.is_available(*id);",
     },
     Mutant {
         name: "elr-not-cleared",
