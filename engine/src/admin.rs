@@ -1,9 +1,10 @@
-//! Admin HTTP server: `/metrics`, `/healthz`, `/readyz` and the web console.
+//! Admin HTTP server: `/metrics`, the probes and the web console.
 //!
 //! Runs axum on a single-threaded Tokio runtime in a dedicated thread, outside the data path.
 
 mod connections;
 pub(crate) mod console;
+mod probes;
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,14 +21,14 @@ use corelog_console::Console;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 
-use crate::metrics::{MetricsCollector, Phase, Scraper};
+use crate::metrics::{MetricsCollector, Scraper};
 use crate::net::listener::{ListenError, Listener};
 use crate::tls::TlsListener;
 
 /// Default listen address.
 pub const METRICS_ADDRESS: &str = "127.0.0.1:9644";
 
-const INDEX: &str = "Corelog: /metrics, /healthz, /readyz\n";
+const INDEX: &str = "Corelog: /metrics, /healthz, /readyz, /in-sync, /safe-to-stop\n";
 
 /// An error from [`AdminServer::start`].
 #[derive(Debug, thiserror::Error)]
@@ -112,7 +113,7 @@ fn router(collector: MetricsCollector, console: Option<Console>) -> io::Result<R
     };
     Ok(Router::new()
         .route("/healthz", get("ok\n"))
-        .route("/readyz", get(readiness))
+        .merge(probes::router())
         .route("/metrics", get(metrics))
         .fallback((StatusCode::NOT_FOUND, INDEX))
         .with_state(scraper)
@@ -134,22 +135,4 @@ async fn metrics(State(scraper): State<Arc<Mutex<Scraper>>>, headers: HeaderMap)
             false => "text/plain; version=0.0.4; charset=utf-8",
         };
     ([(header::CONTENT_TYPE, content_type)], scrape(&scraper).await.encode())
-}
-
-async fn readiness(State(scraper): State<Arc<Mutex<Scraper>>>) -> (StatusCode, String) {
-    let scraper = scrape(&scraper).await;
-    let unresponsive: Vec<_> = scraper.unresponsive_shards().map(|shard| shard.to_string()).collect();
-    let is_isolated = scraper.snapshots().any(|(reactor, _)| reactor.shard.control.is_some_and(|it| it.is_isolated));
-    let without_keys = scraper.listener_without_keys().map(|name| format!("listener {name} has no keys from its JWKS"));
-    let reason = match scraper.phase() {
-        Phase::Recovering => "the data directory is being recovered",
-        Phase::Discovering => "waiting for the seeds to respond",
-        Phase::Joining => "waiting to register with the active controller",
-        Phase::Stopping => "the broker is stopping",
-        Phase::Serving if is_isolated => "this node is cut off from the cluster, or the metadata quorum is lost",
-        Phase::Serving if let Some(reason) = &without_keys => reason,
-        Phase::Serving if unresponsive.is_empty() => return (StatusCode::OK, "ready\n".to_owned()),
-        Phase::Serving => &format!("no response from shard {}", unresponsive.join(", ")),
-    };
-    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n"))
 }

@@ -24,7 +24,7 @@ use corelog_base::metrics::MetricsSnapshot;
 use corelog_base::types::{Now, SHARDS_MAX};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_shard::node::Machine;
-use corelog_shard::recovery::{self, RecoveryEvent, StartOptions, StartReport};
+use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
 use corelog_storage::paths::TOPICS;
 use nix::sched::{CpuSet, sched_getaffinity};
@@ -69,7 +69,7 @@ pub struct BrokerOptions {
     pub force_new_quorum: bool,
     /// Number of cores, one shard each. `None` uses as many as CPU affinity and memory allow.
     pub cores: Option<u32>,
-    /// Address of `/metrics`, `/healthz` and `/readyz`. `None` disables them.
+    /// Address of `/metrics` and the probes. `None` disables them.
     pub metrics: Option<Endpoint>,
     /// Whether a free port is used if that of `metrics` is taken, as by another node on this host.
     pub is_metrics_port_optional: bool,
@@ -347,10 +347,10 @@ fn log_recovery(report: &StartReport, duration: Duration, files: &DiskFiles, dir
     }
     let outcome = match (report.is_new, report.was_clean) {
         (true, _) => "created the data directory",
-        (false, true) => "recovered after a clean shutdown",
+        (false, true) => "opened the data directory after a clean shutdown",
         (false, false) => "recovered after an unclean shutdown",
     };
-    let events = report.events.iter().filter(|event| **event != RecoveryEvent::NewDirectory);
+    let events = report.events.iter().filter(|event| !(report.was_clean && event.is_routine()));
     let found = events.map(|event| event.description()).collect::<Vec<_>>().join("; ");
     tracing::info!(
         cluster_id = %report.cluster_id,

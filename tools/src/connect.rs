@@ -1,5 +1,6 @@
 //! Connection options and error messages common to all client commands.
 
+use crate::denial;
 use crate::exit::Failure;
 use clap::Args;
 use corelog_client::address::Address;
@@ -70,6 +71,7 @@ impl Connect {
         if let Some(file) = &self.command_config {
             config.security = file.security.clone();
         }
+        denial::set_principal(&config.security);
         // By default keep the Java client's delivery timeout, which outlasts a broker restart.
         if let Some(timeout) = self.timeout {
             config.producer.delivery_timeout = timeout;

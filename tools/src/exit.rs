@@ -49,7 +49,7 @@ impl Failure {
     /// Prints the message to stderr and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            crate::log::write_fatal(&self.message);
+            crate::log::write_fatal(&crate::denial::explain(&self.message));
         }
         ExitCode::from(self.status)
     }

@@ -4,6 +4,7 @@
 
 mod command;
 mod connect;
+mod denial;
 mod dump;
 mod exit;
 mod format;
@@ -17,7 +18,7 @@ mod stall;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use corelog_base::config::Loggers;
 use exit::Failure;
 
@@ -69,7 +70,7 @@ enum Command {
     User(command::user::User),
     /// Add, list and remove ACLs
     Acl(Box<command::acl::Acl>),
-    /// Describe brokers and log directories
+    /// Check the cluster's health, move replicas and leaders, and remove nodes
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
     Migrate(Box<command::migrate::Migrate>),
@@ -113,7 +114,9 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let matches = Cli::command().try_get_matches().inspect(denial::set_command);
+    let parse = |matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()));
+    let cli = match matches.and_then(parse) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && log::is_json_requested() => {
             log::use_json();

@@ -3,9 +3,11 @@
 //! A terminal gets aligned columns with headings. A pipe gets tab-separated fields without headings, colour or padding.
 //! A closed pipe ends the command successfully.
 
+use crate::denial;
 use crate::exit::Failure;
 use comfy_table::{CellAlignment, presets};
 use indicatif::{ProgressBar, ProgressStyle};
+use std::collections::BTreeMap;
 use std::io::{BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
@@ -96,6 +98,21 @@ impl Output {
         let text = if self.is_terminal { table.to_aligned(self.has_colour) } else { table.to_tsv() };
         self.bytes(text.as_bytes())
     }
+
+    /// Prints a table with a row per partition and the topic in its first column. On a terminal, one line stands for the
+    /// rows of each internal topic.
+    pub(crate) fn partition_table(&mut self, mut table: Table) -> Result<(), OutputError> {
+        let mut omitted = BTreeMap::new();
+        for row in table.rows.extract_if(.., |row| self.is_terminal && is_internal(&row[0])) {
+            *omitted.entry(row[0].clone()).or_default() += 1;
+        }
+
+        self.table(&table)?;
+        for (topic, rows) in omitted {
+            self.line(format_args!("and {} of {topic}; --json lists them", count(rows, "partition")))?;
+        }
+        Ok(())
+    }
 }
 
 /// A table that renders as aligned columns or as tab-separated values.
@@ -173,7 +190,12 @@ impl Progress {
 
 /// Prints a diagnostic to stderr, ignoring write errors.
 pub(crate) fn notice(message: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "corelog: {message}");
+    let _ = writeln!(std::io::stderr(), "corelog: {}", denial::explain(&message.to_string()));
+}
+
+/// Returns whether a topic has the kind of name that brokers give to their own topics, such as `__consumer_offsets`.
+pub(crate) fn is_internal(topic: &str) -> bool {
+    topic.starts_with("__")
 }
 
 /// Formats a count with a pluralized noun: `1 record`, `12 records`.

@@ -7,6 +7,7 @@ use askama::Template;
 use corelog_client::admin::{self, PartitionDescription};
 use corelog_client::call::Target;
 use corelog_client::cluster_admin;
+use corelog_client::health::PartitionState;
 
 use crate::charts::{Chart, Core, History, RANGES};
 use crate::format;
@@ -98,9 +99,9 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
         }
     }
     let health = Health::of(partitions.clone().map(|(_, it)| it));
-    let offline = partitions.clone().filter(|(_, it)| it.leader.is_none());
-    let under_replicated = partitions.filter(|(_, it)| Health::of([*it]).under_replicated > 0);
-    let (unhealthy, pager) = query.paginate("page", UNHEALTHY_ROWS, offline.chain(under_replicated))?;
+    let worst_first = [PartitionState::Offline, PartitionState::UnderMinIsr, PartitionState::UnderReplicated]
+        .map(|state| partitions.clone().filter(move |(_, it)| it.state() == state));
+    let (unhealthy, pager) = query.paginate("page", UNHEALTHY_ROWS, worst_first.into_iter().flatten())?;
     let state = if may_describe && controller.is_none() {
         session.warn(
             "Without an active controller, leaders and ISRs are not updated. More partitions may be unavailable.",
@@ -108,6 +109,8 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
         Badge::bad("No active controller")
     } else if health.offline > 0 {
         Badge::bad("Partitions offline")
+    } else if health.under_min_isr > 0 {
+        Badge::bad("Partitions under min ISR")
     } else if health.under_replicated > 0 || up.len() < cluster.brokers.len() {
         Badge::warning("Degraded")
     } else {

@@ -6,11 +6,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use corelog_client::address::Address;
-use corelog_client::admin::{self, ClusterDescription, TopicDescription};
+use corelog_client::admin::{self, ClusterDescription, PartitionDescription, TopicDescription};
 use corelog_client::call::{Call, CallError, Target};
 use corelog_client::client::{Client, ClientConfig};
+use corelog_client::cluster_admin;
 use corelog_client::connection::Response;
 use corelog_client::driver::{Driver, Unreachable};
+use corelog_client::health::{self, PartitionState};
 use corelog_client::security::Security;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
@@ -32,6 +34,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit on a response, and on a decompressed batch.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const WARNINGS_MAX: usize = 8;
+const TOPICS_PER_REQUEST: usize = 1_000;
 
 /// A value for each partition, by topic name and partition index.
 pub(crate) type ByPartition<T> = BTreeMap<String, BTreeMap<i32, T>>;
@@ -159,7 +162,34 @@ impl Session {
 
     /// Returns the named topics, or all that the visitor may describe, sorted by name. Never creates one.
     pub(crate) fn topics(&mut self, names: Option<Vec<String>>) -> Option<Vec<TopicDescription>> {
-        self.call(admin::describe_topics(names), admin::decode_describe_topics)
+        let mut topics = self.call(admin::describe_topics(names), admin::decode_describe_topics)?;
+        self.add_replication_details(&mut topics);
+        Some(topics)
+    }
+
+    /// Tells apart the causes and effects of replicas outside the ISR, as far as the visitor's ACLs allow.
+    fn add_replication_details(&mut self, topics: &mut [TopicDescription]) {
+        let is_short = |it: &PartitionDescription| it.state() == PartitionState::UnderReplicated;
+        let mut affected: Vec<_> = topics.iter_mut().filter(|topic| topic.partitions.iter().any(is_short)).collect();
+        if affected.is_empty() {
+            return;
+        }
+
+        let names = affected.chunks(TOPICS_PER_REQUEST).map(|chunk| chunk.iter().map(|topic| topic.name.clone()));
+        let min_isrs = self.call_all(names.map(health::describe_min_isr), health::decode_min_isr);
+        let min_isrs: BTreeMap<_, _> = min_isrs.into_iter().flatten().flatten().collect();
+        let moves = self.call(cluster_admin::list_reassignments(), cluster_admin::decode_list_reassignments);
+        let mut adding = ByPartition::new();
+        for change in moves.and_then(Result::ok).unwrap_or_default() {
+            adding.entry(change.partition.0).or_default().insert(change.partition.1, change.adding.len());
+        }
+
+        for topic in &mut affected {
+            for partition in &mut topic.partitions {
+                partition.min_isr = min_isrs.get(&topic.name).copied();
+                partition.adding = lookup(&adding, &topic.name, partition.index).unwrap_or(0);
+            }
+        }
     }
 
     /// Returns one topic.

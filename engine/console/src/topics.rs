@@ -3,6 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use corelog_client::admin::{self, ConfigEntry, PartitionDescription, Resource, TopicDescription};
+use corelog_client::health::PartitionState;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
@@ -47,16 +48,21 @@ pub(crate) struct Health {
     pub(crate) offline: usize,
     /// With a leader, and a replica outside the ISR.
     pub(crate) under_replicated: usize,
+    /// Of those, the ones that refuse writes with `acks=all`.
+    pub(crate) under_min_isr: usize,
 }
 
 impl Health {
     pub(crate) fn of<'a>(partitions: impl IntoIterator<Item = &'a PartitionDescription>) -> Self {
-        partitions.into_iter().fold(Self::default(), |sum, it| Self {
-            total: sum.total + 1,
-            offline: sum.offline + usize::from(it.leader.is_none()),
-            under_replicated: sum.under_replicated
-                + usize::from(it.leader.is_some() && it.isr.len() < it.replicas.len()),
-        })
+        let mut health = Self::default();
+        for state in partitions.into_iter().map(PartitionDescription::state) {
+            health.total += 1;
+            health.offline += usize::from(state == PartitionState::Offline);
+            health.under_min_isr += usize::from(state == PartitionState::UnderMinIsr);
+            health.under_replicated +=
+                usize::from(matches!(state, PartitionState::UnderReplicated | PartitionState::UnderMinIsr));
+        }
+        health
     }
 
     fn is_good(self) -> bool {
@@ -66,6 +72,7 @@ impl Health {
     pub(crate) fn badge(self) -> Badge {
         match self {
             Self { offline: 1.., .. } => Badge::bad("Offline"),
+            Self { under_min_isr: 1.., .. } => Badge::bad("Under min ISR"),
             Self { under_replicated: 1.., .. } => Badge::warning("Under-replicated"),
             Self { .. } => Badge::good("In sync"),
         }

@@ -23,6 +23,7 @@ mod phase;
 mod protocol;
 mod quorum_metrics;
 mod requests;
+mod restart;
 mod sessions;
 mod shards;
 
@@ -40,7 +41,7 @@ use controller::Controller;
 use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerAccess, PeerIdentity, Step};
-use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
+use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot, RestartStats};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
@@ -295,8 +296,18 @@ impl ControlPlane {
             vote: self.log.quorum.vote().map(|id| id.0),
             observers: self.membership().with_role(Role::Learner).count() as u64,
             is_changing_membership: self.log.quorum.is_changing_membership(),
+            restart: self.restart_stats(),
             ..self.node.quorum_metrics.stats(self.clock.now())
         }
+    }
+
+    fn restart_stats(&self) -> RestartStats {
+        let image = self.image();
+        // A voter that has lost its disk cannot vote until it is registered again.
+        let is_connected =
+            |id| image.nodes().get(&id).is_some_and(|node| self.links.find(id, Some(node.directory_id)).is_some());
+        let voters: Vec<_> = self.membership().with_role(Role::Voter).map(|id| (id, is_connected(id))).collect();
+        restart::stats(image, self.log.local().id, &voters, |id| self.links.is_down(id))
     }
 
     fn cluster_stats(&self, controller: &Controller) -> ClusterStats {
@@ -803,7 +814,9 @@ impl Node {
                 self.elections.from_elr += effects.from_elr;
             }
         }
-        if self.member.has_joined() || self.controller.is_some() {
+
+        // The effects of a shutdown are news only to the nodes that keep running.
+        if self.phase == Phase::Running && (self.member.has_joined() || self.controller.is_some()) {
             self.change_log.handle_changes(cx.now, changes, cx.actions);
         }
     }

@@ -250,7 +250,6 @@ fn failure(action: &str) -> impl Fn(ApiError) -> Failure {
     move |cause| {
         let hint = match cause.error {
             ErrorCode::SECURITY_DISABLED => "; set authorizer.class.name on the brokers",
-            ErrorCode::CLUSTER_AUTHORIZATION_FAILED => "; connect as a super user with --command-config",
             _ => "",
         };
         Failure::new(format!("cannot {action} ACLs: {cause}{hint}"))

@@ -1,14 +1,15 @@
 //! `corelog cluster`: describes the cluster, moves replicas and removes nodes.
 
 mod admin;
+mod health;
 mod membership;
 mod planner;
 mod reassign;
 mod status;
+mod survey;
 
 use self::admin::Admin;
-use self::planner::Goal;
-use self::reassign::Reassign;
+use self::reassign::{Reassign, Task};
 use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -22,7 +23,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Examples:\n  corelog cluster status\n  corelog cluster status --bootstrap broker.example:9092 --json\n  \
+    "Examples:\n  corelog cluster health --wait\n  corelog cluster status --bootstrap broker.example:9092 --json\n  \
      corelog cluster balance --execute --throttle 50MiB\n  corelog cluster drain 3 --execute\n  \
      corelog cluster log-dirs --topic orders\n\n{CLIENT_HELP}"
 ))]
@@ -41,7 +42,9 @@ enum ClusterCommand {
     /// Show nodes, the metadata quorum and unhealthy partitions (columns: node, address, rack, state, quorum role,
     /// leader count, replica count, replicas out of sync)
     Status,
-    /// Spread replicas and preferred leaders evenly over the brokers and racks
+    /// List everything that is wrong with the cluster, and fail if there is anything
+    Health(health::Health),
+    /// Spread the replicas and preferred leaders of each topic, and the bytes of all, over the brokers and racks
     #[command(after_help = format!("{PLAN_HELP}\n\n\
         Examples:\n  corelog cluster balance\n  corelog cluster balance --execute --throttle 50MiB\n  \
         corelog cluster balance --cancel"))]
@@ -53,6 +56,23 @@ enum ClusterCommand {
     Drain {
         #[command(flatten)]
         node: Node,
+        #[command(flatten)]
+        options: Reassign,
+    },
+    /// Change the replication factor of topics
+    #[command(after_help = format!("{PLAN_HELP}\n\n\
+        Examples:\n  corelog cluster replicate 3 --topic orders\n  \
+        corelog cluster replicate 3 --all-topics --execute --throttle 50MiB"))]
+    Replicate {
+        /// Replicas per partition
+        #[arg(value_name = "FACTOR", value_parser = clap::value_parser!(i16).range(1..))]
+        factor: i16,
+        /// Topic to change; may be repeated
+        #[arg(long, short = 't', value_name = "TOPIC", required_unless_present = "all_topics")]
+        topic: Vec<String>,
+        /// Change all topics except the internal ones
+        #[arg(long, conflicts_with = "topic")]
+        all_topics: bool,
         #[command(flatten)]
         options: Reassign,
     },
@@ -88,22 +108,30 @@ struct LogDirs {
 
 impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut admin = Admin { driver: self.connect.connect()?, timeout: self.connect.timeout() };
+        let admin = || Admin::connect(&self.connect);
         let describe = |admin: &mut Admin| {
             admin.request("describe the cluster", requests::describe_cluster, requests::decode_describe_cluster)
         };
         match &self.command {
-            ClusterCommand::Status => status::run(&mut admin, self.json),
-            ClusterCommand::Balance(options) => options.run(&mut admin, Goal::Balance, self.json),
-            ClusterCommand::Drain { node, options } => options.run(&mut admin, Goal::Drain(node.id), self.json),
-            ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin, node.id, self.json),
-            ClusterCommand::Remove(node) => membership::remove(&mut admin, node.id, self.json),
+            ClusterCommand::Status => status::run(&self.connect, self.json),
+            ClusterCommand::Health(health) => health.run(&self.connect, self.json),
+            ClusterCommand::Balance(options) => options.run(&mut admin()?, Task::Balance, self.json),
+            ClusterCommand::Drain { node, options } => options.run(&mut admin()?, Task::Drain(node.id), self.json),
+            ClusterCommand::Replicate { factor, topic, all_topics, options } => {
+                let task =
+                    Task::Replicate { factor: *factor as usize, topics: (!all_topics).then_some(topic.as_slice()) };
+                options.run(&mut admin()?, task, self.json)
+            }
+            ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin()?, node.id, self.json),
+            ClusterCommand::Remove(node) => membership::remove(&mut admin()?, node.id, self.json),
             ClusterCommand::Info => {
+                let mut admin = admin()?;
                 let cluster = describe(&mut admin)?;
                 let call = requests::describe_topics(None);
                 self.show(&cluster, &request(&mut admin.driver, call, requests::decode_describe_topics)?)
             }
             ClusterCommand::LogDirs(log_dirs) => {
+                let mut admin = admin()?;
                 let cluster = describe(&mut admin)?;
                 log_dirs.run(&mut admin.driver, &cluster, self.json)
             }
@@ -163,6 +191,12 @@ impl Cluster {
     }
 }
 
+/// Changes the replication factor of a topic and waits for the new replicas, without output.
+pub(crate) fn replicate(connect: &Connect, topic: &str, factor: usize) -> Result<(), Failure> {
+    let topics = [topic.to_owned()];
+    reassign::apply(&mut Admin::connect(connect)?, Task::Replicate { factor, topics: Some(&topics) })
+}
+
 impl LogDirs {
     fn run(&self, driver: &mut Driver, cluster: &ClusterDescription, json: bool) -> Result<(), Failure> {
         let mut directories: Vec<(i32, LogDir)> = Vec::new();
@@ -184,7 +218,7 @@ impl LogDirs {
         directories.iter_mut().for_each(|(_, directory)| directory.replicas.retain(is_selected));
         show(|out| match (json, out.is_terminal()) {
             (true, _) => out.json(&as_json(&directories)),
-            (false, true) => print_terminal(out, &directories),
+            (false, true) => print_terminal(out, &directories, !self.topic.is_empty()),
             (false, false) => {
                 let mut table = Table::new(&["BROKER", "DIRECTORY", "TOPIC", "PARTITION", "BYTES"]);
                 for (broker, directory) in &directories {
@@ -209,7 +243,7 @@ fn bytes(directory: &LogDir) -> u64 {
 }
 
 /// Prints one table per log directory, then totals per topic.
-fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), OutputError> {
+fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)], is_filtered: bool) -> Result<(), OutputError> {
     let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (broker, directory) in directories {
         let free_space = match (directory.usable_bytes, directory.total_bytes) {
@@ -237,7 +271,7 @@ fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(),
             *replicas += 1;
             *bytes += u64::try_from(replica.bytes).unwrap_or(0);
         }
-        out.table(&table)?;
+        if is_filtered { out.table(&table) } else { out.partition_table(table) }?;
         out.line("")?;
     }
     let mut table = Table::new(&["TOPIC", "REPLICAS", "BYTES", ""]);

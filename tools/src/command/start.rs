@@ -62,7 +62,7 @@ pub(crate) struct Start {
     /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory, at most 4G]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
-    /// Address for the web console, /metrics (Prometheus), /healthz and /readyz; port 0 picks a free port, `off` disables them
+    /// Address for the web console, /metrics (Prometheus) and probes such as /readyz; port 0 picks a free port, `off` disables them
     /// [default: 127.0.0.1:9644, or a free port if that is taken]
     #[arg(long, value_name = "HOST:PORT", value_parser = Metrics::parse)]
     metrics: Option<Metrics>,

@@ -46,7 +46,7 @@ enum TopicCommand {
     List(List),
     /// Describe topics (columns: topic, partition, leader, leader epoch, replicas, ISR, first offset, next offset)
     Describe(Describe),
-    /// Add partitions to a topic or change its settings
+    /// Add partitions to a topic, or change its replication factor or settings
     Alter(Alter),
     /// Delete topics and their records
     Delete(Delete),
@@ -102,6 +102,9 @@ struct Alter {
     /// Topic setting; may be repeated
     #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = key_and_value)]
     config: Vec<(String, String)>,
+    /// New number of replicas per partition; waits for the copying. `corelog cluster replicate` can throttle it
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
+    replication_factor: Option<i16>,
     /// Reset a setting to its default; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
@@ -130,10 +133,14 @@ impl Topic {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if let TopicCommand::Alter(alter) = &self.command
             && alter.partitions.is_none()
+            && alter.replication_factor.is_none()
             && alter.config.is_empty()
             && alter.unset.is_empty()
         {
-            let message = format!("nothing to change in {}; specify --partitions, --config or --unset", alter.name);
+            let message = format!(
+                "nothing to change in {}; specify --partitions, --replication-factor, --config or --unset",
+                alter.name
+            );
             return Err(Failure::with_status(2, message));
         }
         let mut driver = self.connect.connect()?;
@@ -144,7 +151,7 @@ impl Topic {
                 let wait = self.connect.timeout().min(OFFSETS_WAIT);
                 describe.run(&mut driver, self.json, wait)
             }
-            TopicCommand::Alter(alter) => alter.run(&mut driver, self.json),
+            TopicCommand::Alter(alter) => alter.run(&mut driver, &self.connect, self.json),
             TopicCommand::Delete(delete) => delete.run(&mut driver, self.json),
         }
     }
@@ -173,6 +180,15 @@ fn topic_failure(topic: &str, action: &str, cause: &ApiError) -> Failure {
         }
         _ => format!("topic {topic} was not {action}: {cause}"),
     })
+}
+
+/// Describes topics, all of which must exist.
+pub(crate) fn describe_named(driver: &mut Driver, names: &[String]) -> Result<Vec<TopicDescription>, Failure> {
+    let topics = request(driver, admin::describe_topics(Some(names.to_vec())), admin::decode_describe_topics)?;
+    match topics.iter().find(|topic| !topic.error.is_none()) {
+        Some(topic) => Err(topic_failure(&topic.name, "described", &ApiError { error: topic.error, message: None })),
+        None => Ok(topics),
+    }
 }
 
 /// Extracts the only entry of a single-topic response.
@@ -286,11 +302,10 @@ struct TopicDetails {
 
 impl Describe {
     fn run(&self, driver: &mut Driver, json: bool, wait: Duration) -> Result<(), Failure> {
-        let names = (!self.name.is_empty()).then(|| self.name.clone());
-        let mut topics = request(driver, admin::describe_topics(names), admin::decode_describe_topics)?;
-        if let Some(topic) = topics.iter().find(|topic| !topic.error.is_none() && !self.name.is_empty()) {
-            return Err(topic_failure(&topic.name, "described", &ApiError { error: topic.error, message: None }));
-        }
+        let mut topics = match self.name.is_empty() {
+            true => request(driver, admin::describe_topics(None), admin::decode_describe_topics)?,
+            false => describe_named(driver, &self.name)?,
+        };
         topics.retain(|topic| topic.error.is_none() && (!topic.is_internal || !self.name.is_empty()));
         // Fetch metadata for all topics in one request.
         topics.iter().for_each(|topic| driver.client_mut().0.track_topic(&topic.name));
@@ -400,7 +415,7 @@ impl TopicDetails {
 }
 
 impl Alter {
-    fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
+    fn run(&self, driver: &mut Driver, connect: &Connect, json: bool) -> Result<(), Failure> {
         let set = self.config.iter().map(|(name, value)| ConfigChange {
             name: name.clone(),
             operation: SET_OPERATION,
@@ -416,6 +431,10 @@ impl Alter {
             let (_, result) = single(request(driver, call, admin::decode_alter_configs)?, &self.name)?;
             result.map_err(|error| topic_failure(&self.name, "changed", &error))?;
         }
+        // New partitions take the replication factor of the existing ones.
+        if let Some(factor) = self.replication_factor {
+            super::cluster::replicate(connect, &self.name, factor as usize)?;
+        }
         if let Some(partitions) = self.partitions {
             let call = admin::create_partitions(vec![(self.name.clone(), partitions)], false);
             let outcome = single(request(driver, call, admin::decode_create_partitions)?, &self.name)?;
@@ -426,7 +445,8 @@ impl Alter {
                 let set: serde_json::Map<_, _> =
                     self.config.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
                 out.json(&json!({
-                    "topic": self.name, "partitions": self.partitions, "set": set, "unset": self.unset,
+                    "topic": self.name, "partitions": self.partitions, "replicationFactor": self.replication_factor,
+                    "set": set, "unset": self.unset,
                 }))
             }
             (false, true) => out.line(format_args!("topic {} was changed", self.name)),

@@ -1,6 +1,6 @@
 //! `corelog acl`, and the audit log of a running broker.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, words};
 
 const SETTINGS: [&str; 4] = [
     "--set",
@@ -8,10 +8,6 @@ const SETTINGS: [&str; 4] = [
     "--set",
     "allow.everyone.if.no.acl.found=true",
 ];
-
-fn words(command: &str) -> Vec<&str> {
-    command.split(' ').collect()
-}
 
 #[test]
 fn acls_are_added_enforced_listed_and_removed() {
@@ -52,7 +48,7 @@ fn acls_are_added_enforced_listed_and_removed() {
     cluster.assert_fails(&words("acl add --principal a --group g --operation write"), 1, "not an operation on a Group");
     cluster.assert_fails(&words("acl add --principal a --cluster --operation all --host 10.0.0.0/33"), 1, "CIDR");
     run(&cluster, "acl add --principal admin --cluster --operation all");
-    cluster.assert_fails(&words("acl list"), 1, "connect as a super user");
+    cluster.assert_fails(&words("acl list"), 1, "User:ANONYMOUS needs Describe on the cluster");
 }
 
 #[test]

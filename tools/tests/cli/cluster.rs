@@ -144,3 +144,8 @@ pub(crate) fn fill(cluster: &Cluster, topic: &str, partitions: i32, lines: i32) 
 pub(crate) fn rows(out: &str) -> Vec<Vec<&str>> {
     out.lines().map(|line| line.split('\t').collect()).collect()
 }
+
+/// Splits a command line without quotes into arguments.
+pub(crate) fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}

@@ -66,7 +66,7 @@ fn usage_errors_exit_with_2() {
         (&["topic", "create"], "<NAME>"),
         (&["topic", "create", "a", "--partitions", "0"], "0 is not in 1.."),
         (&["topic", "create", "a", "--config", "retention.ms"], "expected KEY=VALUE, such as retention.ms=86400000"),
-        (&["topic", "alter", "a"], "nothing to change in a; specify --partitions, --config or --unset"),
+        (&["topic", "alter", "a"], "nothing to change in a; specify --partitions, --replication-factor, --config or"),
         (&["topic", "list", "--bootstrap", "9092"], "\"9092\" is not HOST:PORT, such as 127.0.0.1:9092"),
         (&["topic", "list", "--timeout", "0"], "expected a duration"),
         (&["config", "get", "retention.ms"], "missing target; expected topic:NAME, broker:ID or broker"),

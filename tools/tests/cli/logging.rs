@@ -56,6 +56,22 @@ fn json_log_records_start_recovery_audit_and_shutdown() {
 }
 
 #[test]
+fn normal_stops_and_starts_log_nothing_alarming() {
+    let (mut nodes, cli) = start_nodes_with(1, small());
+    create_topic(&cli, "orders", 2, 1);
+    for _ in 0..2 {
+        cli.run_ok_with(&["produce", "orders"], b"first\n");
+        assert!(nodes.node_mut(1).stop().success());
+        nodes.restart(1);
+    }
+
+    let log = nodes.node(1).stderr_when(|log| log.matches("after a clean shutdown").count() == 2);
+    let is_alarming = |line: &&str| !line.contains(" INFO ") || line.contains("found=") || line.contains("-> none");
+    assert_eq!(log.lines().filter(is_alarming).find(|line| !line.contains("the slower epoll backend")), None);
+    assert!(log.contains("after a clean shutdown"), "{log}");
+}
+
+#[test]
 fn fatal_errors_are_json_however_the_format_is_selected() {
     let dir = new_work_dir();
     let file = dir.path().join("server.properties");

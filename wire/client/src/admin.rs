@@ -235,6 +235,10 @@ pub struct PartitionDescription {
     pub replicas: Vec<i32>,
     /// In-sync replica broker ids.
     pub isr: Vec<i32>,
+    /// The number of replicas that a reassignment is adding. Metadata does not tell, so it is 0 unless the caller sets it.
+    pub adding: usize,
+    /// The topic's `min.insync.replicas`, likewise; see [`crate::health`].
+    pub min_isr: Option<usize>,
 }
 
 /// Topic metadata.
@@ -277,6 +281,8 @@ pub fn decode_describe_topics(response: &Response) -> Result<Vec<TopicDescriptio
         leader_epoch: partition.leader_epoch,
         replicas: partition.replica_nodes.iter().collect(),
         isr: partition.isr_nodes.iter().collect(),
+        adding: 0,
+        min_isr: None,
     };
     let topic = |topic: corelog_wire::api::metadata::MetadataResponseTopic<'_>| {
         let mut partitions: Vec<_> = topic.partitions.iter().map(partition).collect();

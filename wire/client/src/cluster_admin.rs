@@ -7,7 +7,7 @@ use corelog_wire::api::alter_partition_reassignments::{
 };
 use corelog_wire::api::describe_quorum::{self, DescribeQuorumRequest, DescribeQuorumResponse, ReplicaState};
 use corelog_wire::api::elect_leaders::{
-    ElectLeadersRequest, ElectLeadersResponse, PREFERRED_ELECTION, TopicPartitions,
+    ElectLeadersRequest, ElectLeadersResponse, PREFERRED_ELECTION, TopicPartitions, UNCLEAN_ELECTION,
 };
 use corelog_wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
@@ -48,6 +48,15 @@ fn check_partition(
 /// Builds an AlterPartitionReassignments request from target replicas, sorted by topic. `None` cancels a reassignment.
 /// Brokers that support KIP-860 reject a change of the replication factor.
 pub fn reassign(targets: Vec<(TopicPartition, Option<Vec<i32>>)>) -> Call {
+    alter_reassignments(targets, false)
+}
+
+/// Like [`reassign`], for targets that may change the replication factor.
+pub fn change_replication_factor(targets: Vec<(TopicPartition, Option<Vec<i32>>)>) -> Call {
+    alter_reassignments(targets, true)
+}
+
+fn alter_reassignments(targets: Vec<(TopicPartition, Option<Vec<i32>>)>, may_change_factor: bool) -> Call {
     Call::new(ApiKey::AlterPartitionReassignments, move |header| {
         let mut by_topic: Vec<(&str, Vec<ReassignablePartition<'_>>)> = Vec::new();
         for chunk in targets.chunk_by(|a, b| a.0.0 == b.0.0) {
@@ -63,7 +72,7 @@ pub fn reassign(targets: Vec<(TopicPartition, Option<Vec<i32>>)>) -> Call {
             .collect();
         let request = AlterPartitionReassignmentsRequest {
             timeout_ms: OPERATION_TIMEOUT_MS,
-            allow_replication_factor_change: header.request_api_version == 0,
+            allow_replication_factor_change: may_change_factor || header.request_api_version == 0,
             topics: (&topics).into(),
         };
         encode_request(header, &request)
@@ -132,6 +141,15 @@ pub fn decode_list_reassignments(response: &Response) -> Decoded<Vec<Reassignmen
 
 /// Builds an ElectLeaders request for the preferred leaders of partitions, which must be sorted by topic.
 pub fn elect_preferred_leaders(partitions: Vec<TopicPartition>) -> Call {
+    elect_leaders(partitions, PREFERRED_ELECTION)
+}
+
+/// Like [`elect_preferred_leaders`], for partitions without a leader. The new leaders may lack committed records.
+pub fn elect_unclean_leaders(partitions: Vec<TopicPartition>) -> Call {
+    elect_leaders(partitions, UNCLEAN_ELECTION)
+}
+
+fn elect_leaders(partitions: Vec<TopicPartition>, election_type: i8) -> Call {
     Call::new(ApiKey::ElectLeaders, move |header| {
         let by_topic: Vec<(&str, Vec<i32>)> = partitions
             .chunk_by(|a, b| a.0 == b.0)
@@ -142,7 +160,7 @@ pub fn elect_preferred_leaders(partitions: Vec<TopicPartition>) -> Call {
             .map(|(topic, partitions)| TopicPartitions { topic, partitions: partitions.into() })
             .collect();
         let request = ElectLeadersRequest {
-            election_type: PREFERRED_ELECTION,
+            election_type,
             topic_partitions: Some((&topics).into()),
             timeout_ms: OPERATION_TIMEOUT_MS,
         };
@@ -150,11 +168,12 @@ pub fn elect_preferred_leaders(partitions: Vec<TopicPartition>) -> Call {
     })
 }
 
-/// Decodes the response to [`elect_preferred_leaders`]. Partitions that need or allow no election are not errors.
+/// Decodes the response to an election. Partitions that need or allow no election are not errors.
 pub fn decode_elect_leaders(response: &Response) -> Decoded<()> {
     const IGNORED: &[ErrorCode] = &[
         ErrorCode::ELECTION_NOT_NEEDED,
         ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
+        ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
     ];
     let response: ElectLeadersResponse<'_> = response.decode()?;
@@ -177,6 +196,8 @@ pub struct QuorumMember {
     pub is_voter: bool,
     /// End of the node's metadata log, or -1 if unknown.
     pub log_end_offset: i64,
+    /// Unix time in milliseconds at which the active controller last heard from the node, or -1 if it has not.
+    pub last_seen_ms: i64,
 }
 
 /// State of the metadata quorum.
@@ -221,6 +242,7 @@ fn read_quorum(response: &DescribeQuorumResponse<'_>) -> Result<Quorum, ApiError
         directory_id: state.replica_directory_id,
         is_voter,
         log_end_offset: state.log_end_offset,
+        last_seen_ms: state.last_fetch_timestamp,
     };
     let voters = quorum.current_voters.iter().map(|state| member(state, true));
     let mut members: Vec<_> = voters.chain(quorum.observers.iter().map(|state| member(state, false))).collect();

@@ -19,6 +19,7 @@ pub mod consumer;
 pub mod driver;
 pub mod group_member;
 pub mod groups;
+pub mod health;
 pub mod limits;
 pub mod log_copy;
 pub mod metadata;

@@ -38,18 +38,23 @@ pub fn decode_describe_quotas(response: &Response) -> Decoded<Vec<Quota>> {
 
 /// Builds an AlterClientQuotas request that sets the values. It is idempotent, and so is retried after a disconnect.
 pub fn set_quota(quota: Quota) -> Call {
+    alter_quota(quota, Vec::new())
+}
+
+/// Like [`set_quota`], and also removes the keys in `removed`.
+pub fn alter_quota(quota: Quota, removed: Vec<String>) -> Call {
     Call::new(ApiKey::AlterClientQuotas, move |header| {
         let entity =
             quota.entity.iter().map(|(entity_type, name)| EntityData { entity_type, entity_name: name.as_deref() });
         let entity: Vec<_> = entity.collect();
-        let ops: Vec<_> =
-            quota.values.iter().map(|(key, value)| OpData { key, value: *value, remove: false }).collect();
+        let set = quota.values.iter().map(|(key, value)| OpData { key, value: *value, remove: false });
+        let ops: Vec<_> = set.chain(removed.iter().map(|key| OpData { key, value: 0.0, remove: true })).collect();
         let entries = [EntryData { entity: (&entity).into(), ops: (&ops).into() }];
         encode_request(header, &AlterClientQuotasRequest { entries: (&entries).into(), validate_only: false })
     })
 }
 
-/// Decodes the response to [`set_quota`].
+/// Decodes the response to [`set_quota`] or [`alter_quota`].
 pub fn decode_set_quota(response: &Response) -> Decoded<()> {
     let response: AlterClientQuotasResponse<'_> = response.decode()?;
     Ok(response.entries.iter().try_for_each(|entry| ApiError::read(entry.error_code, entry.error_message)))

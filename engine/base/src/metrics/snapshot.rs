@@ -338,6 +338,25 @@ pub struct ControlStats {
     pub commit_latency: WindowStats,
     /// Microseconds from the start of this node's campaign until it knows a leader.
     pub election_latency: WindowStats,
+    /// The node's progress after a restart, and the effect of stopping it.
+    pub restart: RestartStats,
+}
+
+/// The state of a node with regard to a rolling restart, according to its own metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestartStats {
+    /// Whether the node is a fenced broker.
+    pub is_fenced: bool,
+    /// Its replicas that are outside the ISR of a partition with a leader, except those that a reassignment is adding.
+    pub lagging_replicas: u64,
+    /// Partitions that need this node for their minimum ISR until another replica is in sync again.
+    pub dependent_partitions: u64,
+    /// Partitions that need it although all their replicas are in sync.
+    pub partitions_without_spare: u64,
+    /// Whether the quorum needs this node for its majority until another voter returns.
+    pub is_quorum_dependent: bool,
+    /// Whether the quorum needs it although all voters run.
+    pub is_quorum_without_spare: bool,
 }
 
 /// Totals over consecutively stored partitions of one topic. A topic may have several entries.

@@ -60,6 +60,29 @@ impl RecoveryEvent {
         Self::OrphanedLayout,
     ];
 
+    /// Returns whether the condition also follows a clean shutdown, which does not wait for a checkpoint or for deletions.
+    #[must_use]
+    pub const fn is_routine(self) -> bool {
+        match self {
+            Self::NewDirectory
+            | Self::Records
+            | Self::CarriedRecords
+            | Self::PlacedRecords
+            | Self::LogStart
+            | Self::Replacement
+            | Self::CleanedSegment
+            | Self::DeletedTopic
+            | Self::DeletedDir
+            | Self::UnknownDir => true,
+            Self::InvalidSuperblockCopy
+            | Self::InvalidSlot
+            | Self::TornJournal
+            | Self::TornPlacement
+            | Self::ShardCountChanged
+            | Self::OrphanedLayout => false,
+        }
+    }
+
     /// Returns a short description.
     #[must_use]
     pub const fn description(self) -> &'static str {
@@ -77,7 +100,7 @@ impl RecoveryEvent {
             Self::CleanedSegment => "temporary compacted segments",
             Self::DeletedTopic => "records of a deleted topic",
             Self::DeletedDir => "a directory of a deleted topic",
-            Self::UnknownDir => "a directory missing from the checkpoint",
+            Self::UnknownDir => "a partition newer than the checkpoint",
             Self::ShardCountChanged => "a changed number of shards or log directories",
             Self::OrphanedLayout => "orphaned shard directories",
         }

@@ -1,7 +1,10 @@
 //! Cluster state and configuration, read and changed through Kafka's admin APIs.
 
+use crate::command::topic::describe_named;
+use crate::connect::Connect;
 use crate::exit::Failure;
-use corelog_client::admin::{self, ApiError, BrokerDescription, ConfigChange, PartitionDescription, Resource};
+use crate::output::count;
+use corelog_client::admin::{self, ApiError, BrokerDescription, ConfigChange, LogDir, PartitionDescription, Resource};
 use corelog_client::call::{Call, CallError, Target};
 use corelog_client::cluster_admin::{self, Decoded, Quorum, Reassignment, TopicPartition};
 use corelog_client::connection::Response;
@@ -9,6 +12,7 @@ use corelog_client::driver::Driver;
 use corelog_client::limits::RETRY_BACKOFF;
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DYNAMIC_BROKER_SOURCE, TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use corelog_wire::decoder::DecodeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -34,7 +38,22 @@ pub(super) struct Admin {
     pub(super) timeout: Duration,
 }
 
+/// The reason that a request has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error(transparent)]
+    Rejected(ApiError),
+    #[error("malformed response: {0}")]
+    Malformed(DecodeError),
+    #[error(transparent)]
+    Call(CallError),
+}
+
 impl Admin {
+    pub(super) fn connect(connect: &Connect) -> Result<Self, Failure> {
+        Ok(Self { driver: connect.connect()?, timeout: connect.timeout() })
+    }
+
     /// Runs an idempotent request. `action` completes the error message "cannot ...".
     pub(super) fn request<T>(
         &mut self,
@@ -42,17 +61,26 @@ impl Admin {
         build: impl Fn() -> Call,
         decode: impl Fn(&Response) -> Decoded<T>,
     ) -> Result<T, Failure> {
+        self.attempt(build, decode).map_err(|error| Failure::new(format!("cannot {action}: {error}")))
+    }
+
+    /// Like [`Self::request`], for callers that tell the errors apart.
+    pub(super) fn attempt<T>(
+        &mut self,
+        build: impl Fn() -> Call,
+        decode: impl Fn(&Response) -> Decoded<T>,
+    ) -> Result<T, RequestError> {
         let deadline = Instant::now() + self.timeout;
         loop {
             let call = Call { timeout: Some(self.timeout), ..build() };
-            let (reason, is_retriable) = match self.driver.call(call).as_ref().map(&decode) {
+            let (is_retriable, error) = match self.driver.call(call).map(|response| decode(&response)) {
                 Ok(Ok(Ok(value))) => return Ok(value),
-                Ok(Ok(Err(rejected))) => (rejected.to_string(), rejected.error.is_retriable()),
-                Ok(Err(error)) => (format!("malformed response: {error}"), false),
-                Err(error) => (error.to_string(), matches!(error, CallError::OutcomeUnknown(..))),
+                Ok(Ok(Err(rejected))) => (rejected.error.is_retriable(), RequestError::Rejected(rejected)),
+                Ok(Err(error)) => (false, RequestError::Malformed(error)),
+                Err(error) => (matches!(error, CallError::OutcomeUnknown(..)), RequestError::Call(error)),
             };
             if !is_retriable || Instant::now() >= deadline {
-                return Err(Failure::new(format!("cannot {action}: {reason}")));
+                return Err(error);
             }
             self.sleep(RETRY_BACKOFF);
         }
@@ -88,6 +116,11 @@ impl Admin {
         Ok(partitions)
     }
 
+    /// Fails if a topic does not exist or may not be described.
+    pub(super) fn check_topics(&mut self, names: &[String]) -> Result<(), Failure> {
+        describe_named(&mut self.driver, names).map(drop)
+    }
+
     pub(super) fn reassignments(&mut self) -> Result<Vec<Reassignment>, Failure> {
         self.request("list reassignments", cluster_admin::list_reassignments, cluster_admin::decode_list_reassignments)
     }
@@ -96,14 +129,16 @@ impl Admin {
         self.request("describe the quorum", cluster_admin::describe_quorum, cluster_admin::decode_describe_quorum)
     }
 
+    pub(super) fn log_dirs(&mut self, id: i32) -> Result<Vec<LogDir>, Failure> {
+        let action = format!("describe the log directories of broker {id}");
+        self.request(&action, || admin::describe_log_dirs(id), admin::decode_describe_log_dirs)
+    }
+
     /// Returns the log sizes on the given brokers.
     pub(super) fn sizes(&mut self, brokers: impl IntoIterator<Item = i32>) -> Result<Sizes, Failure> {
         let mut sizes = Sizes::new();
         for id in brokers {
-            let action = format!("describe the log directories of broker {id}");
-            let directories =
-                self.request(&action, || admin::describe_log_dirs(id), admin::decode_describe_log_dirs)?;
-            for replica in directories.into_iter().flat_map(|it| it.replicas).filter(|it| !it.is_future) {
+            for replica in self.log_dirs(id)?.into_iter().flat_map(|it| it.replicas).filter(|it| !it.is_future) {
                 let bytes = u64::try_from(replica.bytes).unwrap_or(0);
                 sizes.entry((replica.topic, replica.partition)).or_default().insert(id, bytes);
             }
@@ -112,10 +147,15 @@ impl Admin {
     }
 
     /// Starts reassignments, or cancels those whose target is `None`.
-    pub(super) fn reassign(&mut self, targets: &[(TopicPartition, Option<Vec<i32>>)]) -> Result<(), Failure> {
-        targets.chunks(ENTRIES_PER_REQUEST).try_for_each(|chunk| {
-            self.request("reassign", || cluster_admin::reassign(chunk.to_vec()), cluster_admin::decode_reassign)
-        })
+    pub(super) fn reassign(
+        &mut self,
+        targets: &[(TopicPartition, Option<Vec<i32>>)],
+        may_change_factor: bool,
+    ) -> Result<(), Failure> {
+        let build = if may_change_factor { cluster_admin::change_replication_factor } else { cluster_admin::reassign };
+        targets
+            .chunks(ENTRIES_PER_REQUEST)
+            .try_for_each(|chunk| self.request("reassign", || build(chunk.to_vec()), cluster_admin::decode_reassign))
     }
 
     /// Returns the given settings of a running broker that have a value, with their config sources.
@@ -220,6 +260,20 @@ impl Admin {
 /// Returns the ids of the brokers that are not fenced.
 pub(super) fn running(brokers: &[BrokerDescription]) -> Vec<i32> {
     brokers.iter().filter(|broker| !broker.is_fenced).map(|broker| broker.id).collect()
+}
+
+/// Returns a warning if a cluster of several brokers has unreplicated topics. `factors` has an entry per partition.
+pub(super) fn single_replica_warning<'a>(
+    factors: impl Iterator<Item = (&'a str, usize)>,
+    broker_count: usize,
+) -> Option<String> {
+    let topics: BTreeSet<_> = factors.filter(|(_, factor)| *factor == 1).map(|(topic, _)| topic).collect();
+    let example = topics.last().filter(|_| broker_count > 1)?;
+    Some(format!(
+        "{} with a single replica, such as {example}; see `corelog cluster replicate`, and set \
+         default.replication.factor for new topics",
+        count(topics.len() as u64, "topic")
+    ))
 }
 
 /// Formats node ids as `1,2,3`.

@@ -1,16 +1,19 @@
-//! `corelog cluster balance` and `drain`.
+//! `corelog cluster balance`, `drain` and `replicate`.
 //!
 //! The commands keep no state of their own. A plan starts from the targets of the reassignments in progress, so a
 //! rerun after an interrupt resumes waiting and then cleans up.
 
-use super::admin::{Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running};
+use super::admin::{
+    Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running, single_replica_warning,
+};
 use super::planner::{self, Goal, TooFewBrokers};
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
-use crate::output::{Table, count, notice, show};
+use crate::output::{Table, count, is_internal, notice, show};
 use crate::size;
 use clap::Args;
-use corelog_client::admin::BrokerDescription;
+use corelog_client::admin::{BrokerDescription, PartitionDescription};
+use corelog_client::call::Call;
 use corelog_client::cluster_admin::{self, Reassignment, TopicPartition};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
@@ -27,7 +30,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for reading log sizes for the progress bar.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Options of `balance` and `drain`.
+/// Options of `balance`, `drain` and `replicate`.
 #[derive(Debug, Args)]
 pub(super) struct Reassign {
     /// Apply the plan and wait for it, instead of only printing it; safe to interrupt and run again
@@ -37,7 +40,8 @@ pub(super) struct Reassign {
     /// removed when no reassignment remains
     #[arg(long, value_name = "SIZE", value_parser = rate, requires = "execute")]
     throttle: Option<u64>,
-    /// Cancel the reassignments in progress; for `drain`, only those off the node, which is also uncordoned
+    /// Cancel the reassignments in progress; for `drain`, only those off the node, which is also uncordoned, and for
+    /// `replicate`, only those of the topics
     #[arg(long, conflicts_with = "execute")]
     cancel: bool,
 }
@@ -47,6 +51,32 @@ fn rate(text: &str) -> Result<u64, String> {
         rate if (1024..=i64::MAX as u64).contains(&rate) => Ok(rate),
         _ => Err("expected at least 1KiB per second".to_owned()),
     }
+}
+
+/// The purpose of a plan.
+#[derive(Clone, Copy)]
+pub(super) enum Task<'a> {
+    Balance,
+    Drain(i32),
+    /// Changes the replication factor of the topics, or of all that are not internal.
+    Replicate {
+        factor: usize,
+        topics: Option<&'a [String]>,
+    },
+}
+
+impl Task<'_> {
+    /// Returns the replication factor that the task gives to a topic, if any.
+    fn factor(self, topic: &str) -> Option<usize> {
+        let Self::Replicate { factor, topics } = self else { return None };
+        topics.map_or(!is_internal(topic), |topics| topics.iter().any(|it| it == topic)).then_some(factor)
+    }
+}
+
+/// Plans and executes a task without a throttle, and prints only its progress.
+pub(super) fn apply(admin: &mut Admin, task: Task<'_>) -> Result<(), Failure> {
+    let plan = Plan::compute(admin, task)?;
+    Reassign { execute: true, throttle: None, cancel: false }.execute(admin, task, &plan)
 }
 
 /// A change of one partition's replicas.
@@ -71,48 +101,63 @@ struct Plan {
     brokers: Vec<BrokerDescription>,
     moves: Vec<Move>,
     /// The replicas of all partitions before and after the moves.
-    assignments: Vec<(Vec<i32>, Vec<i32>)>,
+    assignments: Vec<Assignment>,
+    warning: Option<String>,
+}
+
+struct Assignment {
+    before: Vec<i32>,
+    after: Vec<i32>,
+    /// Size of the partition.
+    bytes: u64,
 }
 
 impl Reassign {
-    pub(super) fn run(&self, admin: &mut Admin, goal: Goal, json: bool) -> Result<(), Failure> {
+    pub(super) fn run(&self, admin: &mut Admin, task: Task<'_>, json: bool) -> Result<(), Failure> {
         if self.cancel {
-            return cancel(admin, goal, json);
+            return cancel(admin, task, json);
         }
-        let plan = Plan::compute(admin, goal)?;
+        let plan = Plan::compute(admin, task)?;
         if !json {
             plan.print()?;
         }
         if self.execute {
-            self.execute(admin, goal, &plan)?;
+            self.execute(admin, task, &plan)?;
         }
         if json {
             return show(|out| out.json(&plan.to_json(self.execute)));
         }
         let summary =
             format!("{} and copy {}", count(plan.moves.len() as u64, "partition"), size::show(plan.bytes_to_copy()));
-        match (self.execute, goal, plan.moves.is_empty()) {
-            (false, Goal::Balance, false) => notice(format!("dry run; use --execute to reassign {summary}")),
-            (false, Goal::Balance, true) => notice("no replicas need to move; --execute elects the preferred leaders"),
-            (false, Goal::Drain(id), _) => {
+        match (self.execute, task, plan.moves.is_empty()) {
+            (false, Task::Balance | Task::Replicate { .. }, false) => {
+                notice(format!("dry run; use --execute to reassign {summary}"))
+            }
+            (false, Task::Balance, true) => notice("no replicas need to move; --execute elects the preferred leaders"),
+            (false, Task::Drain(id), _) => {
                 notice(format!("dry run; use --execute to cordon node {id}, reassign {summary}"));
             }
-            (true, Goal::Balance, _) => notice("the cluster is balanced"),
-            (true, Goal::Drain(id), _) => {
+            (false, Task::Replicate { .. }, true) => notice("no replication factor needs to change"),
+            (true, Task::Replicate { factor, .. }, _) => notice(format!("the replication factor is now {factor}")),
+            (true, Task::Balance, _) => notice("the cluster is balanced"),
+            (true, Task::Drain(id), _) => {
                 notice(format!(
                     "node {id} is drained; to take it out of the cluster, run `corelog cluster remove {id}`"
                 ));
             }
         }
+        if let (Task::Balance, Some(warning)) = (task, plan.warning) {
+            notice(warning);
+        }
         Ok(())
     }
 
-    fn execute(&self, admin: &mut Admin, goal: Goal, plan: &Plan) -> Result<(), Failure> {
+    fn execute(&self, admin: &mut Admin, task: Task<'_>, plan: &Plan) -> Result<(), Failure> {
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
         let brokers = running(&plan.brokers);
-        if let Goal::Drain(id) = goal
+        if let Task::Drain(id) = task
             && brokers.contains(&id)
         {
             admin.set_cordoned(id, true)?;
@@ -122,60 +167,75 @@ impl Reassign {
             admin.set_throttle(&brokers, &copying.collect::<Vec<_>>(), rate)?;
         }
         let new = plan.moves.iter().filter(|one| !one.is_started);
-        admin
-            .reassign(&new.map(|one| (one.change.partition.clone(), Some(one.change.target()))).collect::<Vec<_>>())?;
+        let targets: Vec<_> = new.map(|one| (one.change.partition.clone(), Some(one.change.target()))).collect();
+        admin.reassign(&targets, matches!(task, Task::Replicate { .. }))?;
         let partitions = plan.wait(admin, &stop)?;
         if admin.reassignments()?.is_empty() {
             admin.remove_throttles()?;
         }
-        elect_preferred_leaders(admin, &partitions)?;
+        let is_affected =
+            |(topic, _): &TopicPartition| !matches!(task, Task::Replicate { .. }) || task.factor(topic).is_some();
+        elect_preferred_leaders(admin, &partitions, is_affected)?;
         // A topic created between planning and cordoning may have been placed on the node.
-        match goal {
-            Goal::Drain(id) if partitions.values().any(|state| state.replicas.contains(&id)) => {
+        match task {
+            Task::Drain(id) if partitions.values().any(|state| state.replicas.contains(&id)) => {
                 Err(Failure::new(format!("node {id} received new replicas meanwhile; run the command again")))
             }
-            Goal::Drain(_) | Goal::Balance => Ok(()),
+            Task::Drain(_) | Task::Balance | Task::Replicate { .. } => Ok(()),
         }
     }
 }
 
 impl Plan {
-    fn compute(admin: &mut Admin, goal: Goal) -> Result<Self, Failure> {
+    fn compute(admin: &mut Admin, task: Task<'_>) -> Result<Self, Failure> {
         let (_, brokers) = admin.brokers()?;
         let ongoing = admin.reassignments()?;
         let ongoing: BTreeMap<_, _> = ongoing.iter().map(|change| (&change.partition, change)).collect();
         let partitions = admin.partitions()?;
-        if let Goal::Drain(id) = goal
+        if let Task::Drain(id) = task
             && !brokers.iter().any(|broker| broker.id == id)
             && !partitions.values().any(|state| state.replicas.contains(&id))
         {
             return Err(no_such_node(id));
         }
-        let usable = usable_brokers(admin, &brokers, &partitions, goal)?;
+        if let Task::Replicate { topics: Some(topics), .. } = task {
+            admin.check_topics(topics)?;
+        }
+        let usable = usable_brokers(admin, &brokers, &partitions, task)?;
         let sizes = admin.sizes(running(&brokers))?;
         let mut topics = BTreeMap::new();
         let mut inputs = Vec::new();
         for (partition, state) in &partitions {
             let next = topics.len();
+            let replicas = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.target());
             inputs.push(planner::Partition {
                 topic: *topics.entry(&partition.0).or_insert(next),
-                replicas: ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.target()),
+                factor: task.factor(&partition.0).unwrap_or(replicas.len()),
+                replicas,
                 bytes: sizes.get(partition).and_then(|sizes| sizes.values().copied().max()).unwrap_or(0),
             });
         }
+        let goal = match task {
+            Task::Balance => Goal::Balance,
+            Task::Drain(id) => Goal::Drain(id),
+            Task::Replicate { .. } => Goal::Resize,
+        };
         let targets = planner::plan(&usable, &inputs, goal).map_err(|TooFewBrokers(index)| {
             let (topic, _) = partitions.keys().nth(index).expect("the planner's input has one entry per partition");
             let remaining = count(usable.iter().filter(|broker| !broker.is_fenced).count() as u64, "broker");
+            let verb = if task.factor(topic).is_some() { "would have" } else { "has" };
             Failure::new(format!(
-                "too few brokers: topic {topic} has replication factor {}, but only {remaining} would be running and \
+                "too few brokers: topic {topic} {verb} replication factor {}, but only {remaining} would be running and \
                  not cordoned; add a node first",
-                inputs[index].replicas.len()
+                inputs[index].factor
             ))
         })?;
-        let mut plan = Self { brokers, moves: Vec::new(), assignments: Vec::new() };
+        let factors = partitions.keys().zip(&inputs).map(|((topic, _), input)| (topic.as_str(), input.factor));
+        let warning = single_replica_warning(factors, usable.len());
+        let mut plan = Self { brokers, moves: Vec::new(), assignments: Vec::new(), warning };
         for (((partition, state), input), target) in partitions.iter().zip(inputs).zip(targets) {
             let original = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.original());
-            plan.assignments.push((original.clone(), target.clone()));
+            plan.assignments.push(Assignment { before: original.clone(), after: target.clone(), bytes: input.bytes });
             let is_started = target == input.replicas;
             if is_started && !ongoing.contains_key(partition) {
                 continue;
@@ -203,14 +263,19 @@ impl Plan {
         self.moves.iter().map(Move::bytes_to_copy).fold(0, u64::saturating_add)
     }
 
-    /// Returns a broker's replica and preferred leader counts, each before and after the moves.
-    fn load(&self, id: i32) -> [[usize; 2]; 2] {
-        let tests: [fn(&[i32], i32) -> bool; 2] =
-            [|replicas, id| replicas.contains(&id), |replicas, id| replicas.first() == Some(&id)];
-        tests.map(|is_held| {
-            let before = self.assignments.iter().filter(|(before, _)| is_held(before, id)).count();
-            [before, self.assignments.iter().filter(|(_, after)| is_held(after, id)).count()]
-        })
+    /// Returns a broker's replica count, preferred leader count and bytes, each before and after the moves.
+    fn load(&self, id: i32) -> [[u64; 2]; 3] {
+        let mut load = [[0; 2]; 3];
+        for assignment in &self.assignments {
+            for (time, replicas) in [&assignment.before, &assignment.after].into_iter().enumerate() {
+                if replicas.contains(&id) {
+                    load[0][time] += 1;
+                    load[1][time] += u64::from(replicas[0] == id);
+                    load[2][time] += assignment.bytes;
+                }
+            }
+        }
+        load
     }
 
     fn print(&self) -> Result<(), Failure> {
@@ -224,18 +289,20 @@ impl Plan {
             let to = id_list(&one.change.target());
             moves.row([topic.clone(), index.to_string(), from, to, one.bytes_to_copy().to_string()]);
         }
-        let mut loads = Table::new(&["NODE", "RACK", "REPLICAS", "PREFERRED LEADERS"]);
+        let mut loads = Table::new(&["NODE", "RACK", "REPLICAS", "PREFERRED LEADERS", "SIZE"]);
         for broker in &self.brokers {
-            let [replicas, leaders] = self.load(broker.id).map(|[before, after]| format!("{before} -> {after}"));
+            let [replicas, leaders, bytes] = self.load(broker.id);
+            let [replicas, leaders] = [replicas, leaders].map(|[before, after]| format!("{before} -> {after}"));
             loads.row([
                 broker.id.to_string(),
                 broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
                 replicas,
                 leaders,
+                bytes.map(size::show).join(" -> "),
             ]);
         }
         show(|out| {
-            out.table(&moves)?;
+            out.partition_table(moves)?;
             if out.is_terminal() {
                 out.line("")?;
                 out.table(&loads)?;
@@ -256,9 +323,9 @@ impl Plan {
             })
         });
         let nodes = self.brokers.iter().map(|broker| {
-            let [replicas, leaders] =
+            let [replicas, leaders, bytes] =
                 self.load(broker.id).map(|[before, after]| json!({ "before": before, "after": after }));
-            json!({ "id": broker.id, "replicas": replicas, "preferredLeaders": leaders })
+            json!({ "id": broker.id, "replicas": replicas, "preferredLeaders": leaders, "bytes": bytes })
         });
         let moves: Vec<_> = moves.collect();
         let nodes: Vec<_> = nodes.collect();
@@ -326,13 +393,13 @@ fn usable_brokers(
     admin: &mut Admin,
     brokers: &[BrokerDescription],
     partitions: &Partitions,
-    goal: Goal,
+    task: Task<'_>,
 ) -> Result<Vec<planner::Broker>, Failure> {
     let mut usable = Vec::new();
     for BrokerDescription { id, rack, is_fenced, .. } in brokers.iter().cloned() {
-        match goal {
-            Goal::Drain(drained) if drained == id => {}
-            Goal::Balance if is_fenced && partitions.values().any(|state| state.replicas.contains(&id)) => {
+        match task {
+            Task::Drain(drained) if drained == id => {}
+            Task::Balance if is_fenced && partitions.values().any(|state| state.replicas.contains(&id)) => {
                 let hint = format!("start it, or move its replicas with `corelog cluster drain {id}`");
                 return Err(Failure::new(format!("node {id} is fenced; {hint}")));
             }
@@ -344,30 +411,51 @@ fn usable_brokers(
 }
 
 /// Elects the preferred leaders that are in sync, and waits briefly until the metadata shows them.
-fn elect_preferred_leaders(admin: &mut Admin, partitions: &Partitions) -> Result<(), Failure> {
+pub(super) fn elect_preferred_leaders(
+    admin: &mut Admin,
+    partitions: &Partitions,
+    is_selected: impl Fn(&TopicPartition) -> bool,
+) -> Result<Partitions, Failure> {
+    let is_electable = |partition: &TopicPartition, state: &PartitionDescription| {
+        let preferred = state.replicas.first();
+        is_selected(partition) && preferred.is_some_and(|id| state.leader != Some(*id) && state.isr.contains(id))
+    };
+    elect(admin, partitions, cluster_admin::elect_preferred_leaders, is_electable)
+}
+
+/// Holds an election in the partitions that `is_electable` selects. Returns the metadata once it selects none, or after
+/// a timeout.
+pub(super) fn elect(
+    admin: &mut Admin,
+    partitions: &Partitions,
+    build: fn(Vec<TopicPartition>) -> Call,
+    is_electable: impl Fn(&TopicPartition, &PartitionDescription) -> bool,
+) -> Result<Partitions, Failure> {
     let electable = |partitions: &Partitions| -> Vec<TopicPartition> {
-        let found = partitions.iter().filter(|(_, state)| {
-            state.replicas.first().is_some_and(|first| state.leader != Some(*first) && state.isr.contains(first))
-        });
+        let found = partitions.iter().filter(|(partition, state)| is_electable(partition, state));
         found.map(|(partition, _)| partition.clone()).collect()
     };
     for chunk in electable(partitions).chunks(ENTRIES_PER_REQUEST) {
-        let build = || cluster_admin::elect_preferred_leaders(chunk.to_vec());
-        admin.request("elect the preferred leaders", build, cluster_admin::decode_elect_leaders)?;
+        admin.request("elect leaders", || build(chunk.to_vec()), cluster_admin::decode_elect_leaders)?;
     }
+
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-    while !electable(&admin.partitions()?).is_empty() && Instant::now() < deadline {
+    loop {
+        let partitions = admin.partitions()?;
+        if electable(&partitions).is_empty() || Instant::now() >= deadline {
+            return Ok(partitions);
+        }
         admin.sleep(POLL_INTERVAL);
     }
-    Ok(())
 }
 
-fn cancel(admin: &mut Admin, goal: Goal, json: bool) -> Result<(), Failure> {
-    let (cancelled, others): (Vec<_>, Vec<_>) = admin.reassignments()?.into_iter().partition(|change| match goal {
-        Goal::Balance => true,
-        Goal::Drain(id) => change.removing.contains(&id),
+fn cancel(admin: &mut Admin, task: Task<'_>, json: bool) -> Result<(), Failure> {
+    let (cancelled, others): (Vec<_>, Vec<_>) = admin.reassignments()?.into_iter().partition(|change| match task {
+        Task::Balance => true,
+        Task::Drain(id) => change.removing.contains(&id),
+        Task::Replicate { .. } => task.factor(&change.partition.0).is_some(),
     });
-    if let Goal::Drain(id) = goal {
+    if let Task::Drain(id) = task {
         let (_, brokers) = admin.brokers()?;
         match brokers.iter().find(|broker| broker.id == id) {
             Some(broker) if !broker.is_fenced => admin.set_cordoned(id, false)?,
@@ -375,7 +463,7 @@ fn cancel(admin: &mut Admin, goal: Goal, json: bool) -> Result<(), Failure> {
             Some(_) | None => {}
         }
     }
-    admin.reassign(&cancelled.iter().map(|change| (change.partition.clone(), None)).collect::<Vec<_>>())?;
+    admin.reassign(&cancelled.iter().map(|change| (change.partition.clone(), None)).collect::<Vec<_>>(), false)?;
     if others.is_empty() {
         admin.remove_throttles()?;
     }

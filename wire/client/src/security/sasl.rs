@@ -110,6 +110,11 @@ impl Sasl {
         Self(Arc::new(Shared { credential, entropy, nonces: AtomicU64::new(0), salted: Mutex::default() }))
     }
 
+    /// Returns the credential.
+    pub fn credential(&self) -> &Credential {
+        &self.0.credential
+    }
+
     /// Reads `sasl.mechanism` and `sasl.jaas.config`, or librdkafka's `sasl.username` and `sasl.password`.
     pub(super) fn from_properties(properties: &Properties) -> Result<Self, SecurityError> {
         let name = properties.get(MECHANISM).or(properties.get("sasl.mechanisms")).map_or("GSSAPI", |it| it.trim());

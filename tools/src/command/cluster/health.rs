@@ -1,0 +1,151 @@
+//! `corelog cluster health`. A cluster that cannot be examined completely does not count as healthy.
+
+use super::admin::{Admin, single_replica_warning};
+use super::survey::Survey;
+use crate::connect::{Connect, seconds};
+use crate::denial::{explain, is_denial};
+use crate::exit::Failure;
+use crate::output::{count, is_internal, notice, show};
+use clap::Args;
+use corelog_client::admin;
+use corelog_client::connection::Response;
+use corelog_client::health::PartitionState;
+use corelog_wire::error_code::ErrorCode;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Partitions that a problem names.
+const NAMED_MAX: usize = 3;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A cluster is healthy if it has an active controller, all nodes and log directories work, and all\n\
+    replicas are in sync. Replicas that a reassignment is adding do not count.\n\n\
+    Examples:\n  corelog cluster health\n  corelog cluster health --wait 10m && systemctl restart corelog"
+)]
+pub(super) struct Health {
+    /// Wait until the cluster is healthy, for at most this long [default: without a limit]
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    wait: Option<Option<Duration>>,
+}
+
+#[derive(Default)]
+struct Report {
+    problems: Vec<String>,
+    /// A risk that does not make the cluster unhealthy.
+    warning: Option<String>,
+    summary: String,
+}
+
+impl Health {
+    pub(super) fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
+        let started = Instant::now();
+        let mut announced = Vec::new();
+        let report = loop {
+            // Each attempt connects anew, because the broker of the last one may be gone or cut off.
+            let report = Report::read(connect)
+                .unwrap_or_else(|failure| Report { problems: vec![failure.message], ..Report::default() });
+            let may_wait = self.wait.is_some_and(|limit| limit.is_none_or(|limit| started.elapsed() < limit));
+            // Waiting does not grant a permission.
+            let is_denied = report.problems.iter().any(|problem| is_denial(problem));
+            if report.problems.is_empty() || !may_wait || is_denied {
+                break report;
+            }
+
+            if report.problems != announced {
+                notice(format_args!("waiting: {}", report.problems.join("; ")));
+                announced = report.problems;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        };
+
+        let problems: Vec<_> = report.problems.iter().map(|problem| explain(problem)).collect();
+        show(|out| {
+            if json {
+                let warnings = report.warning.as_slice();
+                return out
+                    .json(&json!({ "healthy": problems.is_empty(), "problems": problems, "warnings": warnings }));
+            }
+            if problems.is_empty() {
+                out.line(format_args!("healthy: {}", report.summary))?;
+            }
+            problems.iter().try_for_each(|problem| out.line(problem))
+        })?;
+        if !json && let Some(warning) = report.warning {
+            notice(warning);
+        }
+        if problems.is_empty() { Ok(()) } else { Err(Failure::new("the cluster is not known to be healthy")) }
+    }
+}
+
+impl Report {
+    fn read(connect: &Connect) -> Result<Self, Failure> {
+        let mut admin = Admin::connect(connect)?;
+        let mut survey = Survey::read(&mut admin)?;
+
+        let mut problems = Vec::new();
+        problems.extend(survey.quorum_loss.iter().map(|reason| format!("the metadata quorum is lost: {reason}")));
+        problems.extend(survey.nodes.iter().filter_map(|(id, node)| Some(format!("node {id} is {}", node.fault()?))));
+        for (state, label) in [
+            (PartitionState::Offline, "offline"),
+            (PartitionState::UnderMinIsr, "under min ISR, refusing writes with acks=all"),
+            (PartitionState::UnderReplicated, "under-replicated"),
+        ] {
+            let names: Vec<_> = survey.in_state(state).map(|((topic, index), _)| (topic.as_str(), *index)).collect();
+            if !names.is_empty() {
+                problems.push(format!("{} {label}: {}", count(names.len() as u64, "partition"), some_of(names)));
+            }
+        }
+        // A denial would only be repeated.
+        if survey.gaps.is_empty() {
+            check_log_dirs(&mut admin, &mut survey, &mut problems);
+        }
+        problems.append(&mut survey.gaps);
+
+        let summary = format!(
+            "{}, {}",
+            count(survey.nodes.len() as u64, "node"),
+            count(survey.partitions.len() as u64, "partition")
+        );
+        let factors = survey.partitions.iter().map(|((topic, _), state)| (topic.as_str(), state.replicas.len()));
+        Ok(Self { problems, warning: single_replica_warning(factors, survey.working_brokers().len()), summary })
+    }
+}
+
+/// Names the first partitions, preferring those that are not internal.
+fn some_of(mut partitions: Vec<(&str, i32)>) -> String {
+    partitions.sort_by_key(|(topic, _)| is_internal(topic));
+    let names: Vec<_> = partitions.iter().take(NAMED_MAX).map(|(topic, index)| format!("{topic}-{index}")).collect();
+    names.join(", ") + if partitions.len() > NAMED_MAX { ", ..." } else { "" }
+}
+
+/// Finds failed log directories, and topics that the metadata omits for lack of an ACL.
+fn check_log_dirs(admin: &mut Admin, survey: &mut Survey, problems: &mut Vec<String>) {
+    let mut unlisted = BTreeSet::new();
+    for id in survey.working_brokers() {
+        for directory in survey.optional(admin, |admin| admin.log_dirs(id)).unwrap_or_default() {
+            if !directory.error.is_none() {
+                problems.push(format!("log directory {} of node {id} is offline: {}", directory.path, directory.error));
+            }
+            let partitions = directory.replicas.into_iter().map(|replica| (replica.topic, replica.partition));
+            unlisted.extend(partitions.filter(|it| !survey.partitions.contains_key(it)).map(|(topic, _)| topic));
+        }
+    }
+    if unlisted.is_empty() {
+        return;
+    }
+
+    // They may also have been created or deleted meanwhile.
+    let build = || admin::describe_topics(Some(unlisted.iter().cloned().collect()));
+    let decode = |response: &Response| admin::decode_describe_topics(response).map(Ok);
+    let topics =
+        survey.optional(admin, |admin| admin.request("describe the topics", build, decode)).unwrap_or_default();
+    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    let hidden = topics.iter().filter(|topic| topic.error == denied).count();
+    if hidden > 0 {
+        problems.push(format!("cannot describe {}: {denied}", count(hidden as u64, "topic")));
+    }
+}

@@ -1,0 +1,126 @@
+//! Errors of users who lack ACLs.
+
+use super::*;
+
+const OPERATIONS: [&str; 8] =
+    ["Read", "Write", "Create", "Delete", "Alter", "Describe", "DescribeConfigs", "AlterConfigs"];
+
+/// A broker with the super user `admin`, and the user `alice` without ACLs. The password of each is `s3cret-NAME`.
+pub(crate) struct Secured {
+    pub(crate) cluster: Cluster,
+    dir: tempfile::TempDir,
+}
+
+impl Secured {
+    pub(crate) fn start() -> Self {
+        let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+        let users = format!(
+            "listener.name.plaintext.plain.sasl.jaas.config={module} user_admin=\"s3cret-admin\" user_alice=\"s3cret-alice\";"
+        );
+        let settings = [
+            &users,
+            "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT",
+            "sasl.enabled.mechanisms=PLAIN",
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users=User:admin",
+            "group.initial.rebalance.delay.ms=0",
+            "offsets.topic.num.partitions=2",
+        ];
+        let arguments: Vec<_> = settings.into_iter().flat_map(|setting| ["--set", setting]).collect();
+        let secured = Self { cluster: Cluster::spawn(&arguments), dir: tempfile::tempdir().unwrap() };
+        for user in ["admin", "alice"] {
+            let jaas = format!("sasl.jaas.config={module} username=\"{user}\" password=\"s3cret-{user}\";");
+            let properties = format!("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n{jaas}\n");
+            std::fs::write(secured.config(user), properties).unwrap();
+        }
+        secured
+    }
+
+    /// Returns the path of a user's `--command-config`.
+    pub(crate) fn config(&self, user: &str) -> String {
+        self.dir.path().join(user).to_str().unwrap().to_owned()
+    }
+
+    pub(crate) fn run(&self, user: &str, line: &str) -> CommandOutput {
+        self.cluster.run_with(&[&words(line)[..], &["--command-config", &self.config(user)]].concat(), b"a record\n")
+    }
+
+    pub(crate) fn administer(&self, line: &str) -> String {
+        let result = self.run("admin", line);
+        assert_eq!(result.status, 0, "{line}: {}", result.err);
+        result.out
+    }
+}
+
+#[test]
+fn a_denial_is_neither_an_outage_nor_health() {
+    let secured = Secured::start();
+    secured.administer("topic create orders");
+    let denial = "access was denied: User:alice needs Describe";
+
+    let status = secured.run("alice", "cluster status");
+    assert_eq!((status.status, rows(&status.out)[0][3]), (0, "up"), "{}", status.err);
+    assert!(status.err.contains(denial) && status.err.lines().count() == 1, "{}", status.err);
+
+    // Neither waits.
+    for resource in ["the cluster", "the topic"] {
+        let health = secured.run("alice", "cluster health --wait");
+        assert!(health.status == 1 && health.out.contains(&format!("{denial} on {resource}")), "{}", health.out);
+        secured.administer("acl add --principal alice --cluster --operation describe");
+    }
+    secured.administer("acl add --principal alice --topic * --operation describe");
+    assert_eq!(secured.run("alice", "cluster health").out, "healthy: 1 node, 1 partition\n");
+}
+
+/// Grants what each error asks for, until the command succeeds.
+#[test]
+fn errors_name_the_principal_and_the_operations_that_suffice() {
+    let secured = Secured::start();
+    secured.administer("topic create orders");
+    secured.administer("produce orders");
+    for line in [
+        "acl list",
+        "acl add --principal bob --cluster --operation describe",
+        "cluster balance --execute",
+        "cluster log-dirs",
+        "cluster replicate 1 --topic orders --execute",
+        "cluster uncordon 1",
+        "config get topic:orders broker:1",
+        "config set topic:orders retention.ms=-1",
+        "config set broker log.retention.ms=-1",
+        "produce orders",
+        "consume orders --exit",
+        "consume orders --group billing --exit",
+        "group describe billing",
+        "group reset-offsets billing --topic orders --to earliest --execute",
+        "group delete-offsets billing --topic orders",
+        "group delete billing",
+        "txn describe --topic orders",
+        "user list",
+        "user create bob",
+        "topic create other",
+        "topic describe other",
+        "topic alter other --partitions 2 --config retention.ms=-1",
+        "topic delete other",
+    ] {
+        let mut granted = Vec::new();
+        loop {
+            let result = secured.run("alice", line);
+            if result.status == 0 {
+                break;
+            }
+            let advice = result.err.lines().find_map(|it| it.split_once("access was denied: User:alice needs "));
+            let advice = advice.unwrap_or_else(|| panic!("{line}: {}", result.err)).1.to_owned();
+            assert!(!granted.contains(&advice), "{line}: {}", result.err);
+
+            let (operations, resource) = advice.rsplit_once(" on the ").unwrap();
+            let name = if resource == "cluster" { "" } else { " *" };
+            for operation in operations.split([' ', ',']).filter(|word| OPERATIONS.contains(word)) {
+                secured.administer(&format!("acl add --principal alice --{resource}{name} --operation {operation}"));
+            }
+            granted.push(advice);
+        }
+        assert!(!granted.is_empty(), "{line} needs no ACL");
+        secured.administer("acl remove --principal alice --yes");
+    }
+}

@@ -1,0 +1,60 @@
+//! The replication state of partitions, for the command line and the console.
+
+use std::collections::BTreeMap;
+
+use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
+use corelog_wire::decoder::DecodeError;
+
+use crate::admin::{self, PartitionDescription, Resource};
+use crate::call::Call;
+use crate::connection::Response;
+
+const MIN_ISR_KEY: &str = "min.insync.replicas";
+
+/// The state of a partition, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartitionState {
+    /// All replicas are in sync.
+    InSync,
+    /// A replica is out of sync, and writes succeed.
+    UnderReplicated,
+    /// So many replicas are out of sync that writes with `acks=all` fail.
+    UnderMinIsr,
+    /// There is no leader.
+    Offline,
+}
+
+impl PartitionDescription {
+    /// Returns the state. As in Kafka, the minimum ISR is capped at the replication factor, and replicas that a
+    /// reassignment is adding do not count as missing.
+    pub fn state(&self) -> PartitionState {
+        let replication_factor = self.replicas.len().saturating_sub(self.adding);
+        if self.leader.is_none() {
+            PartitionState::Offline
+        } else if self.isr.len() >= replication_factor {
+            PartitionState::InSync
+        } else if self.min_isr.is_some_and(|min_isr| self.isr.len() < min_isr) {
+            PartitionState::UnderMinIsr
+        } else {
+            PartitionState::UnderReplicated
+        }
+    }
+}
+
+/// Builds a DescribeConfigs request for the `min.insync.replicas` of topics.
+pub fn describe_min_isr(topics: impl IntoIterator<Item = String>) -> Call {
+    let resources = topics.into_iter().map(|name| Resource { kind: TOPIC_RESOURCE, name });
+    admin::describe_configs(resources.collect(), Some(vec![MIN_ISR_KEY.to_owned()]), false)
+}
+
+/// Decodes the response to [`describe_min_isr`]. Omits topics that are deleted or whose configs the client may not describe.
+pub fn decode_min_isr(response: &Response) -> Result<BTreeMap<String, usize>, DecodeError> {
+    let mut found = BTreeMap::new();
+    for (resource, settings) in admin::decode_describe_configs(response)? {
+        let setting = settings.into_iter().flatten().find(|setting| setting.name == MIN_ISR_KEY);
+        if let Some(min_isr) = setting.and_then(|setting| setting.value?.parse().ok()) {
+            found.insert(resource.name, min_isr);
+        }
+    }
+    Ok(found)
+}
