@@ -14,6 +14,7 @@ mod offset_spec;
 mod output;
 mod size;
 mod stall;
+mod units;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ enum Command {
     Dump(command::dump::Dump),
     /// Create, list, describe, alter and delete topics
     Topic(command::topic::Topic),
-    /// Show and change topic and broker settings
+    /// Show and change the settings of topics, groups and brokers, and log levels
     Config(command::config::Config),
     /// Inspect consumer groups, reset their offsets or delete them
     Group(command::group::Group),

@@ -1,4 +1,4 @@
-//! `corelog config`: describes and alters topic and broker settings.
+//! `corelog config`: describes and alters the settings of topics, groups and brokers, and log levels.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use corelog_base::config::nearest;
 use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, Resource};
 use corelog_client::call::Target as Broker;
 use corelog_client::driver::Driver;
-use corelog_wire::api::describe_configs::{self as kinds, BROKER_RESOURCE, TOPIC_RESOURCE};
+use corelog_wire::api::describe_configs as kinds;
 use corelog_wire::api::incremental_alter_configs::{
     APPEND_OPERATION, DELETE_OPERATION, SET_OPERATION, SUBTRACT_OPERATION,
 };
@@ -19,14 +19,25 @@ use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Table, show};
+use crate::units;
+
+const TARGETS: &str = "a target is topic:NAME, group:NAME, broker[:ID], loggers[:ID] or client-metrics:NAME";
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "A target is topic:NAME, broker:ID, or broker for the cluster-wide defaults.\n\n\
+    "Targets:\n  \
+       topic:NAME            a topic\n  \
+       group:NAME            a consumer, share or streams group\n  \
+       broker:ID, broker     one broker, or the cluster-wide defaults\n  \
+       loggers:ID, loggers   the log levels of one broker or of all running ones, until their next start\n  \
+       client-metrics:NAME   a subscription to the metrics of clients\n\n\
+     Durations and sizes may have units, such as 7d and 1GiB.\n\n\
      Examples:\n  \
        corelog config get topic:orders\n  \
        corelog config get broker:1 log.retention.ms message.max.bytes\n  \
-       corelog config set topic:orders topic:payments retention.ms=86400000\n  \
+       corelog config set topic:orders topic:payments retention.ms=7d\n  \
+       corelog config set group:workers share.auto.offset.reset=earliest\n  \
+       corelog config set loggers:1 corelog.shard=debug\n  \
        corelog config set topic:orders --unset retention.ms\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Config {
@@ -53,7 +64,7 @@ enum ConfigCommand {
     corelog config get broker:1 log.retention.ms"
 )]
 struct Get {
-    /// Targets (topic:NAME, broker:ID or broker) and keys to show [default: explicitly set keys]
+    /// Targets (see `corelog help config`) and keys to show [default: explicitly set keys]
     #[arg(required = true, value_name = "TARGET|KEY")]
     word: Vec<Argument>,
     /// Include settings that have their default value
@@ -65,12 +76,10 @@ struct Get {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  corelog config set topic:orders retention.ms=86400000 cleanup.policy+=compact\n  \
-    corelog config set broker message.max.bytes=2097152\n  corelog config set topic:orders --unset retention.ms"
-)]
+#[command(after_help = "Examples:\n  corelog config set topic:orders retention.ms=7d cleanup.policy+=compact\n  \
+    corelog config set broker message.max.bytes=2MiB\n  corelog config set topic:orders --unset retention.ms")]
 struct Set {
-    /// Targets (topic:NAME, broker:ID or broker) and changes: KEY=VALUE, or KEY+=ITEM and KEY-=ITEM for lists
+    /// Targets (see `corelog help config`) and changes: KEY=VALUE, or KEY+=ITEM and KEY-=ITEM for lists
     #[arg(required = true, value_name = "TARGET|KEY=VALUE")]
     word: Vec<Argument>,
     /// Reset a setting to its default; may be repeated
@@ -87,22 +96,47 @@ enum Target {
     Topic(String),
     Broker(i32),
     AllBrokers,
+    Group(String),
+    Loggers(i32),
+    /// Stands for [`Self::Loggers`] of each broker.
+    AllLoggers,
+    ClientMetrics(String),
 }
 
 impl Target {
     fn resource(&self) -> Resource {
-        match self {
-            Self::Topic(name) => Resource { kind: TOPIC_RESOURCE, name: name.clone() },
-            Self::Broker(id) => Resource { kind: BROKER_RESOURCE, name: id.to_string() },
-            Self::AllBrokers => Resource { kind: BROKER_RESOURCE, name: String::new() },
-        }
+        let (kind, name) = match self {
+            Self::Topic(name) => (kinds::TOPIC_RESOURCE, name.clone()),
+            Self::Broker(id) => (kinds::BROKER_RESOURCE, id.to_string()),
+            Self::AllBrokers => (kinds::BROKER_RESOURCE, String::new()),
+            Self::Group(name) => (kinds::GROUP_RESOURCE, name.clone()),
+            Self::Loggers(id) => (kinds::BROKER_LOGGER_RESOURCE, id.to_string()),
+            Self::AllLoggers => (kinds::BROKER_LOGGER_RESOURCE, String::new()),
+            Self::ClientMetrics(name) => (kinds::CLIENT_METRICS_RESOURCE, name.clone()),
+        };
+        Resource { kind, name }
     }
 
     /// Returns the broker to send the request to. Per-broker settings are only available from that broker.
     fn destination(&self) -> Broker {
         match self {
-            Self::Broker(id) => Broker::Broker(*id),
-            Self::Topic(_) | Self::AllBrokers => Broker::Any,
+            Self::Broker(id) | Self::Loggers(id) => Broker::Broker(*id),
+            Self::Topic(_) | Self::AllBrokers | Self::Group(_) | Self::AllLoggers | Self::ClientMetrics(_) => {
+                Broker::Any
+            }
+        }
+    }
+
+    /// Returns the config sources of the values that are not defaults. Loggers do not tell, so all of them count.
+    fn own_sources(&self) -> &'static [i8] {
+        match self {
+            Self::Topic(_) => &[kinds::TOPIC_SOURCE],
+            Self::Broker(_) | Self::AllBrokers => {
+                &[kinds::DYNAMIC_BROKER_SOURCE, kinds::DYNAMIC_DEFAULT_BROKER_SOURCE, kinds::STATIC_BROKER_SOURCE]
+            }
+            Self::Group(_) => &[kinds::GROUP_SOURCE],
+            Self::Loggers(_) | Self::AllLoggers => &[kinds::DYNAMIC_BROKER_LOGGER_SOURCE],
+            Self::ClientMetrics(_) => &[kinds::CLIENT_METRICS_SOURCE],
         }
     }
 }
@@ -113,6 +147,10 @@ impl fmt::Display for Target {
             Self::Topic(name) => write!(f, "topic:{name}"),
             Self::Broker(id) => write!(f, "broker:{id}"),
             Self::AllBrokers => f.write_str("broker"),
+            Self::Group(name) => write!(f, "group:{name}"),
+            Self::Loggers(id) => write!(f, "loggers:{id}"),
+            Self::AllLoggers => f.write_str("loggers"),
+            Self::ClientMetrics(name) => write!(f, "client-metrics:{name}"),
         }
     }
 }
@@ -129,26 +167,33 @@ impl FromStr for Argument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Some((key, value)) = text.split_once('=') {
+        // A group id may contain `=`, but no key contains `:`.
+        if let Some((key, value)) = text.split_once('=').filter(|(key, _)| !key.contains(':')) {
             let (key, operation) = match (key.strip_suffix('+'), key.strip_suffix('-')) {
                 (Some(key), _) => (key, APPEND_OPERATION),
                 (_, Some(key)) => (key, SUBTRACT_OPERATION),
                 _ => (key, SET_OPERATION),
             };
             return match key.trim() {
-                "" => Err("no key before =; expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
-                key => Ok(Self::Change(key.to_owned(), operation, value.trim().to_owned())),
+                "" => Err("no key before =; expected KEY=VALUE, such as retention.ms=7d".to_owned()),
+                key => Ok(Self::Change(key.to_owned(), operation, units::convert(key, value.trim()))),
             };
         }
+        let broker_id = |id: &str| match id.parse() {
+            Ok(id) if id >= 0 => Ok(id),
+            _ => Err(format!("invalid broker id \"{id}\"; see `corelog cluster info`")),
+        };
         match text.split_once(':') {
-            Some(("topic", name)) if !name.is_empty() => Ok(Self::Target(Target::Topic(name.to_owned()))),
-            Some(("broker", id)) => match id.parse() {
-                Ok(id) if id >= 0 => Ok(Self::Target(Target::Broker(id))),
-                _ => Err(format!("invalid broker id \"{id}\"; see `corelog cluster info`")),
-            },
-            Some(_) => Err("a target is topic:NAME, broker:ID or broker".to_owned()),
+            Some((_, "")) => Err(TARGETS.to_owned()),
+            Some(("topic", name)) => Ok(Self::Target(Target::Topic(name.to_owned()))),
+            Some(("group", name)) => Ok(Self::Target(Target::Group(name.to_owned()))),
+            Some(("client-metrics", name)) => Ok(Self::Target(Target::ClientMetrics(name.to_owned()))),
+            Some(("broker", id)) => Ok(Self::Target(Target::Broker(broker_id(id)?))),
+            Some(("loggers", id)) => Ok(Self::Target(Target::Loggers(broker_id(id)?))),
+            Some(_) => Err(TARGETS.to_owned()),
             None if matches!(text, "broker" | "brokers") => Ok(Self::Target(Target::AllBrokers)),
-            None if matches!(text, "" | "topic") => Err("a target is topic:NAME, broker:ID or broker".to_owned()),
+            None if text == "loggers" => Ok(Self::Target(Target::AllLoggers)),
+            None if matches!(text, "" | "topic" | "group") => Err(TARGETS.to_owned()),
             None => Ok(Self::Key(text.to_owned())),
         }
     }
@@ -177,23 +222,30 @@ fn targets(words: &[Argument]) -> Result<Vec<Target>, Failure> {
         }
     }
     if targets.is_empty() {
-        return Err(usage_error("missing target; expected topic:NAME, broker:ID or broker"));
+        return Err(usage_error(format!("missing target; {TARGETS}")));
     }
     Ok(targets)
 }
 
-/// Fails if a target names a broker that is not in the cluster.
-fn check_brokers(driver: &Driver, targets: &[Target]) -> Result<(), Failure> {
-    let metadata = driver.client().metadata();
+/// Replaces [`Target::AllLoggers`]. Fails if a target names a broker that is not in the cluster.
+fn resolve_brokers(driver: &Driver, targets: Vec<Target>) -> Result<Vec<Target>, Failure> {
+    let ids: Vec<i32> = driver.client().metadata().brokers().map(|(id, _)| id).collect();
+    let mut resolved = Vec::new();
     for target in targets {
-        if let Target::Broker(id) = target
-            && metadata.broker(*id).is_none()
+        if let Broker::Broker(id) = target.destination()
+            && !ids.contains(&id)
         {
-            let ids: Vec<_> = metadata.brokers().map(|(id, _)| id.to_string()).collect();
+            let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
             return Err(Failure::new(format!("broker {id} does not exist; broker ids: {}", ids.join(", "))));
         }
+
+        if target == Target::AllLoggers {
+            resolved.extend(ids.iter().copied().map(Target::Loggers));
+        } else {
+            resolved.push(target);
+        }
     }
-    Ok(())
+    Ok(resolved)
 }
 
 fn error_message(target: &Target, cause: &ApiError) -> String {
@@ -218,7 +270,7 @@ impl Get {
             })
             .collect();
         let mut driver = connect.connect()?;
-        check_brokers(&driver, &targets)?;
+        let targets = resolve_brokers(&driver, targets)?;
         let mut found = Vec::new();
         for target in &targets {
             let call = admin::describe_configs(vec![target.resource()], None, self.docs || json);
@@ -250,21 +302,8 @@ impl Get {
                 _ => format!("{target} has no setting {key}{suggestion}"),
             }));
         }
-        let is_set = |setting: &ConfigEntry| {
-            matches!(
-                setting.source,
-                kinds::TOPIC_SOURCE
-                    | kinds::DYNAMIC_BROKER_SOURCE
-                    | kinds::DYNAMIC_DEFAULT_BROKER_SOURCE
-                    | kinds::STATIC_BROKER_SOURCE
-            )
-        };
-        let is_override = |setting: &ConfigEntry| match target {
-            Target::Topic(_) => setting.source == kinds::TOPIC_SOURCE,
-            Target::Broker(_) | Target::AllBrokers => is_set(setting),
-        };
         let is_selected = |setting: &ConfigEntry| match keys.is_empty() {
-            true => self.all || is_override(setting),
+            true => self.all || target.own_sources().contains(&setting.source),
             false => keys.contains(&setting.name),
         };
         Ok(settings.into_iter().filter(is_selected).collect())
@@ -314,9 +353,7 @@ impl Get {
 impl Set {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
         if let Some(Argument::Key(key)) = self.word.iter().find(|word| matches!(word, Argument::Key(_))) {
-            return Err(usage_error(format!(
-                "\"{key}\" is neither KEY=VALUE nor a target: topic:NAME, broker:ID or broker"
-            )));
+            return Err(usage_error(format!("\"{key}\" is neither KEY=VALUE nor a target; {TARGETS}")));
         }
         let targets = targets(&self.word)?;
         let set = self.word.iter().filter_map(|word| match word {
@@ -332,11 +369,15 @@ impl Set {
             return Err(usage_error("nothing to change; specify KEY=VALUE or --unset KEY"));
         }
         let mut driver = connect.connect()?;
-        check_brokers(&driver, &targets)?;
+        let targets = resolve_brokers(&driver, targets)?;
         let mut failures = Vec::new();
         let mut changed = Vec::new();
         for target in &targets {
-            let call = admin::alter_configs(vec![(target.resource(), changes.clone())], self.validate_only);
+            let mut changes = changes.clone();
+            if let Target::Loggers(_) = target {
+                changes.iter_mut().flat_map(|change| &mut change.value).for_each(|level| level.make_ascii_uppercase());
+            }
+            let call = admin::alter_configs(vec![(target.resource(), changes)], self.validate_only);
             let outcome = request(&mut driver, call.to(target.destination()), admin::decode_alter_configs)?;
             match outcome.into_iter().next() {
                 Some((_, Ok(()))) => changed.push(target.to_string()),
@@ -362,6 +403,9 @@ fn source(source: i8) -> &'static str {
         kinds::DYNAMIC_BROKER_SOURCE => "broker",
         kinds::DYNAMIC_DEFAULT_BROKER_SOURCE => "all brokers",
         kinds::STATIC_BROKER_SOURCE => "static",
+        kinds::GROUP_SOURCE => "group",
+        kinds::DYNAMIC_BROKER_LOGGER_SOURCE => "logger",
+        kinds::CLIENT_METRICS_SOURCE => "subscription",
         kinds::DEFAULT_SOURCE => "default",
         _ => "unknown",
     }
@@ -409,6 +453,7 @@ mod tests {
         let target = |target| Ok(Argument::Target(target));
         assert_eq!("topic:a".parse(), target(Target::Topic("a".to_owned())));
         assert_eq!("broker:7".parse(), target(Target::Broker(7)));
+        assert_eq!("group:a=b".parse(), target(Target::Group("a=b".to_owned())));
         assert_eq!("broker".parse(), target(Target::AllBrokers));
         assert_eq!("retention.ms".parse(), Ok(Argument::Key("retention.ms".to_owned())));
         let change =
@@ -421,7 +466,7 @@ mod tests {
         for (text, selected) in [
             ("=1", "no key"),
             ("topic:", "a target is"),
-            ("group:g", "a target is"),
+            ("queue:g", "a target is"),
             ("broker:x", "invalid broker id"),
             ("topic", "a target is"),
         ] {

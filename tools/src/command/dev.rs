@@ -16,7 +16,6 @@ use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::start::key_and_value;
 use crate::exit::{Failure, HELP};
 use crate::{log, size};
 
@@ -46,7 +45,7 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse)]
     memory: u64,
     /// Broker setting for all nodes, such as num.partitions=4; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::units::setting)]
     set: Vec<(String, String)>,
 }
 

@@ -76,7 +76,7 @@ pub(crate) struct Start {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Broker setting, such as num.partitions=4; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::units::setting)]
     set: Vec<(String, String)>,
     /// Start despite corruption, discarding unrecoverable acknowledged records. Use only after a failed start has
     /// listed them
@@ -338,13 +338,6 @@ pub(super) fn cores(text: &str) -> Result<u32, String> {
 }
 
 /// Parses `--set`.
-pub(super) fn key_and_value(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        _ => Err("expected KEY=VALUE, such as num.partitions=4".to_owned()),
-    }
-}
-
 impl Start {
     /// Returns whether `--log-format` or its variable selects JSON.
     pub(crate) fn has_json_option(&self) -> bool {

@@ -3,6 +3,7 @@
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Output, OutputError, Table, count, notice, show};
+use crate::units;
 use clap::{Args, Subcommand};
 use corelog_client::admin::{
     self, ApiError, ConfigChange, ConfigEntry, CreatedTopic, NewTopic, Resource, TopicDescription,
@@ -22,7 +23,7 @@ const OFFSETS_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  \
-       corelog topic create orders --partitions 12 --config retention.ms=86400000\n  \
+       corelog topic create orders --partitions 12 --config retention.ms=7d\n  \
        corelog topic list\n  \
        corelog topic describe orders\n  \
        corelog topic alter orders --partitions 24 --config cleanup.policy=compact\n  \
@@ -54,7 +55,7 @@ enum TopicCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog topic create orders\n  \
-    corelog topic create orders --partitions 12 --config retention.ms=86400000 --config compression.type=zstd")]
+    corelog topic create orders --partitions 12 --config retention.ms=7d --config compression.type=zstd")]
 struct Create {
     /// Topic name
     name: String,
@@ -64,8 +65,8 @@ struct Create {
     /// Replicas per partition [default: the broker's default.replication.factor]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// Topic setting; may be repeated
-    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = key_and_value)]
+    /// Topic setting, in which durations and sizes may have units such as 7d and 1GiB; may be repeated
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = units::setting)]
     config: Vec<(String, String)>,
     /// Do not fail if the topic already exists
     #[arg(long)]
@@ -99,8 +100,8 @@ struct Alter {
     /// New total number of partitions; can only increase
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Topic setting; may be repeated
-    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = key_and_value)]
+    /// Topic setting, in which durations and sizes may have units such as 7d and 1GiB; may be repeated
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = units::setting)]
     config: Vec<(String, String)>,
     /// New number of replicas per partition; waits for the copying. `corelog cluster replicate` can throttle it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
@@ -119,14 +120,6 @@ struct Delete {
     /// Do not fail if a topic does not exist
     #[arg(long)]
     if_exists: bool,
-}
-
-/// Parses a `KEY=VALUE` argument.
-pub(crate) fn key_and_value(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        _ => Err("expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
-    }
 }
 
 impl Topic {

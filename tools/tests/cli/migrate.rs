@@ -18,10 +18,6 @@ impl Drop for Running {
     }
 }
 
-fn words(command: &str) -> Vec<&str> {
-    command.split(' ').collect()
-}
-
 fn migrate(source: &Cluster, target: &Cluster, options: &str) -> CommandOutput {
     target.run(&words(&format!("migrate --from {} {options}", source.bootstrap)))
 }
