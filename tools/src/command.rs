@@ -13,6 +13,7 @@ pub(crate) mod group;
 pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod produce;
+pub(crate) mod quota;
 pub(crate) mod restore;
 pub(crate) mod start;
 pub(crate) mod topic;

@@ -186,6 +186,18 @@ pub(crate) fn partitions(
     }))
 }
 
+/// Returns the partitions of `--partition` in order, or all if there are none.
+pub(crate) fn select_partitions(topic: &str, named: &[i32], partition_count: usize) -> Result<Vec<i32>, Failure> {
+    let mut partitions = named.to_vec();
+    partitions.sort_unstable();
+    partitions.dedup();
+    match partitions.iter().find(|partition| **partition as usize >= partition_count) {
+        None if partitions.is_empty() => Ok((0..partition_count as i32).collect()),
+        None => Ok(partitions),
+        Some(missing) => Err(no_such_partition(topic, *missing, partition_count)),
+    }
+}
+
 pub(crate) fn no_such_partition(topic: &str, partition: i32, partition_count: usize) -> Failure {
     Failure::new(format!("topic {topic} has no partition {partition} (partition count: {partition_count})"))
 }

@@ -71,6 +71,8 @@ enum Command {
     User(command::user::User),
     /// Add, list and remove ACLs
     Acl(Box<command::acl::Acl>),
+    /// List, set and delete client quotas
+    Quota(command::quota::Quotas),
     /// Check the cluster's health, move replicas and leaders, and remove nodes
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
@@ -104,6 +106,7 @@ impl Command {
             Self::Txn(txn) => txn.run(),
             Self::User(user) => user.run(),
             Self::Acl(acl) => acl.run(),
+            Self::Quota(quota) => quota.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Migrate(migrate) => migrate.run(),
             Self::Restore(restore) => restore.run(),

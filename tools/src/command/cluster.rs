@@ -1,6 +1,7 @@
 //! `corelog cluster`: describes the cluster, moves replicas and removes nodes.
 
 mod admin;
+mod elect;
 mod health;
 mod membership;
 mod planner;
@@ -76,6 +77,8 @@ enum ClusterCommand {
         #[command(flatten)]
         options: Reassign,
     },
+    /// Return leaderships to the preferred replicas, or give offline partitions a leader
+    ElectLeaders(elect::Elect),
     /// Allow new replicas on a drained node again
     Uncordon(Node),
     /// Remove a drained node from the cluster and its metadata quorum
@@ -122,6 +125,7 @@ impl Cluster {
                     Task::Replicate { factor: *factor as usize, topics: (!all_topics).then_some(topic.as_slice()) };
                 options.run(&mut admin()?, task, self.json)
             }
+            ClusterCommand::ElectLeaders(elect) => elect.run(&mut admin()?, self.json),
             ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin()?, node.id, self.json),
             ClusterCommand::Remove(node) => membership::remove(&mut admin()?, node.id, self.json),
             ClusterCommand::Info => {

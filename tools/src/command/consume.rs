@@ -137,22 +137,11 @@ impl Consume {
             }
             return self.run_in_queue(&mut driver, group, partition_count);
         }
-        let partitions = self.partitions(partition_count)?;
+        let partitions = connect::select_partitions(&self.topic, &self.partition, partition_count)?;
         let ends = self.assign(&mut driver, &partitions)?;
         match self.show(&mut driver, ends, partition_count) {
             Ok(result) => result,
             Err(end) => end.result(),
-        }
-    }
-
-    fn partitions(&self, partition_count: usize) -> Result<Vec<i32>, Failure> {
-        let mut partitions = self.partition.clone();
-        partitions.sort_unstable();
-        partitions.dedup();
-        match partitions.iter().find(|partition| **partition as usize >= partition_count) {
-            None if partitions.is_empty() => Ok((0..partition_count as i32).collect()),
-            None => Ok(partitions),
-            Some(missing) => Err(connect::no_such_partition(&self.topic, *missing, partition_count)),
         }
     }
 

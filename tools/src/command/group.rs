@@ -80,10 +80,10 @@ impl Group {
 
 /// A `--topic` argument: `orders` or `orders:0,3`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct TopicAndPartitions {
-    topic: String,
+pub(super) struct TopicAndPartitions {
+    pub(super) topic: String,
     /// `None` selects all partitions.
-    partitions: Option<Vec<i32>>,
+    pub(super) partitions: Option<Vec<i32>>,
 }
 
 impl FromStr for TopicAndPartitions {

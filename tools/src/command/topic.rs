@@ -1,8 +1,10 @@
 //! `corelog topic`: topic administration.
 
+mod delete_records;
+
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Output, OutputError, Table, count, notice, show};
+use crate::output::{Output, OutputError, Table, count, is_internal, notice, show};
 use crate::units;
 use clap::{Args, Subcommand};
 use corelog_client::admin::{
@@ -51,6 +53,8 @@ enum TopicCommand {
     Alter(Alter),
     /// Delete topics and their records
     Delete(Delete),
+    /// Delete the oldest records of a topic
+    DeleteRecords(delete_records::DeleteRecords),
 }
 
 #[derive(Debug, Args)]
@@ -120,6 +124,9 @@ struct Delete {
     /// Do not fail if a topic does not exist
     #[arg(long)]
     if_exists: bool,
+    /// Confirm the deletion of internal topics, such as __consumer_offsets
+    #[arg(long, short = 'y')]
+    yes: bool,
 }
 
 impl Topic {
@@ -146,6 +153,7 @@ impl Topic {
             }
             TopicCommand::Alter(alter) => alter.run(&mut driver, &self.connect, self.json),
             TopicCommand::Delete(delete) => delete.run(&mut driver, self.json),
+            TopicCommand::DeleteRecords(delete) => delete.run(&mut driver, self.connect.timeout(), self.json),
         }
     }
 }
@@ -450,6 +458,13 @@ impl Alter {
 
 impl Delete {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
+        if let Some(name) = self.name.iter().find(|name| is_internal(name) && !self.yes) {
+            return Err(Failure::new(format!(
+                "{name} is an internal topic, whose deletion loses state such as committed offsets or open \
+                 transactions; confirm with --yes"
+            )));
+        }
+
         let outcomes = request(driver, admin::delete_topics(self.name.clone()), admin::decode_delete_topics)?;
         let is_missing = |error: &ApiError| {
             matches!(error.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)

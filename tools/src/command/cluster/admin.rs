@@ -1,6 +1,5 @@
 //! Cluster state and configuration, read and changed through Kafka's admin APIs.
 
-use crate::command::topic::describe_named;
 use crate::connect::Connect;
 use crate::exit::Failure;
 use crate::output::count;
@@ -114,11 +113,6 @@ impl Admin {
             partitions.extend(topic.partitions.into_iter().map(|state| ((topic.name.clone(), state.index), state)));
         }
         Ok(partitions)
-    }
-
-    /// Fails if a topic does not exist or may not be described.
-    pub(super) fn check_topics(&mut self, names: &[String]) -> Result<(), Failure> {
-        describe_named(&mut self.driver, names).map(drop)
     }
 
     pub(super) fn reassignments(&mut self) -> Result<Vec<Reassignment>, Failure> {

@@ -7,6 +7,7 @@ use super::admin::{
     Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running, single_replica_warning,
 };
 use super::planner::{self, Goal, TooFewBrokers};
+use crate::command::topic::describe_named;
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
 use crate::output::{Table, count, is_internal, notice, show};
@@ -199,7 +200,7 @@ impl Plan {
             return Err(no_such_node(id));
         }
         if let Task::Replicate { topics: Some(topics), .. } = task {
-            admin.check_topics(topics)?;
+            describe_named(&mut admin.driver, topics)?;
         }
         let usable = usable_brokers(admin, &brokers, &partitions, task)?;
         let sizes = admin.sizes(running(&brokers))?;

@@ -24,7 +24,7 @@ impl Consume {
     pub(super) fn run_in_queue(&self, driver: &mut Driver, group: &str, partitions: usize) -> Result<(), Failure> {
         let mut end = None;
         if self.exit {
-            let partitions = self.partitions(partitions)?;
+            let partitions = (0..partitions as i32).collect::<Vec<_>>();
             end = Some(QueueEnd::new(driver, group, &self.topic, &partitions, self.connect.timeout())?);
         }
 
