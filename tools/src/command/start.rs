@@ -337,7 +337,6 @@ pub(super) fn cores(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Parses `--set`.
 impl Start {
     /// Returns whether `--log-format` or its variable selects JSON.
     pub(crate) fn has_json_option(&self) -> bool {
