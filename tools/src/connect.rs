@@ -28,7 +28,7 @@ const AUTO_CREATE_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct Connect {
     /// Comma-separated bootstrap brokers; at least one must be reachable
     #[arg(long, short = 'b', value_name = "HOST:PORT", env = "CORELOG_BOOTSTRAP", default_value = DEFAULT_BOOTSTRAP,
-        value_delimiter = ',', global = true)]
+        value_delimiter = ',', visible_aliases = ["bootstrap-server", "brokers"], global = true)]
     bootstrap: Vec<Address>,
     /// Request and delivery timeout, in seconds or with a unit such as 500ms [default: 30 per request, 120 per record]
     #[arg(long, value_name = "SECONDS", value_parser = seconds, global = true)]

@@ -81,7 +81,7 @@ enum Command {
     Restore(command::restore::Restore),
     /// Produce lines of text to a topic
     Produce(command::produce::Produce),
-    /// Print the records of a topic
+    /// Print the records of topics
     Consume(command::consume::Consume),
     /// Benchmark a Kafka-compatible broker
     Bench(Box<command::bench::Bench>),

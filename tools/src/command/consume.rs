@@ -1,4 +1,4 @@
-//! `corelog consume`: prints the records of a topic.
+//! `corelog consume`: prints the records of topics.
 //!
 //! Output is flushed before waiting for more records. With `--exit`, the command stops at the log end offsets observed
 //! at startup. A stalled read logs a warning, and with `--exit` fails after the timeout.
@@ -10,7 +10,7 @@ mod queue_end;
 mod queue_order;
 
 use crate::connect::{self, Connect};
-use crate::exit::{CLIENT_HELP, Failure};
+use crate::exit::{CLIENT_HELP, Failure, USAGE};
 use crate::format::{FORMAT_HELP, Format, json_of};
 use crate::interrupt::{INTERRUPTED, on_interrupt};
 use crate::offset_spec::{OffsetSpec, now_ms};
@@ -28,10 +28,17 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum poll duration before checking for stalls and new partitions.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The offsets at which `--exit` stops, by topic and partition.
+type Ends = BTreeMap<(Arc<str>, i32), i64>;
+
+/// The number of partitions of each topic.
+type PartitionCounts<'a> = BTreeMap<&'a str, usize>;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -45,21 +52,25 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
        corelog consume orders\n  \
        corelog consume orders --from end --format '%T %k: %s\\n'\n  \
        corelog consume orders --from @2026-01-31T12:00 --exit\n  \
+       corelog consume orders payments --format '%t: %s\\n'\n  \
        corelog consume orders --partition 0 --from 41 --count 1 --json\n  \
        corelog consume orders --group billing\n  \
        corelog consume jobs --queue workers\n  \
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
-    /// Topic to consume
-    #[arg(value_name = "TOPIC")]
-    topic: String,
+    /// Topics to consume; --queue takes only one
+    #[arg(value_name = "TOPIC", required = true)]
+    topics: Vec<String>,
     /// Start position: beginning, end, an offset, -N (last N records of each partition) or @TIME (Unix milliseconds,
     /// 2026-01-31, 2026-01-31T12:00:00 in UTC, or an age such as 15m). With --group, applies only to partitions without
     /// a committed offset
     #[arg(long, short = 'o', value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     from: OffsetSpec,
-    /// Partition to consume; may be repeated [default: all]
+    /// The same as --from beginning, which is the default
+    #[arg(long, conflicts_with_all = ["from", "queue"])]
+    from_beginning: bool,
+    /// Partition to consume in each topic; may be repeated [default: all]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Vec<i32>,
     /// Exit after N records
@@ -118,6 +129,9 @@ impl Consume {
         if self.count == Some(0) {
             return Ok(());
         }
+        if self.queue.is_some() && self.topics.len() > 1 {
+            return Err(Failure::with_status(USAGE, "--queue takes one topic"));
+        }
         // PID 1 in a container has no default signal actions, so it must exit explicitly.
         if self.group.is_none() && self.queue.is_none() && std::process::id() == 1 {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
@@ -125,29 +139,36 @@ impl Consume {
         let mut config = self.connect.config();
         config.consumer.read_committed = self.isolation == Isolation::ReadCommitted;
         let mut driver = self.connect.connect_with(config)?;
-        let partition_count = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
+        let mut counts = PartitionCounts::new();
+        for topic in &self.topics {
+            counts.insert(topic, connect::partitions(&mut driver, topic, false, self.connect.timeout())?);
+        }
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
         if let Some(group) = &self.group {
-            return self.run_in_group(&mut driver, group, partition_count);
+            return self.run_in_group(&mut driver, group, &counts);
         }
         if let Some(group) = &self.queue {
             if let Some(order) = &self.ordered {
                 queue_order::set_order(&mut driver, group, order)?;
             }
-            return self.run_in_queue(&mut driver, group, partition_count);
+            let topic = self.topics[0].as_str();
+            return self.run_in_queue(&mut driver, group, topic, counts[topic]);
         }
-        let partitions = connect::select_partitions(&self.topic, &self.partition, partition_count)?;
-        let ends = self.assign(&mut driver, &partitions)?;
-        match self.show(&mut driver, ends, partition_count) {
+        let mut ends = Ends::new();
+        for (topic, count) in &counts {
+            let partitions = connect::select_partitions(topic, &self.partition, *count)?;
+            ends.extend(with_topic(topic, self.assign(&mut driver, topic, &partitions)?));
+        }
+        match self.show(&mut driver, ends, counts) {
             Ok(result) => result,
             Err(end) => end.result(),
         }
     }
 
     /// Assigns the partitions at `--from`. Returns the offsets to stop at, which are empty without `--exit`.
-    fn assign(&self, driver: &mut Driver, partitions: &[i32]) -> Result<BTreeMap<i32, i64>, Failure> {
-        let list_offsets = |driver: &mut Driver, position: Position| self.offsets(driver, partitions, position);
+    fn assign(&self, driver: &mut Driver, topic: &str, partitions: &[i32]) -> Result<Offsets, Failure> {
+        let list_offsets = |driver: &mut Driver, position: Position| self.offsets(driver, topic, partitions, position);
         let needs_range = matches!(self.from, OffsetSpec::Offset(_) | OffsetSpec::Last(_));
         let starts = if needs_range { list_offsets(driver, Position::Beginning)? } else { Offsets::new() };
         let ends = if needs_range || self.exit { list_offsets(driver, Position::End)? } else { Offsets::new() };
@@ -166,7 +187,6 @@ impl Consume {
                 OffsetSpec::Offset(offset) => {
                     let (begin, end) = range();
                     if offset < begin || offset > end {
-                        let topic = &self.topic;
                         return Err(Failure::new(match begin == end {
                             true => format!(
                                 "offset {offset} is out of range: partition {partition} of topic {topic} \
@@ -182,7 +202,7 @@ impl Consume {
                     Position::Offset(offset)
                 }
             };
-            client.assign(&self.topic, *partition, position);
+            client.assign(topic, *partition, position);
         }
         Ok(if self.exit { ends } else { Offsets::new() })
     }
@@ -216,10 +236,12 @@ impl Consume {
     /// Returns the reason that reads are stalled, if they are.
     fn stall_reason(&self, driver: &Driver) -> Option<String> {
         let client = driver.client();
-        match client.metadata().topic(&self.topic)?.error {
-            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Some(format!("topic {} no longer exists", self.topic)),
-            _ => client.read_stall_reason(),
+        for topic in &self.topics {
+            if client.metadata().topic(topic)?.error == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+                return Some(format!("topic {topic} no longer exists"));
+            }
         }
+        client.read_stall_reason()
     }
 
     /// Creates a stall monitor, which times out only with `--exit`.
@@ -228,27 +250,30 @@ impl Consume {
     }
 
     /// Assigns newly added partitions, unless `--partition` or `--exit` is set.
-    fn follow_new_partitions(&self, driver: &mut Driver, partition_count: &mut usize) {
-        let (client, _) = driver.client_mut();
-        let count = client.metadata().partition_count(&self.topic).unwrap_or(0);
-        if self.exit || !self.partition.is_empty() || count <= *partition_count {
+    fn follow_new_partitions(&self, driver: &mut Driver, counts: &mut PartitionCounts<'_>) {
+        if self.exit || !self.partition.is_empty() {
             return;
         }
-        for partition in *partition_count..count {
-            client.assign(&self.topic, partition as i32, Position::Beginning);
+        let (client, _) = driver.client_mut();
+        for (topic, known) in counts {
+            let count = client.metadata().partition_count(topic).unwrap_or(0).max(*known);
+            for partition in *known..count {
+                client.assign(topic, partition as i32, Position::Beginning);
+            }
+            *known = count;
         }
-        *partition_count = count;
     }
 
     fn show(
         &self,
         driver: &mut Driver,
-        mut ends: Offsets,
-        mut partition_count: usize,
+        mut ends: Ends,
+        mut counts: PartitionCounts<'_>,
     ) -> Result<Result<(), Failure>, OutputError> {
         let mut out = Output::new();
         let mut stall_monitor = self.stall_monitor();
-        let id = driver.client().metadata().topic_id(&self.topic);
+        let ids: BTreeMap<_, _> =
+            counts.keys().map(|topic| (*topic, driver.client().metadata().topic_id(topic))).collect();
         let mut remaining = self.count.unwrap_or(u64::MAX);
         let mut text = Vec::new();
         while remaining > 0 && !(self.exit && ends.is_empty()) {
@@ -256,14 +281,14 @@ impl Consume {
                 out.flush()?;
                 // A partition that starts at its end offset yields no fetch result.
                 let client = driver.client();
-                ends.retain(|partition, end| client.position(&self.topic, *partition).is_none_or(|at| at < *end));
+                ends.retain(|(topic, partition), end| client.position(topic, *partition).is_none_or(|at| at < *end));
                 if self.exit && ends.is_empty() {
                     break;
                 }
                 if driver.is_reader_closed() {
                     return Err(OutputError::Closed);
                 }
-                self.follow_new_partitions(driver, &mut partition_count);
+                self.follow_new_partitions(driver, &mut counts);
                 if let Err(failure) = self.wait(driver, &mut stall_monitor) {
                     return Ok(Err(failure));
                 }
@@ -271,39 +296,39 @@ impl Consume {
             };
             let fetched = match event {
                 ReadEvent::Fetched(fetched) => fetched,
-                ReadEvent::Failed { partition, error: ReadError::OutOfRange(offset), .. } => {
+                ReadEvent::Failed { topic, partition, error: ReadError::OutOfRange(offset) } => {
                     out.flush()?;
-                    let end = match self.reset_out_of_range(driver, partition, offset, id) {
+                    let end = match self.reset_out_of_range(driver, &topic, partition, offset, ids[&*topic]) {
                         Ok(end) => end,
                         Err(failure) => return Ok(Err(failure)),
                     };
                     // After truncation, the original end offset may never be reached.
-                    if let Some(at) = ends.get_mut(&partition) {
+                    if let Some(at) = ends.get_mut(&(topic, partition)) {
                         *at = end.min(*at);
                     }
                     continue;
                 }
-                ReadEvent::Failed { partition, error, .. } => {
+                ReadEvent::Failed { topic, partition, error } => {
                     out.flush()?;
-                    let message = format!("partition {partition} of topic {} cannot be read: {error}", self.topic);
-                    return Ok(Err(Failure::new(message)));
+                    return Ok(Err(unreadable(&topic, partition, &error)));
                 }
             };
-            let end = ends.get(&fetched.partition).copied().unwrap_or(i64::MAX);
+            let key = (fetched.topic.clone(), fetched.partition);
+            let end = ends.get(&key).copied().unwrap_or(i64::MAX);
             text.clear();
             let formatted = self.write(&fetched, end, &mut remaining, &mut text, |_, _| {});
             out.bytes(&text)?;
             if let Err(fault) = formatted {
                 out.flush()?;
-                let location = format!("partition {} of topic {}", fetched.partition, self.topic);
+                let location = format!("partition {} of topic {}", fetched.partition, fetched.topic);
                 return Ok(Err(Failure::new(format!(
                     "{location}: {fault}; use --from {} to skip it",
                     fault.offset + 1
                 ))));
             }
             if fetched.next >= end {
-                ends.remove(&fetched.partition);
-                driver.client_mut().0.unassign(&self.topic, fetched.partition);
+                ends.remove(&key);
+                driver.client_mut().0.unassign(&fetched.topic, fetched.partition);
             }
         }
         out.flush()?;
@@ -315,13 +340,13 @@ impl Consume {
     fn reset_out_of_range(
         &self,
         driver: &mut Driver,
+        topic: &str,
         partition: i32,
         offset: i64,
         id: Option<TopicId>,
     ) -> Result<i64, Failure> {
-        let topic = &self.topic;
-        let begin = self.offsets(driver, &[partition], Position::Beginning)?[&partition];
-        let end = self.offsets(driver, &[partition], Position::End)?[&partition];
+        let begin = self.offsets(driver, topic, &[partition], Position::Beginning)?[&partition];
+        let end = self.offsets(driver, topic, &[partition], Position::End)?[&partition];
         let (client, _) = driver.client_mut();
         // A recreated topic has a new id and is read from the beginning.
         if offset >= begin && client.metadata().topic_id(topic) == id {
@@ -343,16 +368,16 @@ impl Consume {
     }
 
     /// Resolves `position` to an offset in each partition.
-    fn offsets(&self, driver: &mut Driver, partitions: &[i32], position: Position) -> Result<Offsets, Failure> {
-        offsets(
-            driver,
-            &self.topic,
-            partitions,
-            position,
-            self.isolation == Isolation::ReadCommitted,
-            self.connect.timeout(),
-        )
-        .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
+    fn offsets(
+        &self,
+        driver: &mut Driver,
+        topic: &str,
+        partitions: &[i32],
+        position: Position,
+    ) -> Result<Offsets, Failure> {
+        let is_read_committed = self.isolation == Isolation::ReadCommitted;
+        offsets(driver, topic, partitions, position, is_read_committed, self.connect.timeout())
+            .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
 
     fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) {
@@ -390,4 +415,13 @@ impl Consume {
             ControlFlow::Continue(()) => fetched.next,
         })
     }
+}
+
+fn with_topic(topic: &str, offsets: Offsets) -> Ends {
+    let topic = Arc::<str>::from(topic);
+    offsets.into_iter().map(|(partition, offset)| ((topic.clone(), partition), offset)).collect()
+}
+
+fn unreadable(topic: &str, partition: i32, error: &ReadError) -> Failure {
+    Failure::new(format!("partition {partition} of topic {topic} cannot be read: {error}"))
 }

@@ -4,17 +4,16 @@
 //! exit the member commits, then leaves the group unless it is static.
 
 use super::printer::{CHUNK_BYTES, Chunk, PrintedOffset, Printer};
-use super::{Consume, POLL_TIMEOUT};
+use super::{Consume, Ends, POLL_TIMEOUT, PartitionCounts, unreadable, with_topic};
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
 use crate::offset_spec::{OffsetSpec, now_ms};
 use crate::output::{OutputError, notice};
 use crate::stall::{StallAction, StallMonitor};
-use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
+use corelog_client::consumer::{Fetched, Position, ReadEvent, RecordsError};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupError, GroupEvent};
-use corelog_client::offsets::Offsets;
 use corelog_wire::error_code::ErrorCode;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -52,8 +51,13 @@ impl Consume {
         }
     }
 
-    pub(super) fn run_in_group(&self, driver: &mut Driver, group: &str, partitions: usize) -> Result<(), Failure> {
-        let mut config = GroupConfig::new(group, vec![self.topic.clone()]);
+    pub(super) fn run_in_group(
+        &self,
+        driver: &mut Driver,
+        group: &str,
+        counts: &PartitionCounts<'_>,
+    ) -> Result<(), Failure> {
+        let mut config = GroupConfig::new(group, counts.keys().map(ToString::to_string).collect());
         config.reset = self.reset_position()?;
         config.instance_id.clone_from(&self.instance_id);
         config.assignors = if self.assignor.is_empty() { Assignor::ALL.to_vec() } else { self.assignor.clone() };
@@ -68,13 +72,13 @@ impl Consume {
             flag.store(true, Ordering::Release);
             waker.wake();
         })?;
-        let ends = match self.exit {
-            true => {
-                let all: Vec<i32> = (0..partitions as i32).collect();
-                self.offsets(driver, &all, Position::End)?
+        let mut ends = Ends::new();
+        if self.exit {
+            for (topic, count) in counts {
+                let all: Vec<i32> = (0..*count as i32).collect();
+                ends.extend(with_topic(topic, self.offsets(driver, topic, &all, Position::End)?));
             }
-            false => Offsets::new(),
-        };
+        }
         let mut printer = Printer::start(printer_waker);
         driver.client_mut().0.join_group(config);
         let read = self.read_in_group(driver, group, &ends, &is_interrupted, &mut printer);
@@ -92,7 +96,7 @@ impl Consume {
         &self,
         driver: &mut Driver,
         group: &str,
-        ends: &Offsets,
+        ends: &Ends,
         is_interrupted: &AtomicBool,
         printer: &mut Printer,
     ) -> Result<Result<(), Failure>, OutputError> {
@@ -106,10 +110,10 @@ impl Consume {
         while left > 0 && !is_interrupted.load(Ordering::Acquire) {
             while let Some(event) = driver.client_mut().0.take_group_event() {
                 // The log was truncated or recreated and may never reach the original end offset.
-                if let GroupEvent::OutOfRange(_, partition, _) = &event
-                    && let Some(end) = ends.get_mut(partition)
+                if let GroupEvent::OutOfRange(topic, partition, _) = &event
+                    && let Some(end) = ends.get_mut(&(topic.clone(), *partition))
                 {
-                    match self.offsets(driver, &[*partition], Position::End) {
+                    match self.offsets(driver, topic, &[*partition], Position::End) {
                         Ok(now) => *end = now.get(partition).map_or(*end, |now| (*now).min(*end)),
                         Err(failure) => return Ok(Err(failure)),
                     }
@@ -142,15 +146,16 @@ impl Consume {
             };
             let fetched = match event {
                 ReadEvent::Fetched(fetched) => fetched,
-                ReadEvent::Failed { partition, error, .. } => return Ok(Err(self.unreadable(partition, &error))),
+                ReadEvent::Failed { topic, partition, error } => return Ok(Err(unreadable(&topic, partition, &error))),
             };
-            let end = ends.get(&fetched.partition).copied().unwrap_or(i64::MAX);
-            if !touched.insert(fetched.partition) && fetched.from > end {
+            let key = (fetched.topic.clone(), fetched.partition);
+            let end = ends.get(&key).copied().unwrap_or(i64::MAX);
+            if !touched.insert(key) && fetched.from > end {
                 // Past the end offset while other partitions catch up: neither print nor commit.
                 continue;
             }
             if let Err(fault) = self.print(&fetched, end, &mut left, printer) {
-                let topic = &self.topic;
+                let topic = &fetched.topic;
                 let partition = fetched.partition;
                 return Ok(Err(Failure::new(format!(
                     "partition {partition} of topic {topic}: {fault}; skip it with `corelog group \
@@ -200,21 +205,17 @@ impl Consume {
         }
     }
 
-    fn unreadable(&self, partition: i32, error: &ReadError) -> Failure {
-        Failure::new(format!("partition {partition} of topic {} cannot be read: {error}", self.topic))
-    }
-
     /// Returns whether every assigned partition has reached its offset in `ends`. A member without partitions first
     /// waits [`IDLE_MAX`] for an assignment.
-    fn is_at_end(&self, driver: &Driver, ends: &Offsets, idle_since: &mut Option<Instant>) -> bool {
+    fn is_at_end(&self, driver: &Driver, ends: &Ends, idle_since: &mut Option<Instant>) -> bool {
         let client = driver.client();
         let is_idle = client.is_group_stable() && client.group_partitions().next().is_none();
         *idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
         if idle_since.is_some_and(|since| since.elapsed() < IDLE_MAX) {
             return false;
         }
-        let is_read = |(topic, partition): &(Arc<str>, i32)| {
-            let end = ends.get(partition).copied().unwrap_or(0);
+        let is_read = |key @ (topic, partition): &(Arc<str>, i32)| {
+            let end = ends.get(key).copied().unwrap_or(0);
             client.position(topic, *partition).is_some_and(|position| position >= end)
         };
         client.is_group_stable() && client.group_partitions().all(is_read)
@@ -223,25 +224,24 @@ impl Consume {
     /// Logs a group event, or fails if the event is fatal.
     fn handle_group_event(&self, group: &str, event: GroupEvent) -> Result<(), Failure> {
         let list = |partitions: Vec<(Arc<str>, i32)>| {
-            let numbers: Vec<_> = partitions.iter().map(|(_, partition)| partition.to_string()).collect();
-            if numbers.is_empty() { "none".to_owned() } else { numbers.join(", ") }
+            let names: Vec<_> = partitions.iter().map(|(topic, partition)| format!("{topic}-{partition}")).collect();
+            if names.is_empty() { "none".to_owned() } else { names.join(", ") }
         };
-        let topic = &self.topic;
         let is_interactive = std::io::stderr().is_terminal();
         match event {
             GroupEvent::Assigned(partitions) if is_interactive => {
-                notice(format_args!("group {group}: assigned partitions of {topic}: {}", list(partitions)));
+                notice(format_args!("group {group}: assigned partitions: {}", list(partitions)));
             }
             GroupEvent::Revoked(partitions) if is_interactive => {
-                notice(format_args!("group {group}: revoked partitions of {topic}: {}", list(partitions)));
+                notice(format_args!("group {group}: revoked partitions: {}", list(partitions)));
             }
             GroupEvent::Assigned(_) | GroupEvent::Revoked(_) | GroupEvent::Left => {}
             GroupEvent::Lost(partitions) => notice(format_args!(
-                "removed from group {group}; uncommitted records of partitions {} of {topic} may be \
+                "removed from group {group}; uncommitted records of partitions {} may be \
                  consumed again",
                 list(partitions)
             )),
-            GroupEvent::OutOfRange(_, partition, offset) => notice(format_args!(
+            GroupEvent::OutOfRange(topic, partition, offset) => notice(format_args!(
                 "partition {partition} of topic {topic} no longer has offset {offset}; resuming at \
                  --from, or at the log start if the topic was recreated"
             )),
@@ -302,10 +302,10 @@ impl Consume {
 }
 
 /// Marks the position of partitions that yielded no records, so that they get a committed offset too.
-fn mark_idle_partitions(driver: &mut Driver, touched: &BTreeSet<i32>) {
+fn mark_idle_partitions(driver: &mut Driver, touched: &BTreeSet<(Arc<str>, i32)>) {
     let (client, _) = driver.client_mut();
     let untouched: Vec<_> =
-        client.group_partitions().filter(|(_, partition)| !touched.contains(partition)).cloned().collect();
+        client.group_partitions().filter(|partition| !touched.contains(partition)).cloned().collect();
     for (topic, partition) in untouched {
         if let Some(position) = client.position(&topic, partition) {
             client.mark_consumed(&topic, partition, position, -1);

@@ -21,14 +21,20 @@ use std::time::Instant;
 const EMPTY_FETCHES: u32 = 3;
 
 impl Consume {
-    pub(super) fn run_in_queue(&self, driver: &mut Driver, group: &str, partitions: usize) -> Result<(), Failure> {
+    pub(super) fn run_in_queue(
+        &self,
+        driver: &mut Driver,
+        group: &str,
+        topic: &str,
+        partitions: usize,
+    ) -> Result<(), Failure> {
         let mut end = None;
         if self.exit {
             let partitions = (0..partitions as i32).collect::<Vec<_>>();
-            end = Some(QueueEnd::new(driver, group, &self.topic, &partitions, self.connect.timeout())?);
+            end = Some(QueueEnd::new(driver, group, topic, &partitions, self.connect.timeout())?);
         }
 
-        let config = ShareConfig::new(group, &self.topic, random_id());
+        let config = ShareConfig::new(group, topic, random_id());
         let records_max = config.max_records;
         let mut consumer = ShareConsumer::new(ShareConfig { is_record_limit: true, ..config });
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
@@ -116,7 +122,7 @@ impl Consume {
         let next = flow.as_ref().map_or_else(|fault| fault.offset, |flow| flow.break_value().unwrap_or(i64::MAX));
         let offset =
             PrintedOffset { topic: fetched.topic.clone(), partition: fetched.partition, next, leader_epoch: -1 };
-        let location = format!("partition {} of topic {}", fetched.partition, self.topic);
+        let location = format!("partition {} of topic {}", fetched.partition, fetched.topic);
         (Chunk { text, offset }, flow.map(drop).map_err(|fault| Failure::new(format!("{location}: {fault}"))))
     }
 }
