@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use corelog_tests::harness::broker::{binary, new_work_dir};
+use corelog_tests::harness::broker::{binary, http_get, new_work_dir};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, poll, wait_until};
@@ -63,9 +63,27 @@ fn nodes_keep_their_data_and_end_with_the_supervisor() {
     client.create_topic("t", 1, 3);
     let expected = values("v", 10);
     client.produce("t", 0, &expected);
+
+    let control = |line: &str| {
+        let output = Command::new(binary()).arg("dev").args(line.split(' ')).current_dir(dir.path()).output().unwrap();
+        assert_eq!(output.status.success(), output.stderr.is_empty(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let is_running = |node: u16| {
+        let console = format!("127.2.{high}.{low}:{}", 21643 + node).parse().unwrap();
+        http_get(console, "/healthz").is_ok()
+    };
+    assert_eq!((control("kill 2").as_str(), [1, 2, 3].map(is_running)), ("", [true, false, true]));
+    assert!(control("stop 2").contains("not running") && control("start 1").contains("already running"));
+    assert!(control("kill 4").contains("no node 4") && control("--nodes=1").contains("another `corelog dev`"));
+    assert_eq!((control("stop 1 3").as_str(), [1, 2, 3].map(is_running)), ("", [false; 3]));
+    assert_eq!(control("start 1 2 3") + &control("restart 3"), "");
+    assert_eq!(client.read("t", 0, expected.len()), expected);
+
     kill(Pid::from_raw(dev.supervisor.id() as i32), Signal::SIGTERM).unwrap();
     assert!(poll(WAIT_MAX, || dev.supervisor.try_wait().unwrap()).unwrap().success());
-    assert_eq!(dev.running_nodes(), 0);
+    assert_eq!([1, 2, 3].map(is_running), [false; 3]);
+    assert!(control("kill 1").contains("no `corelog dev` is running"));
 
     let mut dev = Dev::start(dir.path(), &listen);
     assert_eq!(client.read("t", 0, expected.len()), expected);

@@ -1,6 +1,9 @@
 //! `corelog dev`: runs a local cluster of `corelog start` processes until it receives a shutdown signal.
 
+mod control;
+
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -16,27 +19,34 @@ use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use self::control::{Action, Control, Request};
 use crate::exit::{Failure, HELP};
 use crate::{log, size};
 
 /// Distance from a node's client port to its peer port.
 const PEER_PORT_OFFSET: u16 = 100;
+/// Distance from a node's client port to its console, so that 9092 goes with 9644 as in `corelog start`.
+const CONSOLE_PORT_OFFSET: u16 = 552;
 const REPLICATION_FACTOR_MAX: u16 = 3;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. New topics have up to\n\
-     three replicas by default. Once all nodes accept clients, a line that starts with `ready` and lists the\n\
-     bootstrap servers and web consoles is printed to standard output. To try a fail-over, kill one of the\n\
-     listed processes.\n\n\
-     Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n\n{HELP}"
+    "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. Its console is 552 ports\n\
+     higher, so by default on 9644 and up. New topics have up to three replicas by default. Once all nodes accept\n\
+     clients, a line that starts with `ready` and lists the bootstrap servers and web consoles is printed to\n\
+     standard output. To try a fail-over, run the subcommands in another terminal.\n\n\
+     Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n  \
+     corelog dev kill 2\n  corelog dev start 2\n\n{HELP}"
 ))]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Dev {
+    #[command(subcommand)]
+    action: Option<Action>,
     /// Number of nodes, each a broker and a controller on one core
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
     nodes: u16,
     /// Directory for the nodes' data directories, created if missing and kept afterwards
-    #[arg(long, value_name = "DIR", default_value = "./corelog-dev")]
+    #[arg(long, value_name = "DIR", default_value = control::DEFAULT_DIR)]
     data_dir: PathBuf,
     /// Loopback address of the first node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = Endpoint::parse)]
@@ -54,22 +64,28 @@ enum Notice {
     Ready(u16, String),
     /// A node closed its output.
     Exited(u16),
+    /// Another process asks to stop or start a node.
+    Request(Request),
     Signal,
 }
 
 impl Dev {
     pub(crate) fn run(self, log_filter: Option<&str>) -> Result<(), Failure> {
-        let last_port = self.listen.port.checked_add(PEER_PORT_OFFSET + self.nodes - 1);
+        if let Some(action) = &self.action {
+            return action.send();
+        }
+        let last_port = self.listen.port.checked_add(CONSOLE_PORT_OFFSET + self.nodes - 1);
         if !self.listen.is_loopback() || self.listen.port == 0 || last_port.is_none() {
-            let highest = u16::MAX - PEER_PORT_OFFSET - self.nodes + 1;
+            let highest = u16::MAX - CONSOLE_PORT_OFFSET - self.nodes + 1;
             return Err(Failure::new(format!("--listen needs a loopback host and a port from 1 to {highest}")));
         }
         let failed = |error: io::Error| Failure::new(format!("cannot start the nodes: {error}"));
         let (sender, notices) = mpsc::channel();
         forward_signals(sender.clone()).map_err(failed)?;
-        let spawn = |node| self.spawn(node, log_filter, &sender).map(|child| (node, child));
-        let nodes = (1..=self.nodes).map(spawn).collect::<io::Result<_>>().map_err(failed)?;
-        self.supervise(nodes, &notices)
+        let _control = Control::listen(&self.data_dir, sender.clone())?;
+        let spawn = |node| self.spawn(node, log_filter, &sender);
+        let nodes = (1..=self.nodes).map(|node| Ok((node, spawn(node)?))).collect::<io::Result<_>>().map_err(failed)?;
+        self.supervise(nodes, &notices, spawn)
     }
 
     fn address(&self, node: u16, offset: u16) -> String {
@@ -85,12 +101,13 @@ impl Dev {
         // The nodes share a terminal, on which their info lines would hide the ready line.
         let log_filter = log_filter.or(std::env::var_os("RUST_LOG").is_none().then_some(log::LOG_DEFAULT));
         let mut child = Command::new(std::env::current_exe()?)
-            .args(["start", "--cores=1", "--metrics=127.0.0.1:0", "--data-dir"])
+            .args(["start", "--cores=1", "--data-dir"])
             .arg(self.data_dir.join(format!("node-{node}")))
             .args([
                 format!("--node-id={node}"),
                 format!("--listen={}", self.address(node, 0)),
                 format!("--peer-listen={}", self.address(node, PEER_PORT_OFFSET)),
+                format!("--metrics={}", self.address(node, CONSOLE_PORT_OFFSET)),
                 format!("--seeds={}", self.addresses(PEER_PORT_OFFSET)),
                 format!("--memory={}", self.memory),
                 format!("--exit-with-parent={}", std::process::id()),
@@ -125,15 +142,23 @@ impl Dev {
         Ok(child)
     }
 
-    /// Waits until all nodes have exited. Stops them on a signal, or if one exits before the cluster is ready.
-    fn supervise(&self, mut nodes: BTreeMap<u16, Child>, notices: &Receiver<Notice>) -> Result<(), Failure> {
+    /// Serves requests until all nodes have exited, unless a request has stopped the last one. Stops them on a signal, or
+    /// if one exits before the cluster is ready.
+    fn supervise(
+        &self,
+        mut nodes: BTreeMap<u16, Child>,
+        notices: &Receiver<Notice>,
+        spawn: impl Fn(u16) -> io::Result<Child>,
+    ) -> Result<(), Failure> {
         let mut starting = self.nodes;
         let mut stopping_since = None::<Instant>;
         let mut result = Ok(());
         let mut consoles = BTreeMap::new();
-        while !nodes.is_empty() {
+        // The requests that wait for a node to exit or to become ready.
+        let mut requests = BTreeMap::<u16, Request>::new();
+        while !nodes.is_empty() || stopping_since.is_none() {
             match notices.recv().expect("the caller holds a sender") {
-                Notice::Ready(node, console) => {
+                Notice::Ready(node, console) if starting > 0 => {
                     consoles.insert(node, console);
                     starting -= 1;
                     if starting == 0 {
@@ -141,28 +166,75 @@ impl Dev {
                     }
                     continue;
                 }
+                Notice::Ready(node, _) => {
+                    if let Entry::Occupied(waiting) = requests.entry(node)
+                        && waiting.get().signal.is_none()
+                    {
+                        waiting.remove().respond(Ok(()));
+                    }
+                    continue;
+                }
+                Notice::Request(request) => {
+                    let node = request.node;
+                    let begun = match (stopping_since, starting) {
+                        (None, 0) => self.begin(&request, &mut nodes, &spawn),
+                        _ => Err("the cluster is starting or stopping".to_owned()),
+                    };
+                    if begun.is_err() {
+                        request.respond(begun);
+                    } else if let Some(earlier) = requests.insert(node, request) {
+                        earlier.respond(Err(format!("node {node} has received another command")));
+                    }
+                    continue;
+                }
                 Notice::Exited(node) => {
                     let status = nodes.remove(&node).expect("a node exits once").wait();
                     let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+                    let message = format!("node {node} exited ({status})");
+                    if let Some(request) = requests.remove(&node) {
+                        let outcome = if request.signal.is_some() { Ok(()) } else { Err(message) };
+                        request.respond(outcome);
+                        continue;
+                    }
                     match (stopping_since, starting, nodes.len()) {
                         (Some(_), ..) => continue,
                         (None, 0, 1..) => {
-                            tracing::warn!("node {node} exited ({status}); the other nodes keep running");
+                            tracing::warn!("{message}; `corelog dev start {node}` starts it again");
                             continue;
                         }
-                        (None, ..) => result = Err(Failure::new(format!("node {node} exited ({status})"))),
+                        (None, ..) => result = Err(Failure::new(message)),
                     }
                 }
                 Notice::Signal => {}
             }
             let is_repeat = stopping_since.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_DEBOUNCE;
             for child in nodes.values() {
-                // The child has not been reaped, so its id is still valid.
-                let _ =
-                    kill(Pid::from_raw(child.id() as i32), if is_repeat { Signal::SIGKILL } else { Signal::SIGTERM });
+                send_signal(child, if is_repeat { Signal::SIGKILL } else { Signal::SIGTERM });
             }
         }
         result
+    }
+
+    /// Signals or starts the node of a request.
+    fn begin(
+        &self,
+        request: &Request,
+        nodes: &mut BTreeMap<u16, Child>,
+        spawn: impl Fn(u16) -> io::Result<Child>,
+    ) -> Result<(), String> {
+        let node = request.node;
+        if !(1..=self.nodes).contains(&node) {
+            return Err(format!("there is no node {node}; the nodes are 1 to {}", self.nodes));
+        }
+        match (request.signal, nodes.get(&node)) {
+            (Some(signal), Some(child)) => send_signal(child, signal),
+            (Some(_), None) => return Err(format!("node {node} is not running")),
+            (None, Some(_)) => return Err(format!("node {node} is already running")),
+            (None, None) => {
+                nodes.insert(node, spawn(node).map_err(|error| format!("cannot start node {node}: {error}"))?);
+            }
+        }
+        Ok(())
     }
 
     fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, consoles: &BTreeMap<u16, String>) {
@@ -177,6 +249,11 @@ impl Dev {
             "ready {servers} processes {processes}; data in {data}; consoles at {consoles}; stop with Ctrl-C"
         );
     }
+}
+
+fn send_signal(child: &Child, signal: Signal) {
+    // The child has not been reaped, so its id is still valid.
+    let _ = kill(Pid::from_raw(child.id() as i32), signal);
 }
 
 /// Blocks the shutdown signals and reports them from a thread. Must precede the creation of other threads.
