@@ -2,15 +2,19 @@
 
 use crate::denial;
 use crate::exit::Failure;
-use clap::Args;
+use crate::profiles::{self, Profiles};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, FromArgMatches};
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::connection::ConnectionError;
 use corelog_client::driver::{Driver, Unreachable};
-use corelog_client::security::Security;
+use corelog_client::security::{Properties, Security};
 use corelog_engine::config::read_properties;
 use corelog_wire::error_code::ErrorCode;
 use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
 use std::time::Duration;
 
 const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -25,7 +29,7 @@ const AUTO_CREATE_WAIT: Duration = Duration::from_secs(5);
 
 /// Connection options.
 #[derive(Debug, Args)]
-pub(crate) struct Connect {
+struct Options {
     /// Comma-separated bootstrap brokers; at least one must be reachable
     #[arg(long, short = 'b', value_name = "HOST:PORT", env = "CORELOG_BOOTSTRAP", default_value = DEFAULT_BOOTSTRAP,
         value_delimiter = ',', visible_aliases = ["bootstrap-server", "brokers"], global = true)]
@@ -36,18 +40,56 @@ pub(crate) struct Connect {
     /// Kafka client properties for TLS and SASL: security.protocol, ssl.* and sasl.*
     #[arg(long, value_name = "FILE", env = "CORELOG_COMMAND_CONFIG", value_parser = CommandConfig::load, global = true)]
     command_config: Option<CommandConfig>,
+    /// Saved brokers and client properties; see `corelog help profile`
+    #[arg(long, value_name = "NAME", env = "CORELOG_PROFILE", value_parser = profiles::name, global = true)]
+    profile: Option<String>,
+}
+
+/// The connection options, completed from a profile.
+#[derive(Debug)]
+pub(crate) struct Connect {
+    bootstrap: Vec<Address>,
+    timeout: Option<Duration>,
+    command_config: Option<CommandConfig>,
+}
+
+impl Args for Connect {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        Options::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Options::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for Connect {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let options = Options::from_arg_matches(matches)?;
+        Self::resolve(options, matches).map_err(|message| clap::Error::raw(ErrorKind::InvalidValue, message))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// The contents of `--command-config`.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandConfig {
     pub(crate) security: Security,
+    path: PathBuf,
 }
 
 impl CommandConfig {
     pub(crate) fn load(path: &str) -> Result<Self, String> {
         let properties = read_properties(path.as_ref()).map_err(|error| error.to_string())?;
-        Ok(Self { security: Security::from_properties(&properties).map_err(|error| error.to_string())? })
+        Self::parse(path.into(), &properties)
+    }
+
+    fn parse(path: PathBuf, properties: &Properties) -> Result<Self, String> {
+        Ok(Self { security: Security::from_properties(properties).map_err(|error| error.to_string())?, path })
     }
 }
 
@@ -59,6 +101,44 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 impl Connect {
+    fn resolve(options: Options, matches: &ArgMatches) -> Result<Self, String> {
+        let Options { bootstrap, timeout, command_config, profile } = options;
+        let mut connect = Self { bootstrap, timeout, command_config };
+
+        // The credentials of the current profile must not go to a cluster that was named in another way.
+        let is_unnamed =
+            matches.value_source("bootstrap") == Some(ValueSource::DefaultValue) && connect.command_config.is_none();
+        let name = match (profile, Profiles::locate()) {
+            (None, Ok(profiles)) if is_unnamed => profiles.current()?,
+            (profile, _) => profile,
+        };
+        let Some(name) = name else { return Ok(connect) };
+
+        // A profile overrides the variables, which may be left over from another cluster, but not the options.
+        let profiles = Profiles::locate()?;
+        let properties = profiles.read(&name)?;
+        let is_option = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let in_profile = |error| format!("profile {name}: {error}");
+        if !is_option("bootstrap") {
+            connect.bootstrap = profiles::bootstrap(&properties).map_err(in_profile)?;
+        }
+        if !is_option("command_config") {
+            let config = CommandConfig::parse(profiles.path(&name), &properties).map_err(in_profile)?;
+            connect.command_config = Some(config).filter(|it| it.security.tls.is_some() || it.security.sasl.is_some());
+        }
+        Ok(connect)
+    }
+
+    /// Makes another `corelog` process connect in the same way.
+    pub(crate) fn pass_to(&self, command: &mut std::process::Command) {
+        command.env_remove("CORELOG_PROFILE").env_remove("CORELOG_COMMAND_CONFIG");
+        command.arg(format!("--bootstrap={}", self.addresses()));
+        command.args(self.timeout.map(|timeout| format!("--timeout={}", timeout.as_secs_f64())));
+        if let Some(config) = &self.command_config {
+            command.arg("--command-config").arg(&config.path);
+        }
+    }
+
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)

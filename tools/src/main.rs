@@ -12,6 +12,8 @@ mod interrupt;
 mod log;
 mod offset_spec;
 mod output;
+mod profiles;
+mod redact;
 mod size;
 mod stall;
 mod units;
@@ -53,7 +55,7 @@ struct Cli {
 enum Command {
     /// Run a broker until SIGTERM or SIGINT
     Start(Box<command::start::Start>),
-    /// Run a local cluster until Ctrl-C
+    /// Run a local cluster until Ctrl-C, or kill and restart its nodes
     Dev(command::dev::Dev),
     /// Check that this machine meets the broker's requirements
     Check(command::check::Check),
@@ -85,6 +87,10 @@ enum Command {
     Consume(command::consume::Consume),
     /// Benchmark a Kafka-compatible broker
     Bench(Box<command::bench::Bench>),
+    /// Save the addresses and credentials of clusters under names
+    Profile(command::profile::Profile),
+    /// Collect the state of a cluster in an archive, without secrets or records
+    SupportBundle(command::support_bundle::SupportBundle),
     /// Generate a shell completion script
     Completions(command::completions::Completions),
     /// Generate manual pages
@@ -111,6 +117,8 @@ impl Command {
             Self::Migrate(migrate) => migrate.run(),
             Self::Restore(restore) => restore.run(),
             Self::Bench(bench) => bench.run(),
+            Self::Profile(profile) => profile.run(),
+            Self::SupportBundle(bundle) => bundle.run(),
             Self::Completions(completions) => completions.run(Cli::command()),
             Self::Man(man) => man.run(Cli::command()),
         }

@@ -3,7 +3,7 @@
 use super::broker::{Broker, text};
 use corelog_harness::{report_if_stalled, take_stall_notices};
 use serde_json::Value;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -99,6 +99,19 @@ impl Cluster {
 
     pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
         self.run_ok_with(arguments, b"")
+    }
+
+    /// Asserts that a command succeeds, and returns what it prints to a terminal.
+    pub(crate) fn run_on_terminal(&self, arguments: &[&str]) -> String {
+        let pty = nix::pty::openpty(None, None).unwrap();
+        let mut command = self.command(arguments);
+        let mut child = command.env_remove("NO_COLOR").stdout(Stdio::from(pty.slave)).spawn().unwrap();
+        drop(command);
+        let mut shown = Vec::new();
+        // Reading a pty fails with EIO once the other side is closed.
+        let _ = std::fs::File::from(pty.master).read_to_end(&mut shown);
+        assert_eq!(wait_for_exit(&mut child).code(), Some(0), "{arguments:?}");
+        text(&shown)
     }
 
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {

@@ -26,7 +26,8 @@ impl Secured {
             "group.initial.rebalance.delay.ms=0",
             "offsets.topic.num.partitions=2",
         ];
-        let arguments: Vec<_> = settings.into_iter().flat_map(|setting| ["--set", setting]).collect();
+        let mut arguments = vec!["--metrics", "127.0.0.1:0"];
+        arguments.extend(settings.into_iter().flat_map(|setting| ["--set", setting]));
         let secured = Self { cluster: Cluster::spawn(&arguments), dir: tempfile::tempdir().unwrap() };
         for user in ["admin", "alice"] {
             let jaas = format!("sasl.jaas.config={module} username=\"{user}\" password=\"s3cret-{user}\";");

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod acls;
+mod administration;
 mod bench;
 mod broker;
 mod cluster;
@@ -30,7 +31,6 @@ mod transactions;
 
 use broker::{corelog, text};
 use cluster::*;
-use nix::pty::openpty;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -621,15 +621,7 @@ fn terminal_output() {
         (&["topic", "alter", &topic, "--config", "retention.ms=1000"], "was changed"),
         (&["topic", "delete", &topic], "was deleted"),
     ] {
-        let pty = openpty(None, None).unwrap();
-        let mut command = cluster.command(arguments);
-        let mut child = command.env_remove("NO_COLOR").stdout(Stdio::from(pty.slave)).spawn().unwrap();
-        drop(command);
-        let mut shown = Vec::new();
-        // Reading a pty fails with EIO once the other side is closed.
-        let _ = File::from(pty.master).read_to_end(&mut shown);
-        assert_eq!(wait_for_exit(&mut child).code(), Some(0));
-        let shown = text(&shown);
+        let shown = cluster.run_on_terminal(arguments);
         assert!(shown.contains(expected_text), "{arguments:?}: {shown}");
     }
 }
