@@ -14,25 +14,14 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import yaml
+from namespaces import add_bridge, add_network, confined, run, stop, wait_until
 
 PACKAGING = Path(__file__).resolve().parent.parent
 CORELOG = os.environ["CORELOG_BIN"]
 SYSTEM, WORK = map(Path, sys.argv[1:])
-
-
-def run(*command, **options):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout.strip()
-
-
-def wait_until(description, condition):
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        time.sleep(0.3)
 
 
 def build_image():
@@ -83,11 +72,7 @@ def load_services():
 
 class Container:
     def __init__(self, name, number, service):
-        self.name, self.address, self.service = name, f"10.0.0.{number + 1}", service
-        run("ip", "netns", "add", name)
-        run(*f"ip link add veth{number} master bridge0 up type veth peer name eth0 netns {name}".split())
-        for command in [f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up"]:
-            run("ip", "-n", name, *command.split())
+        self.name, self.address, self.service = name, add_network(name, number), service
         self.proxies = []
         for port in service["ports"]:
             host, published, target = port.removesuffix("/tcp").split(":")
@@ -108,12 +93,7 @@ class Container:
     def command(self, *command):
         user, group = CONFIG["User"].split(":")
         environment = CONFIG["Env"] + [f"{key}={value}" for key, value in self.service["environment"].items()]
-        return [
-            *["nsenter", f"--net=/run/netns/{self.name}", "unshare", "--pid", "--fork", "--mount-proc"],
-            *["--root", self.root, "--wd", CONFIG["WorkingDir"]],
-            *["setpriv", "--reuid", user, "--regid", group, "--clear-groups", "--no-new-privs", "--bounding-set=-all"],
-            *["env", "-i", *environment, *command],
-        ]
+        return [*confined(self.name, self.root, CONFIG["WorkingDir"], user, group), "env", "-i", *environment, *command]
 
     def start(self):
         # As in Docker's DNS, a name resolves only once its container runs.
@@ -122,9 +102,7 @@ class Container:
         self.process = subprocess.Popen(self.command(*CONFIG["Entrypoint"], *CONFIG["Cmd"]))
 
     def stop(self, how):
-        """Signals PID 1 of the container, and returns its exit status."""
-        os.kill(int(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text()), how)
-        return self.process.wait(120)
+        return stop(self.process, how)
 
     def is_healthy(self):
         assert self.process.poll() is None, f"{self.name} has exited"
@@ -192,8 +170,7 @@ IMAGE, CONFIG = build_image()
 (IMAGE / "etc/hosts").touch()
 HOSTS = WORK / "hosts"
 HOSTS.write_text("127.0.0.1 localhost\n")
-for command in ["link set lo up", "link add bridge0 up type bridge", "address add 10.0.0.1/24 dev bridge0"]:
-    run("ip", *command.split())
+add_bridge()
 for test in [test_single_node, test_compose]:
     print("==", test.__name__, flush=True)
     test()

@@ -1,0 +1,71 @@
+# See docs/kubernetes.md.
+
+image:
+  # Build tools/packaging/Dockerfile, and push the image to a registry of your own.
+  repository: corelog
+  # By default the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Drain and remove the last node before lowering this.
+replicas: 3
+
+# Shards, and the memory budget of each node. Leave room above the budget for the page cache.
+cores: 2
+memory: 2GiB
+resources:
+  requests: {cpu: 2, memory: 4Gi}
+  limits: {memory: 4Gi}
+
+storage:
+  size: 100Gi
+  # By default the cluster's default class.
+  className: ""
+
+# Broker settings, which override those of the chart.
+config: {}
+
+# An existing secret whose key `secret` has at least 16 characters. By default the name of the StatefulSet and `-peer`.
+peerSecretName: ""
+
+tls:
+  # An existing secret with tls.crt, tls.key and ca.crt. It turns on TLS for clients and between nodes.
+  secretName: ""
+  # A key of that secret with both the private key and the chain, such as tls-combined.pem. Only such a file is reloaded
+  # without a restart.
+  combinedKey: ""
+
+sasl:
+  # An existing secret with the key `password`. It turns on SCRAM-SHA-512 and ACLs, and needs TLS.
+  secretName: ""
+  # The super user, who is created with that password when the cluster forms.
+  user: admin
+
+# Spreads the pods over zones, and makes each zone a rack. Needs Kubernetes 1.35.
+racksFromZones: false
+
+# Whether each pod needs a machine of its own, or only prefers one.
+requireSeparateMachines: true
+nodeSelector: {}
+tolerations: []
+
+# The default profile of most container runtimes blocks io_uring, and the broker then uses epoll.
+seccompProfile: {type: RuntimeDefault}
+
+# How long a pod that is deleted waits for /safe-to-stop before it stops all the same.
+safeToStopSeconds: 300
+
+clusterDomain: cluster.local
+
+networkPolicy:
+  enabled: true
+  # The peers that may reach the Kafka port, and the admin port. By default the pods of this namespace.
+  clients: [{podSelector: {}}]
+  monitoring: [{podSelector: {}}]
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  interval: 15s
+  labels: {}
