@@ -135,7 +135,7 @@ fn list(profiles: &Profiles, json: bool) -> Result<(), Failure> {
         let is_current = current.as_ref() == Some(&name);
         let bootstrap = properties.get(BOOTSTRAP_KEY).map_or("-", String::as_str);
         let protocol = properties.get("security.protocol").map_or("PLAINTEXT", String::as_str);
-        table.row([&name, if is_current { "yes" } else { "no" }, bootstrap, protocol].map(str::to_owned));
+        table.row([name.as_str(), if is_current { "yes" } else { "no" }, bootstrap, protocol].map(str::to_owned));
         entries.push(json!({
             "profile": name, "current": is_current, "bootstrap": bootstrap, "protocol": protocol, "file": profiles.path(&name).to_string_lossy(),
         }));
