@@ -212,7 +212,7 @@ fn a_support_bundle_has_no_secrets_and_survives_failures() {
     secured.administer("config set broker:1 custom.plugin.token=s3cret-dynamic");
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let broker = &secured.cluster.broker.as_ref().unwrap().0.process;
+    let broker = &secured.broker;
     std::fs::write(path("log"), broker.stderr()).unwrap();
     let options = format!("--metrics http://{} --log-file {}", broker.metrics(), path("log"));
     let collect = |secured: &Secured, user: &str, name: &str| {
@@ -232,7 +232,7 @@ fn a_support_bundle_has_no_secrets_and_survives_failures() {
     assert!(secured.run("admin", &format!("support-bundle --output {}", path("complete"))).err.contains("exists"));
 
     assert!(collect(&secured, "alice", "denied")["errors.txt"].contains("User:alice needs DescribeConfigs"));
-    secured.cluster.kill();
+    secured.broker.kill();
     let files = collect(&secured, "admin", "down");
     assert!(files["errors.txt"].contains("no broker at") && files.contains_key("logs/1-log"));
 }

@@ -1,5 +1,8 @@
 //! Errors of users who lack ACLs.
 
+use corelog_harness::broker::Broker;
+use corelog_harness::cluster::Cluster as Nodes;
+
 use super::*;
 
 const OPERATIONS: [&str; 8] =
@@ -7,6 +10,7 @@ const OPERATIONS: [&str; 8] =
 
 /// A broker with the super user `admin`, and the user `alice` without ACLs. The password of each is `s3cret-NAME`.
 pub(crate) struct Secured {
+    pub(crate) broker: Broker,
     pub(crate) cluster: Cluster,
     dir: tempfile::TempDir,
 }
@@ -14,21 +18,20 @@ pub(crate) struct Secured {
 impl Secured {
     pub(crate) fn start() -> Self {
         let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
-        let users = format!(
-            "listener.name.plaintext.plain.sasl.jaas.config={module} user_admin=\"s3cret-admin\" user_alice=\"s3cret-alice\";"
-        );
-        let settings = [
-            &users,
-            "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT",
-            "sasl.enabled.mechanisms=PLAIN",
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-            "super.users=User:admin",
-            "group.initial.rebalance.delay.ms=0",
-            "offsets.topic.num.partitions=2",
-        ];
-        let mut arguments = vec!["--metrics", "127.0.0.1:0"];
-        arguments.extend(settings.into_iter().flat_map(|setting| ["--set", setting]));
-        let secured = Self { cluster: Cluster::spawn(&arguments), dir: tempfile::tempdir().unwrap() };
+        let users = format!("{module} user_admin=\"s3cret-admin\" user_alice=\"s3cret-alice\";");
+        let broker = (Nodes::small().metrics().configured_listeners())
+            .set("listeners", "SASL_PLAINTEXT://127.0.0.1:0")
+            .set("inter.broker.listener.name", "SASL_PLAINTEXT")
+            .set("sasl.enabled.mechanisms", "PLAIN")
+            .set("listener.name.sasl_plaintext.plain.sasl.jaas.config", &users)
+            .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+            .set("super.users", "User:admin")
+            .set("group.initial.rebalance.delay.ms", "0")
+            .set("offsets.topic.num.partitions", "2")
+            .start();
+
+        let cluster = Cluster { bootstrap: broker.bootstrap(), broker: None };
+        let secured = Self { broker, cluster, dir: tempfile::tempdir().unwrap() };
         for user in ["admin", "alice"] {
             let jaas = format!("sasl.jaas.config={module} username=\"{user}\" password=\"s3cret-{user}\";");
             let properties = format!("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n{jaas}\n");
