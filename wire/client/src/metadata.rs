@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Only [tracked](Metadata::track) topics are requested and cached.
 //! - A failed request or a retriable topic error keeps the cached leaders.
+//! - A partition's leader epoch never decreases while its topic keeps its id (KIP-320).
 //! - At most one request is in flight, and requests are at least [`RETRY_BACKOFF`] apart.
 
 use std::collections::BTreeMap;
@@ -52,6 +53,22 @@ impl Topic {
             partitions[index] = Partition { leader, leader_epoch: partition.leader_epoch };
         }
         Self { id: topic.topic_id, error: Some(topic.error_code), partitions }
+    }
+
+    /// Restores the partitions for which `previous` has a newer leader epoch.
+    ///
+    /// A broker whose metadata lags names a deposed leader, which may not know that yet either. It would answer a fetch
+    /// beyond its own log end with `OFFSET_OUT_OF_RANGE`, and the consumer would give up a valid position.
+    fn keep_newer_leaders(&mut self, previous: &Self) {
+        // The epochs of a recreated topic start again, and only the id tells it from its predecessor.
+        if self.id.is_zero() || self.id != previous.id {
+            return;
+        }
+        for (partition, known) in self.partitions.iter_mut().zip(&previous.partitions) {
+            if (0..known.leader_epoch).contains(&partition.leader_epoch) {
+                *partition = *known;
+            }
+        }
     }
 
     /// Returns whether every partition has a leader or the topic has a non-retriable error.
@@ -235,6 +252,7 @@ impl Metadata {
         for topic in response.topics {
             let Some(known) = topic.name.and_then(|name| self.topics.get_mut(name)) else { continue };
             let previous = std::mem::replace(known, Topic::read(&topic));
+            known.keep_newer_leaders(&previous);
 
             // The cached leaders may still be right, and they report it if they are not.
             let is_retriable = !topic.error_code.is_none() && topic.error_code.is_retriable();
@@ -302,6 +320,22 @@ mod tests {
         assert_eq!(metadata.due_at(), Some(SECOND + METADATA_AGE_MAX));
         metadata.mark_stale();
         assert_eq!(metadata.due_at(), Some(SECOND + RETRY_BACKOFF));
+    }
+
+    #[test]
+    fn ignores_an_older_leader_epoch_of_the_same_topic() {
+        let mut metadata = Metadata::new();
+        metadata.track("t");
+        apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(0, 1)]);
+
+        let deposed = [MetadataResponsePartition { leader_epoch: 4, ..partition(0, 2) }];
+        apply(&mut metadata, 2 * SECOND, ErrorCode::NONE, &deposed);
+        assert_eq!(metadata.leader("t", 0), Some((1, 5)));
+
+        // The cached topic was deleted, and the response describes its successor.
+        metadata.topics.get_mut("t").unwrap().id = TopicId([6; 16]);
+        apply(&mut metadata, 3 * SECOND, ErrorCode::NONE, &deposed);
+        assert_eq!(metadata.leader("t", 0), Some((2, 4)));
     }
 
     #[test]
