@@ -28,7 +28,9 @@ const PARTITIONS: i32 = 3;
 const SEGMENTS: u64 = 40;
 /// Records per second while the latency is measured.
 const RATE: u32 = 100_000;
-const LATENCY_ROUNDS: usize = 3;
+const LATENCY_ROUNDS: usize = 5;
+/// Exceeds the session timeout. Until the session of the killed process ends, no other data directory may take its id.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
 
 /// The object store.
 pub(super) struct Store {
@@ -144,7 +146,11 @@ fn produce(trial: &mut Trial<'_>) -> Result<()> {
 
     let mut p99s = [Vec::new(), Vec::new()];
     for round in 1..=LATENCY_ROUNDS {
-        for (topic, p99s) in ["plain", "tiered"].into_iter().zip(&mut p99s) {
+        // A disk that slows down under sustained writes must not always count against the same topic.
+        let mut turns: Vec<_> = ["plain", "tiered"].into_iter().zip(&mut p99s).collect();
+        turns.rotate_left(round % 2);
+
+        for (topic, p99s) in turns {
             let seconds = trial.options.seconds;
             let arguments = format!(
                 "--topic {topic} --clients {PARTITIONS} --rate {RATE} --linger 2 --warm-up 2 --duration {seconds}"
@@ -189,6 +195,7 @@ fn replace_node(trial: &mut Trial<'_>, is_tiered: bool) -> Result<f64> {
     trial.nodes.destroy(victim)?;
     trial.nodes.wait_for("the node to leave the ISRs", has_in_sync(IDS.len() - 1))?;
     nix::unistd::sync();
+    trial.nodes.pause(REPLACEMENT_DELAY)?;
 
     let start_time = Instant::now();
     trial.nodes.spawn(victim)?;
