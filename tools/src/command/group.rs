@@ -241,12 +241,16 @@ impl GroupAdmin {
         Ok(committed)
     }
 
-    /// Describes the given topics, omitting those that do not exist.
+    /// Describes the given topics, omitting those that do not exist. Fails if one may not be described.
     fn topics(&mut self, names: Vec<String>) -> Result<BTreeMap<String, TopicDescription>, Failure> {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
         let topics = self.request(admin::describe_topics(Some(names)), admin::decode_describe_topics)?;
+        if let Some(topic) = topics.iter().find(|topic| topic.error == ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
+            return Err(Failure::new(format!("cannot describe topic {}: {}", topic.name, topic.error)));
+        }
+
         let existing = topics.into_iter().filter(|topic| topic.error.is_none());
         Ok(existing.map(|topic| (topic.name.clone(), topic)).collect())
     }

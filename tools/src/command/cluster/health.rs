@@ -77,7 +77,10 @@ impl Health {
         if !json && let Some(warning) = report.warning {
             notice(warning);
         }
-        if problems.is_empty() { Ok(()) } else { Err(Failure::new("the cluster is not known to be healthy")) }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(format!("the health check found {}", count(problems.len() as u64, "problem"))))
     }
 }
 

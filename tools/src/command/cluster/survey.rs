@@ -125,6 +125,7 @@ impl Survey {
 
     fn add_quorum(&mut self, quorum: Quorum) {
         let now_ms = quorum.members.iter().map(|member| member.last_seen_ms).max().unwrap_or(-1);
+        let is_silent = |member: &QuorumMember| now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
         for member in &quorum.members {
             // A replaced disk can appear as both a voter and an observer.
             let node = self.nodes.entry(member.id).or_default();
@@ -133,14 +134,13 @@ impl Survey {
             }
             node.member = Some(*member);
             if node.broker.is_none() && member.is_voter {
-                node.is_unreachable = now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
+                node.is_unreachable = is_silent(member);
             }
         }
 
-        // A controller resigns only some time after it has lost its majority. Brokers that only this client cannot
-        // reach look the same, so the controller must have missed them too.
+        // A controller resigns only some time after it has lost its majority. A new one has not heard from anyone yet.
         let voters = quorum.members.iter().filter(|member| member.is_voter);
-        let is_missing = |member: &&QuorumMember| now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
+        let is_missing = |member: &&QuorumMember| member.last_seen_ms >= 0 && is_silent(member);
         let missing: Vec<_> = voters.clone().filter(is_missing).map(|member| member.id).collect();
         if quorum.leader.is_none() {
             self.quorum_loss = Some("there is no active controller".to_owned());

@@ -102,6 +102,8 @@ impl DeleteOffsets {
                 None => topic_offsets.map_or(Vec::new(), |offsets| offsets.keys().copied().collect()),
             };
             if chosen.is_empty() {
+                // The broker omits the offsets of a topic that the user may not describe.
+                group_admin.topics(vec![topic.clone()])?;
                 let message = format!(
                     "group {group} has no committed offsets for topic {topic}; see `corelog group \
                      describe {group}`"
