@@ -95,8 +95,8 @@ fn a_lost_quorum_is_reported() {
     // Neither is fenced if both stop responding before the first one is gone.
     others.iter().for_each(|id| nodes.node(*id).signal(Signal::SIGSTOP));
     others.iter().for_each(|id| nodes.node_mut(*id).kill());
-    await_page(&nodes, survivor, "/in-sync", 503, "not in sync");
 
+    // The survivor still takes itself for the active controller.
     let result = cli.run(&words("cluster status --json --timeout 3"));
     assert!(result.status == 1 && result.err.contains("the metadata quorum is lost"), "{}", result.err);
     let status: Value = serde_json::from_str(&result.out).unwrap();
@@ -106,6 +106,7 @@ fn a_lost_quorum_is_reported() {
     let result = cli.run(&words("cluster health --timeout 3"));
     assert!(result.status == 1 && result.out.starts_with("the metadata quorum is lost"), "{}", result.out);
     assert!(others.iter().all(|id| result.out.contains(&format!("node {id} is unreachable"))), "{}", result.out);
+    await_page(&nodes, survivor, "/in-sync", 503, "not in sync");
 }
 
 #[test]

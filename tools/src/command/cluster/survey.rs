@@ -16,9 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time allowed for each optional request.
-pub(super) const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Silence after which a dedicated controller counts as unreachable. It reports at least twice a second.
+/// Time within which a voter reports to the controller. It does so at least twice a second.
+const REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// Silence after which a dedicated controller counts as unreachable.
 const SILENCE_MAX_MS: i64 = 5_000;
 
 /// A broker, a quorum member, or an unregistered node that still has replicas.
@@ -110,22 +113,8 @@ impl Survey {
     }
 
     fn read_quorum(&mut self, admin: &mut Admin) {
-        let request =
-            |admin: &mut Admin| admin.attempt(cluster_admin::describe_quorum, cluster_admin::decode_describe_quorum);
-        match admin.within(OPTIONAL_TIMEOUT, request) {
-            Ok(quorum) => self.add_quorum(quorum),
-            // A cluster with ZooKeeper, for example.
-            Err(RequestError::Call(CallError::Unsendable(_))) => {}
-            Err(RequestError::Rejected(error)) if error.error == ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-                self.gaps.push(format!("cannot describe the quorum: {error}"));
-            }
-            Err(_) => self.quorum_loss = Some("no active controller responds".to_owned()),
-        }
-    }
-
-    fn add_quorum(&mut self, quorum: Quorum) {
+        let Some(quorum) = self.describe_quorum(admin) else { return };
         let now_ms = quorum.members.iter().map(|member| member.last_seen_ms).max().unwrap_or(-1);
-        let is_silent = |member: &QuorumMember| now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
         for member in &quorum.members {
             // A replaced disk can appear as both a voter and an observer.
             let node = self.nodes.entry(member.id).or_default();
@@ -134,20 +123,51 @@ impl Survey {
             }
             node.member = Some(*member);
             if node.broker.is_none() && member.is_voter {
-                node.is_unreachable = is_silent(member);
+                node.is_unreachable = now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
             }
         }
 
-        // A controller resigns only some time after it has lost its majority. A new one has not heard from anyone yet.
-        let voters = quorum.members.iter().filter(|member| member.is_voter);
-        let is_missing = |member: &&QuorumMember| member.last_seen_ms >= 0 && is_silent(member);
-        let missing: Vec<_> = voters.clone().filter(is_missing).map(|member| member.id).collect();
-        if quorum.leader.is_none() {
-            self.quorum_loss = Some("there is no active controller".to_owned());
-        } else if 2 * missing.len() >= voters.count() && !missing.is_empty() {
-            self.quorum_loss = Some(format!("the controller does not hear from voters {}", id_list(&missing)));
-        }
         self.quorum = Some(quorum);
+        self.confirm_majority(admin);
+    }
+
+    /// Returns the quorum if it has a leader, and otherwise records the reason.
+    fn describe_quorum(&mut self, admin: &mut Admin) -> Option<Quorum> {
+        let request =
+            |admin: &mut Admin| admin.attempt(cluster_admin::describe_quorum, cluster_admin::decode_describe_quorum);
+        match admin.within(OPTIONAL_TIMEOUT, request) {
+            Ok(quorum) if quorum.leader.is_some() => return Some(quorum),
+            // A cluster with ZooKeeper, for example.
+            Err(RequestError::Call(CallError::Unsendable(_))) => {}
+            Err(RequestError::Rejected(error)) if error.error == ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
+                self.gaps.push(format!("cannot describe the quorum: {error}"));
+            }
+            Ok(_) | Err(_) => self.quorum_loss = Some("no active controller responds".to_owned()),
+        }
+        None
+    }
+
+    /// Detects a controller that has lost its majority, but has not resigned yet.
+    fn confirm_majority(&mut self, admin: &mut Admin) {
+        let voters: Vec<_> = self.nodes.values().filter(|node| node.is_voter()).collect();
+        let needed = voters.len().div_ceil(2).max(1);
+        let mut missing: Vec<_> =
+            voters.iter().filter(|node| node.fault().is_some()).filter_map(|it| it.member).collect();
+        if missing.len() < needed {
+            return;
+        }
+
+        // Voters that only this client cannot reach, or that are fenced as brokers, still report to the controller.
+        admin.sleep(REPORT_WAIT);
+        let Some(later) = self.describe_quorum(admin) else { return };
+        let has_reported = |voter: &QuorumMember| {
+            later.members.iter().any(|it| it.id == voter.id && it.is_voter && it.last_seen_ms > voter.last_seen_ms)
+        };
+        missing.retain(|voter| !has_reported(voter));
+        if missing.len() >= needed {
+            let ids: Vec<_> = missing.iter().map(|voter| voter.id).collect();
+            self.quorum_loss = Some(format!("the controller no longer hears from voters {}", id_list(&ids)));
+        }
     }
 
     /// Finds out which replicas outside an ISR are new, and which partitions refuse writes.
