@@ -18,7 +18,10 @@ pub(crate) fn convert(key: &str, value: &str) -> String {
 fn number(key: &str, value: &str) -> Option<u128> {
     if let Some((_, unit_ms)) = TIME_UNITS.iter().find(|(suffix, _)| key.ends_with(suffix)) {
         // humantime reads `M` as months, where a million or minutes may be meant.
-        let nanos = humantime::parse_duration(value).ok().filter(|_| !value.contains('M'))?.as_nanos();
+        if value.contains('M') {
+            return None;
+        }
+        let nanos = humantime::parse_duration(value).ok()?.as_nanos();
         let unit_nanos = unit_ms * 1_000_000;
         return nanos.is_multiple_of(unit_nanos).then_some(nanos / unit_nanos);
     }

@@ -250,7 +250,8 @@ impl AdminListener {
         if self.is_tls && security.tls.is_none() {
             return Err(io::Error::other("https needs a --command-config with TLS"));
         }
-        let security = Security { tls: security.tls.clone().filter(|_| self.is_tls), sasl: None };
+        let plaintext = Security::default();
+        let security = if self.is_tls { security } else { &plaintext };
 
         let mut socket = Err(io::Error::other("the host has no address"));
         for candidate in (&*self.address.host, self.address.port).to_socket_addrs()? {

@@ -261,8 +261,12 @@ pub(super) fn single_replica_warning<'a>(
     factors: impl Iterator<Item = (&'a str, usize)>,
     broker_count: usize,
 ) -> Option<String> {
+    if broker_count < 2 {
+        return None;
+    }
+
     let topics: BTreeSet<_> = factors.filter(|(_, factor)| *factor == 1).map(|(topic, _)| topic).collect();
-    let example = topics.last().filter(|_| broker_count > 1)?;
+    let example = topics.last()?;
     Some(format!(
         "{} with a single replica, such as {example}; see `corelog cluster replicate`, and set \
          default.replication.factor for new topics",

@@ -201,7 +201,7 @@ impl Survey {
     }
 
     pub(super) fn controller(&self) -> Option<i32> {
-        self.quorum.as_ref().filter(|_| self.quorum_loss.is_none())?.leader
+        if self.quorum_loss.is_some() { None } else { self.quorum.as_ref()?.leader }
     }
 
     /// Returns the ids of the brokers that work.
