@@ -122,7 +122,7 @@ fn internal_topics_are_summarized_and_protected() {
 
 #[test]
 fn preferred_and_unclean_elections() {
-    let (mut nodes, cli) = start_nodes_with(3, Nodes::small().set("auto.leader.rebalance.enable", "false"));
+    let (mut nodes, cli) = start_nodes_with(5, Nodes::small().set("auto.leader.rebalance.enable", "false"));
     create_topic(&cli, "t", 1, 2);
     let partition = || cli.json(&["topic", "describe", "t"])[0]["partitions"][0].clone();
     let [first, second] = [0, 1].map(|position| partition()["replicas"][position].as_i64().unwrap() as i32);
@@ -135,14 +135,11 @@ fn preferred_and_unclean_elections() {
     cli.assert_fails(&words("cluster elect-leaders --topic t:1"), 1, "topic t has no partition 1");
     assert_eq!(run(&cli, "cluster elect-leaders --topic t:0"), format!("t 0 {second} {first}\n"));
 
-    // The throttle keeps the first replica out of sync.
+    // Five voters keep their quorum while both replicas are down.
     assert!(nodes.node_mut(first).stop().success());
     await_status(&cli, |status| status["underReplicated"][0]["leader"] == second);
-    run(&cli, "config set topic:t follower.replication.throttled.replicas=* leader.replication.throttled.replicas=*");
-    run(&cli, "config set broker follower.replication.throttled.rate=1KiB leader.replication.throttled.rate=1KiB");
-    cli.run_ok_with(&["produce", "t"], format!("{}\n", "x".repeat(9_999)).repeat(1_000).as_bytes());
-    nodes.restart(first);
     assert!(nodes.node_mut(second).stop().success());
+    nodes.restart(first);
     await_status(&cli, |status| status["offline"][0]["topic"] == "t");
 
     cli.assert_fails(&words("cluster elect-leaders --unclean"), 1, "may lose records of 1 offline partition");

@@ -64,7 +64,7 @@ fn a_node_that_catches_up_holds_back_the_rolling_restart() {
     let sides = ["leader", "follower"];
     for side in sides {
         cli.run_ok(&words(&format!("config set topic:orders {side}.replication.throttled.replicas=*")));
-        cli.run_ok(&words(&format!("config set broker {side}.replication.throttled.rate=1024")));
+        cli.run_ok(&words(&format!("config set broker:1 broker:2 {side}.replication.throttled.rate=1024")));
     }
     cli.run_ok_with(&["produce", "orders"], format!("{}\n", "x".repeat(9_999)).repeat(1_000).as_bytes());
     nodes.restart(3);
@@ -78,7 +78,7 @@ fn a_node_that_catches_up_holds_back_the_rolling_restart() {
     assert!(result.status == 1 && result.err.contains("waiting: "), "{}", result.err);
 
     for side in sides {
-        cli.run_ok(&words(&format!("config set broker --unset {side}.replication.throttled.rate")));
+        cli.run_ok(&words(&format!("config set broker:1 broker:2 --unset {side}.replication.throttled.rate")));
     }
     await_health(&cli);
     await_page(&nodes, 3, "/in-sync", 200, "in sync");
@@ -118,11 +118,12 @@ fn a_grown_cluster_is_replicated_and_balanced_in_each_topic() {
     run_noisy(&cli, &words("consume orders --group billing --exit"));
     nodes.add(2);
     nodes.add(3);
-    await_status(&cli, |status| status["voters"] == json!([1, 2, 3]) && status["reassignments"] == json!([]));
-    wait_until("the internal topic is replicated", || {
-        let warning = await_health(&cli).err;
-        warning.contains("1 topic with a single replica, such as orders")
+    await_status(&cli, |status| {
+        status["nodes"][1]["replicas"] == 12
+            && status["nodes"][2]["replicas"] == 12
+            && status["reassignments"] == json!([])
     });
+    assert!(await_health(&cli).err.contains("1 topic with a single replica, such as orders"));
     assert!(run_noisy(&cli, &words("cluster balance")).err.contains("corelog cluster replicate"));
 
     let await_replicas = |factor: usize| {

@@ -347,7 +347,13 @@ impl Plan {
             } else {
                 let partitions = admin.partitions()?;
                 let differs = |change: &&Reassignment| {
-                    partitions.get(&change.partition).is_some_and(|state| state.replicas != change.target())
+                    // The controller adds replicas to internal topics while a cluster grows.
+                    let target = change.target();
+                    let has_grown =
+                        |replicas: &[i32]| is_internal(&change.partition.0) && replicas.len() > target.len();
+                    partitions
+                        .get(&change.partition)
+                        .is_some_and(|it| it.replicas != target && !has_grown(&it.replicas))
                 };
                 match self.moves.iter().map(|one| &one.change).find(differs) {
                     None => return Ok(partitions),
