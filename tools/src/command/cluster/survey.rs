@@ -21,6 +21,9 @@ const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time within which a voter reports to the controller. It does so at least twice a second.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 
+/// The controller derives the time of a report from two clocks, so the same report can get slightly different times.
+const JITTER_MS: i64 = 100;
+
 /// Silence after which a dedicated controller counts as unreachable.
 const SILENCE_MAX_MS: i64 = 5_000;
 
@@ -161,7 +164,9 @@ impl Survey {
         admin.sleep(REPORT_WAIT);
         let Some(later) = self.describe_quorum(admin) else { return };
         let has_reported = |voter: &QuorumMember| {
-            later.members.iter().any(|it| it.id == voter.id && it.is_voter && it.last_seen_ms > voter.last_seen_ms)
+            later.members.iter().any(|it| {
+                it.id == voter.id && it.is_voter && it.last_seen_ms > voter.last_seen_ms.saturating_add(JITTER_MS)
+            })
         };
         missing.retain(|voter| !has_reported(voter));
         if missing.len() >= needed {
