@@ -4,6 +4,7 @@
 //! connections until the node can serve. The data directory is locked before anything is written to it.
 
 mod cluster_id;
+mod log_dir_watch;
 mod log_dirs;
 mod membership;
 mod replacement;
@@ -30,7 +31,7 @@ use corelog_storage::paths::TOPICS;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
-use self::replacement::ReplacementWatch;
+use self::log_dir_watch::LogDirWatch;
 use crate::admin::{AdminError, AdminServer, console};
 use crate::config::host_name;
 use crate::log::log;
@@ -271,8 +272,8 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let offline_log_dirs = report.offline_log_dirs;
     replacement::record_mount_points(&options.config, offline_log_dirs);
     let mut watch = None;
-    if !offline_log_dirs.is_empty() {
-        let started = ReplacementWatch::start(options.config.clone(), offline_log_dirs, stop.handle());
+    if options.config.log_dir_count() > 1 {
+        let started = LogDirWatch::start(options.config.clone(), offline_log_dirs, stop.handle());
         watch = Some(started.map_err(|error| BrokerError::Directory(directory.clone(), error))?);
     }
     let is_stopping = stop.watch_signals();
@@ -286,10 +287,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         }
         if let Exit::Stopped(_) = &exit
             && !is_stopping()
-            && let Some(number) = watch.as_ref().and_then(ReplacementWatch::found)
+            && let Some(change) = watch.as_ref().and_then(LogDirWatch::change)
         {
-            let path = options.config.log_dirs().nth(number.into()).expect("it is configured");
-            return Err(BrokerError::LogDirReplaced(path.to_owned()));
+            return Err(change);
         }
         Ok(exit)
     };

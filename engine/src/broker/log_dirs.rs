@@ -52,7 +52,9 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
 
 /// Returns a log directory that has failed and is not among the `offline` ones, if the node can run without it.
 pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Option<&str> {
-    let has_failed = |dir: &str| probe(Path::new(dir)).is_err() || number_of(Path::new(dir)).is_none();
+    // This opens no file to test the identity, because a lack of descriptors is no failure.
+    let has_identity = |dir: &Path| [MARKER].iter().chain(&superblock::PATHS).any(|name| dir.join(name).exists());
+    let has_failed = |dir: &str| !has_identity(Path::new(dir)) || probe(Path::new(dir)).is_err();
     let mut others = config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
     let (dir, _) = others.find(|(dir, _)| has_failed(dir))?;
     (!has_failed(&config.data_dir)).then_some(dir)
@@ -62,7 +64,10 @@ pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Opt
 pub(super) fn probe(dir: &Path) -> io::Result<()> {
     let path = dir.join(PROBE);
     let written = File::create(&path).and_then(|mut file| file.write_all(b"probe").and_then(|()| file.sync_all()));
-    let removed = fs::remove_file(path);
+
+    // Another thread may be probing too.
+    let removed = fs::remove_file(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
     written.and(removed).or_else(|error| if is_failure(&error) { Err(error) } else { Ok(()) })
 }
 

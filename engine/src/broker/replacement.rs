@@ -7,18 +7,11 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread;
-use std::time::Duration;
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_storage::paths;
 
 use super::log_dirs::probe;
-use crate::runtime::stop::StopHandle;
-
-const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the file that records the mount point of a log directory.
 fn record_path(config: &BrokerConfig, number: u8) -> PathBuf {
@@ -48,7 +41,7 @@ pub(super) fn record_mount_points(config: &BrokerConfig, offline: LogDirSet) {
 }
 
 /// Returns whether the log directory with this number is empty and writable, and not an unmounted disk.
-fn is_replacement(config: &BrokerConfig, number: u8) -> bool {
+pub(super) fn is_replacement(config: &BrokerConfig, number: u8) -> bool {
     let Some(dir) = config.log_dirs().nth(number.into()).map(Path::new) else { return false };
     let Ok(record) = fs::read_to_string(record_path(config, number)) else { return false };
     let (Some(before), Ok(now)) = (record.strip_suffix('\n').map(Path::new), mount_point(dir)) else { return false };
@@ -64,36 +57,4 @@ fn is_replacement(config: &BrokerConfig, number: u8) -> bool {
 /// Returns the log directories that are replacements, if their old ones are not needed.
 pub(super) fn find_all(config: &BrokerConfig) -> LogDirSet {
     (1..config.log_dir_count()).filter(|number| is_replacement(config, *number)).collect()
-}
-
-/// A thread that stops the node once an offline log directory can be replaced, which only a start can do.
-/// It is never joined, since it may hang in a call on the failed disk.
-pub(super) struct ReplacementWatch {
-    /// Ends the thread when it is dropped.
-    _cancel: Sender<()>,
-    found: Receiver<u8>,
-}
-
-impl ReplacementWatch {
-    /// Watches the `offline` directories.
-    pub(super) fn start(config: BrokerConfig, offline: LogDirSet, stop: StopHandle) -> io::Result<Self> {
-        let (cancel, cancelled) = mpsc::channel();
-        let (report, found) = mpsc::channel();
-        thread::Builder::new().name("log-dir-watch".to_owned()).spawn(move || {
-            while cancelled.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if config.are_offline_replicas_gone.load(Ordering::Relaxed)
-                    && let Some(number) = offline.iter().find(|number| is_replacement(&config, *number))
-                {
-                    let _ = report.send(number);
-                    return stop.stop();
-                }
-            }
-        })?;
-        Ok(Self { _cancel: cancel, found })
-    }
-
-    /// Returns the number of the directory for which the node was stopped, if any.
-    pub(super) fn found(&self) -> Option<u8> {
-        self.found.try_recv().ok()
-    }
 }

@@ -25,6 +25,8 @@ pub struct HeldLayout {
     pub shards: u32,
     /// The log directories that were already offline while it was in use.
     pub offline_dirs: LogDirSet,
+    /// The log directories that were drained, and so had no shard directory.
+    pub drained_dirs: LogDirSet,
     /// The superblock's journal file count when the layout was replaced.
     pub journal_files: u32,
     /// The superblock's last clean incarnation at that time.
@@ -48,9 +50,21 @@ impl OfflineState {
         let list = |dirs: LogDirSet| dirs.iter().map(|number| format!(" {number}")).collect::<String>();
 
         let mut text = format!("{HEADER}directories{}\n", list(self.dirs));
-        for HeldLayout { generation, shards, offline_dirs, journal_files, clean_incarnation, replicas } in &self.held {
+        for held in &self.held {
+            let HeldLayout {
+                generation,
+                shards,
+                offline_dirs,
+                drained_dirs,
+                journal_files,
+                clean_incarnation,
+                replicas,
+            } = held;
             text +=
                 &format!("layout {generation} {shards} {journal_files} {clean_incarnation}{}\n", list(*offline_dirs));
+            if !drained_dirs.is_empty() {
+                text += &format!("drained{}\n", list(*drained_dirs));
+            }
             for ((topic_id, partition), assigned_at) in replicas {
                 text += &format!("replica {topic_id} {partition} {assigned_at}\n");
             }
@@ -78,11 +92,13 @@ impl OfflineState {
                         generation: generation.parse().ok()?,
                         shards: shards.parse().ok()?,
                         offline_dirs: list(dirs)?,
+                        drained_dirs: LogDirSet::default(),
                         journal_files: journal_files.parse().ok()?,
                         clean_incarnation: clean_incarnation.parse().ok()?,
                         replicas: BTreeMap::new(),
                     });
                 }
+                ["drained", dirs @ ..] => state.held.last_mut()?.drained_dirs = list(dirs)?,
                 ["replica", topic_id, partition, assigned_at] => {
                     let key = (topic_id.parse().ok()?, partition.parse().ok()?);
                     state.held.last_mut()?.replicas.insert(key, assigned_at.parse().ok()?);
@@ -106,13 +122,15 @@ mod tests {
             generation: 4,
             shards: 3,
             offline_dirs: [200].into_iter().collect(),
+            drained_dirs: [3].into_iter().collect(),
             journal_files: 2,
             clean_incarnation: 9,
             replicas: [((TopicId([0; 16]), 7), 31)].into(),
         };
         let state = OfflineState { dirs: [1, 200].into_iter().collect(), held: vec![held] };
         let text = state.encode();
-        let expected = "version 0\ndirectories 1 200\nlayout 4 3 2 9 200\nreplica AAAAAAAAAAAAAAAAAAAAAA 7 31\ncrc ";
+        let expected =
+            "version 0\ndirectories 1 200\nlayout 4 3 2 9 200\ndrained 3\nreplica AAAAAAAAAAAAAAAAAAAAAA 7 31\ncrc ";
         assert!(text.starts_with(expected), "{text}");
         assert_eq!(OfflineState::decode(text.as_bytes()), Some(state));
 

@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use corelog_base::config::LogDirSet;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, ENOENT, IoError, OpenMode, Step};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
@@ -72,6 +73,8 @@ pub struct Contents {
     pub has_joined: bool,
     /// Whether the layout has an [`crate::offline::OfflineState`].
     pub has_offline_state: bool,
+    /// The log directories that were cordoned and empty when the layout was made, and so have no shard directory.
+    pub drained_dirs: LogDirSet,
 }
 
 /// Parameters of a new data directory.
@@ -183,6 +186,7 @@ impl Superblock {
             clean_incarnation: 0,
             has_joined: new.has_joined,
             has_offline_state: false,
+            drained_dirs: LogDirSet::default(),
         };
         let mut this = Self { contents, first: 0, repaired: None };
         this.write(disk, ids)?;
@@ -238,11 +242,13 @@ impl Superblock {
         ids: &mut Ids,
         shards: u32,
         log_dirs: u8,
+        drained_dirs: LogDirSet,
         has_offline_state: bool,
     ) -> Result<(), SuperblockError> {
         self.contents.layout_generation += 1;
         self.contents.shards = shards;
         self.contents.log_dirs = log_dirs;
+        self.contents.drained_dirs = drained_dirs;
         self.contents.has_offline_state = has_offline_state;
         // The new shards have no journals yet.
         self.contents.journal_files = 0;
@@ -380,6 +386,7 @@ impl Contents {
         put(&mut bytes, 100, self.journal_files.to_le_bytes());
         put(&mut bytes, 104, self.metadata_files.to_le_bytes());
         put(&mut bytes, 112, self.clean_incarnation.to_le_bytes());
+        put(&mut bytes, 120, self.drained_dirs.to_bytes());
         let crc = crc32c::crc32c(&bytes[8..]);
         put(&mut bytes, 4, crc.to_le_bytes());
         bytes
@@ -403,6 +410,12 @@ impl Contents {
             return Err(DecodeError::Corrupt);
         }
 
+        // The first directory is always in use.
+        let drained_dirs = LogDirSet::from_bytes(at(bytes, 120));
+        if drained_dirs.contains(0) {
+            return Err(DecodeError::Corrupt);
+        }
+
         Ok(Self {
             block,
             generation: u64::from_le_bytes(at(bytes, 16)),
@@ -421,6 +434,7 @@ impl Contents {
             clean_incarnation: u64::from_le_bytes(at(bytes, 112)),
             has_joined: bytes[97] == 1,
             has_offline_state: bytes[99] == 1,
+            drained_dirs,
         })
     }
 }
@@ -461,6 +475,7 @@ mod tests {
             clean_incarnation: 2,
             has_joined: true,
             has_offline_state: false,
+            drained_dirs: [2, 200].into_iter().collect(),
         }
     }
 

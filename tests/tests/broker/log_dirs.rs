@@ -94,7 +94,7 @@ fn missing_first_or_foreign_directory_stops_startup() {
     fs::write(root.path().join("k/meta.properties"), "version=1").unwrap();
     // The empty `e` stands for an unmounted disk.
     for (dirs, expected) in [
-        ("aef", "cannot add a log directory until"),
+        ("aef", "cannot add or remove a log directory until"),
         ("eb", "another is missing or empty"),
         ("a", "has 2 log directories, but log.dirs names only 1"),
         ("b", "another is missing or empty"),
@@ -163,16 +163,19 @@ fn move_replica(client: &mut Client, root: &Path, dir: &str, topic: &str, partit
     response.results.first().unwrap().partitions.first().unwrap().error_code
 }
 
-/// Returns the names of the directories that list a partition of `t`, with `+` for a future replica.
+/// Returns the names of the directories that list a partition of `t`, with `+` for a future replica that lags, and `=`
+/// for one that has caught up and is about to take over.
 fn listed_in(client: &mut Client, partition: i32) -> String {
     let frame = client.exchange(5, &DescribeLogDirsRequest { topics: None }).unwrap();
     let (_, response) = decode::<DescribeLogDirsRequest<'_>>(&frame, 5).unwrap();
     let mut names = String::new();
     for dir in response.results {
         for found in dir.topics.iter().flat_map(|it| it.partitions).filter(|it| it.partition_index == partition) {
-            assert_eq!(found.offset_lag > 0, found.is_future_key, "{found:?}");
+            assert!(found.is_future_key || found.offset_lag == 0, "{found:?}");
             names += dir.log_dir.rsplit('/').next().unwrap();
-            names += if found.is_future_key { "+" } else { "" };
+            if found.is_future_key {
+                names += if found.offset_lag > 0 { "+" } else { "=" };
+            }
         }
     }
     names
@@ -368,4 +371,55 @@ fn replacement_is_used_once_its_offline_replicas_are_deleted() {
     let count = |dir| (0..PARTITIONS).filter(|it| root.path().join(format!("{dir}/topics/new-{it}")).exists()).count();
     wait_until("half of the replicas have moved", || (count("a"), count("b")) == (3, 3));
     assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("b", 3)]);
+}
+
+#[test]
+fn failure_is_noticed_without_a_write() {
+    let root = new_work_dir();
+    let mut broker = options(root.path(), "ab").start();
+    fill(&broker, "t");
+    let before = placement(&broker, "t");
+    assert!(broker.stop().success());
+    broker.restart_at(broker.address());
+
+    fs::rename(root.path().join("b"), root.path().join("failed")).unwrap();
+    wait_until("the broker is ready again", || broker.stdout().matches("ready ").count() == 2);
+    assert_offline(&broker, &before["b"]);
+}
+
+/// The second shard's journal is in `b`, and its replicas need that after they have moved to `a`.
+#[test]
+fn drained_directory_can_be_replaced_or_removed() {
+    let root = new_work_dir();
+    let root = root.path();
+    let mut broker = options(root, "ab").start();
+    fill(&broker, "t");
+    let mut client = Client::connect(broker.address()).unwrap();
+    for partition in 0..PARTITIONS {
+        assert_eq!(move_replica(&mut client, root, "a", "t", partition), ErrorCode::NONE);
+        wait_until("the move ends", || listed_in(&mut client, partition) == "a");
+    }
+    assert!(broker.stop().success());
+    let failure = options(root, "a").try_start(new_work_dir(), broker.address()).err().unwrap();
+    assert!(failure.stderr.contains("restart once before"), "{failure:?}");
+
+    let drain = |dirs: &str| {
+        let cordoned = format!("{}/{}", root.display(), &dirs[1..]);
+        let mut broker = options(root, dirs).set("cordoned.log.dirs", &cordoned).start();
+        broker.stderr_when(|log| log.contains("is drained"));
+        broker.kill();
+        fs::remove_dir_all(cordoned).unwrap();
+    };
+    drain("ab");
+    broker = options(root, "a").start();
+    assert_eq!(counts(&placement(&broker, "t")), [("a", 6)]);
+    broker.kill();
+
+    // A new directory gets a journal at its first start.
+    options(root, "ac").start().kill();
+    drain("ac");
+    broker = options(root, "ac").start();
+    assert_eq!(placement(&broker, "t").into_values().flatten().collect::<std::collections::BTreeSet<_>>().len(), 6);
+    fill(&broker, "new");
+    assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("c", 3)]);
 }

@@ -25,6 +25,8 @@ pub(super) struct Layout {
     pub(super) log_dirs: u8,
     /// The log directories that the layout does not use.
     pub(super) offline_dirs: LogDirSet,
+    /// The online log directories that have no shard directory, so that no replica elsewhere depends on them.
+    pub(super) drained_dirs: LogDirSet,
 }
 
 impl Layout {
@@ -36,17 +38,34 @@ impl Layout {
                  version that wrote it"
             )));
         }
-        Ok(Self { generation: contents.layout_generation, shards, log_dirs: contents.log_dirs, offline_dirs })
+        Ok(Self {
+            generation: contents.layout_generation,
+            shards,
+            log_dirs: contents.log_dirs,
+            offline_dirs,
+            drained_dirs: contents.drained_dirs,
+        })
     }
 
-    /// Returns an earlier layout. No log directory is added while one is held.
+    /// Returns an earlier layout. No log directory is added or removed while one is held.
     pub(super) fn held(self, held: &HeldLayout) -> Self {
-        Self { generation: held.generation, shards: held.shards, offline_dirs: held.offline_dirs, ..self }
+        Self {
+            generation: held.generation,
+            shards: held.shards,
+            offline_dirs: held.offline_dirs,
+            drained_dirs: held.drained_dirs,
+            ..self
+        }
+    }
+
+    /// Iterates over the numbers of the log directories that are neither offline nor drained.
+    pub(super) fn used_dirs(self) -> impl Iterator<Item = u8> {
+        self.offline_dirs.complement(self.log_dirs).filter(move |number| !self.drained_dirs.contains(*number))
     }
 
     /// Returns the number of the log directory that has a shard's directory. Shards take turns over those in use.
     pub(super) fn log_dir(self, shard: ShardId) -> u8 {
-        let used: Vec<u8> = self.offline_dirs.complement(self.log_dirs).collect();
+        let used: Vec<u8> = self.used_dirs().collect();
         used[usize::from(shard.0) % used.len()]
     }
 
@@ -146,7 +165,13 @@ mod tests {
 
     #[test]
     fn recognizes_dirs_of_other_layouts() {
-        let first = Layout { generation: 0, shards: 2, log_dirs: 1, offline_dirs: LogDirSet::default() };
+        let first = Layout {
+            generation: 0,
+            shards: 2,
+            log_dirs: 1,
+            offline_dirs: LogDirSet::default(),
+            drained_dirs: LogDirSet::default(),
+        };
         let third = Layout { generation: 2, shards: 3, log_dirs: 2, ..first };
         assert_eq!((first.dir(ShardId(1)).as_str(), third.dir(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
         for (name, of_first, of_third) in [

@@ -22,9 +22,10 @@ use super::{Recovery, StartError, StartErrorKind, run_chain, start_error};
 impl Recovery<'_> {
     /// Call before anything is created in a log directory.
     pub(super) fn open_log_dirs(&mut self, config: &BrokerConfig, contents: &Contents) -> Result<(), StartError> {
-        if self.log_dirs < contents.log_dirs {
+        if (self.log_dirs..contents.log_dirs).any(|number| !contents.drained_dirs.contains(number)) {
             return Err(start_error(format!(
-                "the broker has {} log directories, but log.dirs names only {}; the links in {} show where they were",
+                "the broker has {} log directories, but log.dirs names only {}; the links in {} show where they were. To \
+                 remove one, cordon it, move its replicas, and restart once before",
                 contents.log_dirs, self.log_dirs, config.data_dir
             )));
         }
@@ -64,8 +65,10 @@ impl Recovery<'_> {
         }
 
         let is_degraded = !self.offline_dirs.is_empty() || contents.has_offline_state;
-        if is_degraded && self.log_dirs > contents.log_dirs {
-            return Err(start_error("cannot add a log directory until the broker has started with all others online"));
+        if is_degraded && self.log_dirs != contents.log_dirs {
+            return Err(start_error(
+                "cannot add or remove a log directory until the broker has started with all others online",
+            ));
         }
 
         // It is unknown which offline directory has a replica, so none is given up while a failed one may come back.
@@ -74,6 +77,19 @@ impl Recovery<'_> {
             self.is_replacing = false;
             if self.offline_dirs != config.offline_log_dirs {
                 self.report.warn("no empty log directory is initialized while another one has failed".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the directories that the operator has cordoned and emptied (KIP-1066). They are about to be replaced or
+    /// removed, so they must not keep the journal of replicas that are elsewhere.
+    pub(super) fn find_drained_dirs(&mut self, config: &BrokerConfig) -> Result<(), StartError> {
+        let usable = config.usable_log_dirs();
+        for number in self.online_log_dirs().skip(1).filter(|number| !usable.contains(number)) {
+            let entries = self.disk.list(&paths::topics(number)).map_err(start_error)?;
+            if !entries.iter().any(|entry| paths::is_partition_dir(&entry.name)) {
+                self.drained_dirs.insert(number);
             }
         }
         Ok(())

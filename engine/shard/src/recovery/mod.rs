@@ -225,6 +225,7 @@ fn recover_directory(
         report: StartReport::default(),
         log_dirs: config.log_dir_count(),
         offline_dirs: config.offline_log_dirs,
+        drained_dirs: LogDirSet::default(),
         offline: OfflineState::default(),
         offline_replicas: BTreeMap::new(),
         is_replacing: false,
@@ -280,9 +281,10 @@ fn recover_directory(
     recovery.find_offline_replicas(&image, node);
     recovery.discard_stale_dirs(&image, node)?;
     recovery.complete_moves(&image)?;
+    recovery.find_drained_dirs(&config)?;
 
     let mut layout = layout;
-    if needs_relayout {
+    if needs_relayout || layout.drained_dirs != recovery.drained_dirs {
         recovery.report.events.insert(RecoveryEvent::ShardCountChanged);
         layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
         files = recovery.open_shards(layout, &superblock, &config, &mut ids)?;
@@ -350,6 +352,8 @@ struct Recovery<'a> {
     log_dirs: u8,
     /// The log directories that this start cannot use.
     offline_dirs: LogDirSet,
+    /// The online log directories that are cordoned and have no replica.
+    drained_dirs: LogDirSet,
     /// The offline state of the current layout.
     offline: OfflineState,
     /// The held replicas that the metadata still has, each with its identity.
@@ -394,12 +398,18 @@ impl Recovery<'_> {
         config.are_offline_replicas_gone.store(self.offline_replicas.is_empty(), Ordering::Relaxed);
         self.report.offline_log_dirs = self.offline_dirs;
 
+        for path in self.drained_dirs.iter().filter_map(|number| config.log_dirs().nth(number.into())) {
+            let line = format!("log directory {path} is drained: it has no replica and no journal");
+            self.report.lines.push((LogLevel::Info, line));
+        }
+
         let paths: Vec<_> =
             self.offline_dirs.iter().filter_map(|number| config.log_dirs().nth(number.into())).collect();
         if !paths.is_empty() {
             let line = format!(
-                "log directory {} is offline, with {} replicas; repair it and restart, or replace it with an empty one, \
-                 which is used once no replica is offline, or after a start with --accept-loss",
+                "log directory {} is offline, with {} replicas whose segments or journal it has; repair it and restart, or \
+                 replace it with an empty one, which is used once no replica is offline, or after a start with \
+                 --accept-loss, which empties these replicas",
                 paths.join(" and "),
                 self.offline_replicas.len()
             );

@@ -56,6 +56,7 @@ impl Recovery<'_> {
             shards: self.options.shards,
             log_dirs: self.log_dirs,
             offline_dirs: self.offline_dirs,
+            drained_dirs: self.drained_dirs,
         };
         let (moved, offline) = self.flush_old_layouts(files, old, new, superblock, image, config)?;
         let has_offline_state = !offline.dirs.is_empty();
@@ -73,13 +74,13 @@ impl Recovery<'_> {
 
         self.sync_log_dirs()?;
         superblock
-            .change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, has_offline_state)
+            .change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state)
             .map_err(start_error)?;
         self.offline = offline;
         self.find_offline_replicas(image, node);
         self.remove_other_layouts(new)?;
 
-        let used = |layout: Layout| layout.offline_dirs.complement(layout.log_dirs).count();
+        let used = |layout: Layout| layout.used_dirs().count();
         let message = format!(
             "data directory converted from {} to {} shards and from {} to {} log directories, with {partitions} non-empty \
              partitions",
@@ -136,6 +137,7 @@ impl Recovery<'_> {
             generation: old.generation,
             shards: old.shards,
             offline_dirs: old.offline_dirs,
+            drained_dirs: old.drained_dirs,
             journal_files: contents.journal_files,
             clean_incarnation: contents.clean_incarnation,
             replicas: change.flush_layout(self, old, shards, |key| !current.contains_key(&key))?,
@@ -237,7 +239,11 @@ impl LayoutChange<'_> {
         let lacks_dirs = recovery.offline_dirs.iter().any(|number| !layout.offline_dirs.contains(number));
 
         // A new log directory gets no records before the superblock counts it, nor does one that `layout` did not use.
-        let is_usable = |number: &u8| *number < self.old.log_dirs && !layout.offline_dirs.contains(*number);
+        let is_usable = |number: &u8| {
+            *number < self.old.log_dirs
+                && !layout.offline_dirs.contains(*number)
+                && !self.new.drained_dirs.contains(*number)
+        };
         let log_dirs = LogDirs { usable: recovery.online_log_dirs().filter(is_usable).collect(), ..LogDirs::default() };
 
         let mut held = BTreeMap::new();

@@ -402,6 +402,32 @@ fn offline_directories_lose_nothing() {
 }
 
 #[test]
+fn no_replica_needs_a_drained_directory() {
+    for seed in 0..by_tier(2, 4, 40) {
+        let mut script = Script::new(seed, usize::MAX);
+        for index in 0..PARTITIONS {
+            script.produce(index);
+            script.request_move(index, [0, 2][index as usize % 2]);
+            script.finish_moves();
+            script.produce(index);
+        }
+        script.model.config.set("cordoned.log.dirs", DIRS[1]).unwrap();
+        script.restart(LogDirSet::default());
+
+        // A layout with a drained directory is held for the replicas that need the third one.
+        let mut model = script.model.clone();
+        model.config.offline_log_dirs.insert(2);
+        let mut node = model.start(script.node.disk.restart(seed), 3);
+        model.verify(&mut node);
+        script.node = script.model.start(node.disk.restart(seed), 3);
+        script.model.verify(&mut script.node);
+
+        script.restart([1].into_iter().collect());
+        assert!(script.model.offline(&script.node).is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
 fn move_is_throttled_and_restarts_after_a_crash() {
     let (mut script, target) = Script::filled();
     script.node.propose(&[MetadataRecord::BrokerConfig { key: RATE.to_owned(), value: Some("20000".to_owned()) }]);

@@ -39,6 +39,19 @@ impl LogDirSet {
         (0..=u8::MAX).filter(move |number| self.contains(*number))
     }
 
+    /// Returns the set as a bitmap, in which number `n` is bit `n % 8` of byte `n / 8`.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 32] {
+        core::array::from_fn(|at| self.0[at / 8].to_le_bytes()[at % 8])
+    }
+
+    /// The inverse of [`Self::to_bytes`].
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+        let (words, _) = bytes.as_chunks::<8>();
+        Self(core::array::from_fn(|at| u64::from_le_bytes(words[at])))
+    }
+
     /// Iterates over the numbers below `count` that the set does not have.
     pub fn complement(self, count: u8) -> impl Iterator<Item = u8> {
         (0..count).filter(move |number| !self.contains(*number))

@@ -66,14 +66,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
         self.sync_log_dirs()?;
-        superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, has_offline_state).map_err(start_error)?;",
-        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, has_offline_state).map_err(start_error)?; }
+        superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?;",
+        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }
         for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
         self.sync_log_dirs()?;
-        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, has_offline_state).map_err(start_error)?; }",
+        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }",
     },
 ];
