@@ -21,6 +21,9 @@ pub enum StoreRequest {
         key: String,
         /// Its contents.
         data: Bytes,
+        /// Whether the store is known to have segments. If it is empty then, it is another one, such as the mount point of
+        /// a share that is not mounted, and the request may fail.
+        has_segments: bool,
     },
     /// Reads an object.
     Get {

@@ -58,18 +58,16 @@ impl Bucket {
             tokio::time::sleep(self.added_latency).await;
         }
 
-        // The client would create a missing directory, and so write to the local disk while a share is not mounted.
         let root = self.url.strip_prefix("file://").map(PathBuf::from);
         if let Some(directory) = root.clone() {
-            let exists = async { tokio::task::spawn_blocking(move || directory.is_dir()).await.map_err(describe) };
-            if !bounded(exists).await? {
-                return Err(format!("the directory of {} does not exist", self.url));
-            }
+            let has_segments = matches!(request, StoreRequest::Put { has_segments: true, .. });
+            let check = tokio::task::spawn_blocking(move || check_mounted(&directory, has_segments));
+            bounded(async { check.await.map_err(describe)? }).await?;
         }
 
         let store = self.store()?;
         match request {
-            StoreRequest::Put { key, data } => {
+            StoreRequest::Put { key, data, .. } => {
                 bounded(async { store.put(&Path::from(key), data.into()).await.map_err(describe) }).await?;
                 Ok(StoreResponse::Done)
             }
@@ -103,6 +101,21 @@ impl Bucket {
         };
         Ok(Arc::clone(self.store.get_or_init(|| store)))
     }
+}
+
+/// Fails if the directory of a `file://` store looks like a share that is not mounted. The client would write to the local
+/// disk then, where the objects are hidden once the share returns.
+fn check_mounted(directory: &std::path::Path, has_segments: bool) -> Result<(), String> {
+    let path = directory.display();
+    if !directory.is_dir() {
+        return Err(format!("the directory of file://{path} does not exist"));
+    }
+    if has_segments && directory.read_dir().map_err(describe)?.next().is_none() {
+        return Err(format!(
+            "file://{path} is empty, but has had segments; mount it, or if they are lost, create a file in it"
+        ));
+    }
+    Ok(())
 }
 
 /// Creates the client for `BUCKET/PREFIX` from the `AWS_` variables, or else with the instance's credentials.

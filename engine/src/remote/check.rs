@@ -34,7 +34,7 @@ pub fn check(url: &str) -> Result<(), BucketProblem> {
     let nanos = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let key = format!("check-{}-{nanos}", std::process::id());
     let data = Bytes::from(key.clone());
-    run("write to", StoreRequest::Put { key: key.clone(), data: data.clone() })?;
+    run("write to", StoreRequest::Put { key: key.clone(), data: data.clone(), has_segments: false })?;
     let stored = run("read from", StoreRequest::Get { key: key.clone(), bytes_max: data.len() });
     run("delete from", StoreRequest::Delete(key))?;
     match stored? {
@@ -52,6 +52,8 @@ fn remediation(url: &str, error: &str) -> &'static str {
         "use s3://BUCKET/PREFIX or file:///DIRECTORY"
     } else if has(&["/latest/api/token", "/latest/meta-data"]) {
         "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the instance a role; ~/.aws/credentials is not read"
+    } else if has(&["invalid peer certificate"]) {
+        "set SSL_CERT_FILE to a file with the certificate of the server's CA, and check the host name"
     } else if has(&["NoSuchBucket"]) {
         "create the bucket, or correct its name"
     } else if has(&["SignatureDoesNotMatch", "InvalidAccessKeyId", "ExpiredToken"]) {

@@ -2,6 +2,9 @@
 //!
 //! An object is immutable, so an entry is never stale. A download continues when its reader has given up, and the next
 //! reader finds the result.
+//!
+//! A consumer needs several fetches for a chunk, so the chunk is *pinned* until it is read to its end. If more partitions
+//! are read than chunks fit, they take turns. Otherwise each download would evict a chunk that is about to be read again.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -26,6 +29,8 @@ const FAILURE_MEMORY: Micros = Micros::from_millis(250);
 const IDLE_MAX: Micros = Micros::from_secs(60);
 /// A partition that was not read for this long gives up its share of the read-ahead.
 const READER_IDLE_MAX: Micros = Micros::from_secs(5);
+/// A chunk stays pinned for this long after its download or its last read.
+const PIN_DURATION: Micros = Micros::from_secs(2);
 /// The least memory that an entry is taken to use, which also bounds their number.
 const ENTRY_BYTES_MIN: usize = 4_096;
 /// Downloads in flight at once.
@@ -58,6 +63,18 @@ struct Entry {
     used_at: Instant,
     /// Orders the uses within one instant.
     use_number: u64,
+    /// Whether a sequential reader has yet to reach the end of this chunk.
+    is_unread: bool,
+}
+
+impl Entry {
+    fn is_pinned(&self, now: Instant) -> bool {
+        match self.object {
+            Ok(_) => self.is_unread && now < self.used_at + PIN_DURATION,
+            Err(Miss::Pending) => self.is_unread,
+            Err(Miss::Failed) => false,
+        }
+    }
 }
 
 /// A shard's cache, together with its connection to the store.
@@ -125,6 +142,42 @@ impl Cache {
         }
     }
 
+    /// Like [`Self::chunk`], and pins the chunk. Returns `None` if pinned chunks leave no room for it.
+    pub(crate) fn pin_chunk(
+        &mut self,
+        segment: &RemoteSegment,
+        partition: i32,
+        index: &SegmentIndex,
+        number: usize,
+        actions: &mut Vec<Action>,
+    ) -> Option<Result<Bytes, Miss>> {
+        let key = keys::chunk(&keys::segment(segment, partition), number);
+        if !self.entries.contains_key(&key) && !self.can_pin(index.chunks[number].bytes as usize) {
+            return None;
+        }
+
+        let chunk = self.chunk(segment, partition, index, number, actions);
+        if let Some(entry) = self.entries.get_mut(&key) {
+            entry.is_unread = true;
+        }
+        Some(chunk)
+    }
+
+    /// Notes that a chunk has been read to its end.
+    pub(crate) fn unpin_chunk(&mut self, segment: &RemoteSegment, partition: i32, number: usize) {
+        if let Some(entry) = self.entries.get_mut(&keys::chunk(&keys::segment(segment, partition), number)) {
+            entry.is_unread = false;
+        }
+    }
+
+    fn can_pin(&self, bytes: usize) -> bool {
+        // The rest is for indexes and lookups.
+        let pinned_max = self.bytes_max / 8 * 7;
+        let pinned = self.entries.values().filter(|entry| entry.is_pinned(self.now));
+        let pinned_bytes: usize = pinned.map(|entry| entry.bytes).sum();
+        pinned_bytes == 0 || pinned_bytes + bytes <= pinned_max
+    }
+
     fn get(
         &mut self,
         key: String,
@@ -149,7 +202,10 @@ impl Cache {
             self.downloads.insert(self.requests.send(Owner::Cache, request, actions), key.clone());
             self.downloading_bytes += charged;
             let object = Err(Miss::Pending);
-            self.entries.insert(key, Entry { object, bytes: charged, crc, is_index, used_at: self.now, use_number: 0 });
+            self.entries.insert(
+                key,
+                Entry { object, bytes: charged, crc, is_index, used_at: self.now, use_number: 0, is_unread: false },
+            );
         }
         Err(Miss::Pending)
     }
@@ -187,7 +243,8 @@ impl Cache {
         }
     }
 
-    /// Drops old failures, and the least recently used objects beyond the limit. Returns when to call this again.
+    /// Drops old failures, and the least recently used objects beyond the limit, pinned ones last. Returns when to call this
+    /// again.
     ///
     /// Call it after the readers have seen the new objects.
     pub(crate) fn evict(&mut self) -> Option<Instant> {
@@ -210,7 +267,9 @@ impl Cache {
             let cached = self.entries.iter().filter(|(_, entry)| entry.object.is_ok());
             let mut by_age: Vec<_> = cached.map(|(key, entry)| (entry.use_number, key.clone())).collect();
             by_age.sort_unstable();
-            for (_, key) in &by_age[..by_age.len().saturating_sub(ENTRIES_MIN)] {
+            by_age.truncate(by_age.len().saturating_sub(ENTRIES_MIN));
+            by_age.sort_by_key(|(_, key)| self.entries[key].is_pinned(self.now));
+            for (_, key) in &by_age {
                 if self.memory() > self.bytes_max {
                     self.cached_bytes -= self.entries.remove(key).expect("listed above").bytes;
                 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_base::io::Action;
-use corelog_base::types::{Instant, Offset};
+use corelog_base::types::{Instant, Micros, Offset};
 use corelog_metadata::remote::RemoteSegment;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{
@@ -21,6 +21,9 @@ use crate::format::{Aborted, SegmentIndex};
 
 /// Objects that are downloaded ahead of a reader, at most.
 const READ_AHEAD: usize = 16;
+/// How long a read waits for room in the cache. A fetch then returns the records of its other partitions, since only
+/// reading those makes room.
+const ROOM_WAIT: Micros = Micros::from_millis(20);
 
 /// The batches that a read found, and the aborted transactions that overlap them.
 type Found = (Bytes, Vec<AbortedTransaction>);
@@ -34,6 +37,8 @@ struct RemoteRead {
     index: Option<(i64, Arc<SegmentIndex>)>,
     /// Set by the first poll.
     deadline: Option<Instant>,
+    /// Whether the last attempt found no room for the chunk.
+    lacks_room: bool,
 }
 
 /// The reads that wait for the store.
@@ -55,7 +60,8 @@ impl Reads {
         is_read_committed: bool,
         actions: &mut Vec<Action>,
     ) -> (Read, Vec<AbortedTransaction>) {
-        let mut read = RemoteRead { partition, request, is_read_committed, index: None, deadline: None };
+        let mut read =
+            RemoteRead { partition, request, is_read_committed, index: None, deadline: None, lacks_room: false };
         let was_late = request.owner == ReadOwner::Request && self.late.remove(&partition);
         match read.attempt(logs.partition(partition), cache, actions) {
             Ok((records, aborted)) => {
@@ -93,7 +99,12 @@ impl Reads {
                         cx.logs.partition_mut(read.partition).count_remote_read(records.len());
                         Ok(Fetched::Memory(slices(records)).with_aborted(aborted))
                     }
-                    Err(Miss::Pending) if now < deadline => return true,
+                    Err(Miss::Pending) if now < deadline => {
+                        if is_fetch && read.lacks_room {
+                            read.deadline = Some(deadline.min(now + ROOM_WAIT));
+                        }
+                        return true;
+                    }
                     // To any other reader, an empty result would mean that the offsets have no records.
                     Err(Miss::Pending) if is_fetch => {
                         self.late.insert(read.partition);
@@ -105,7 +116,10 @@ impl Reads {
             cx.logs.events_mut().reads.push((*id, result));
             false
         });
-        self.waiting.iter().filter_map(|(_, read)| read.deadline).min()
+
+        // No event reports that a pin has expired.
+        let retry_at = self.waiting.iter().any(|(_, read)| read.lacks_room).then_some(now + ROOM_WAIT);
+        self.waiting.iter().filter_map(|(_, read)| read.deadline).chain(retry_at).min()
     }
 }
 
@@ -131,9 +145,10 @@ impl RemoteRead {
         if number == index.chunks.len() {
             return Err(Miss::Failed);
         }
-        let chunk = cache.chunk(segment, log.index(), &index, number, actions);
+        let chunk = cache.pin_chunk(segment, log.index(), &index, number, actions);
+        self.lacks_room = chunk.is_none();
         read_ahead(log, cache, segments, &index, number, actions);
-        let chunk = chunk?;
+        let chunk = chunk.ok_or(Miss::Pending)??;
 
         let mut selected = 0..0;
         let mut next_offset = from;
@@ -149,6 +164,10 @@ impl RemoteRead {
             }
             selected.end += batch.size();
             next_offset = Offset(batch.next_offset());
+        }
+
+        if selected.end == chunk.len() {
+            cache.unpin_chunk(segment, log.index(), number);
         }
 
         let mut aborted = Vec::new();
@@ -205,7 +224,7 @@ fn read_ahead(
                 return;
             }
             // A reader that gets there sees any failure.
-            let _ = cache.chunk(segment, log.index(), &index, number, actions);
+            let _ = cache.pin_chunk(segment, log.index(), &index, number, actions);
         }
     }
 }

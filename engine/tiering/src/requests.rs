@@ -50,15 +50,27 @@ pub(crate) struct Requests {
     in_flight: BTreeMap<StoreRequestId, InFlight>,
     /// The partitions into whose directories this process has written.
     written: BTreeSet<Key>,
+    /// Whether any topic has a remote segment, as of this metadata offset.
+    has_segments: bool,
+    metadata_offset: u64,
     next_warning: Instant,
     pub(crate) stats: TieringStats,
 }
 
 impl Requests {
+    /// Notes whether the store must have objects, which lets a write detect that it would go to another store.
+    pub(crate) fn handle_metadata(&mut self, image: &MetadataImage) {
+        if self.metadata_offset != image.offset().0 {
+            self.metadata_offset = image.offset().0;
+            let mut logs = image.remote_logs().iter();
+            self.has_segments = logs.any(|(key, log)| !log.segments.is_empty() && image.topic_by_id(key.0).is_some());
+        }
+    }
+
     /// Sends a request. A `Put` is a [write](Self::write).
     pub(crate) fn send(&mut self, owner: Owner, request: StoreRequest, actions: &mut Vec<Action>) -> StoreRequestId {
         let (key, write) = match &request {
-            StoreRequest::Put { key, data } => (key, Some((data.clone(), 1))),
+            StoreRequest::Put { key, data, .. } => (key, Some((data.clone(), 1))),
             StoreRequest::Get { key, .. } | StoreRequest::List(key) | StoreRequest::Delete(key) => (key, None),
         };
         self.last_id += 1;
@@ -77,7 +89,7 @@ impl Requests {
         actions: &mut Vec<Action>,
     ) -> StoreRequestId {
         self.written.insert(keys::parse_partition(&key).expect("every object belongs to a partition"));
-        self.send(owner, StoreRequest::Put { key, data }, actions)
+        self.send(owner, StoreRequest::Put { key, data, has_segments: self.has_segments }, actions)
     }
 
     /// Deletes the directories of deleted topics once more, if this process has written to them.
@@ -143,7 +155,7 @@ impl Requests {
                     return Some((request.owner, None));
                 }
                 *attempts += 1;
-                StoreRequest::Put { key, data: data.clone() }
+                StoreRequest::Put { key, data: data.clone(), has_segments: self.has_segments }
             }
         };
         self.in_flight.insert(id, request);

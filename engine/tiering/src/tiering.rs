@@ -227,6 +227,7 @@ impl Tiering {
         let now = cx.now.monotonic;
         self.cache.now = now;
         self.cache.bytes_max = cx.cache_bytes();
+        self.cache.requests.handle_metadata(cx.image);
         let mut proposals = Vec::new();
         if !cx.logs.is_stopping() {
             for (id, result) in core::mem::take(&mut self.results) {

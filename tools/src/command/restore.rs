@@ -49,6 +49,9 @@ pub(crate) struct Restore {
     /// Replicas of each partition [default: as before]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
+    /// Restore topics of which older segments are missing; reads of those offsets fail
+    #[arg(long)]
+    accept_loss: bool,
     /// Only list what the store has; no cluster is needed
     #[arg(long)]
     dry_run: bool,
@@ -58,7 +61,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let backup = Backup::read(&self.from, &self.topic)?;
+        let backup = Backup::read(&self.from, &self.topic, self.accept_loss)?;
         if !self.dry_run {
             let mut driver = self.connect.connect()?;
             self.check_brokers(&mut driver)?;
@@ -104,8 +107,7 @@ impl Restore {
         if !self.create(driver, topic)?
             && describe(driver, Target::Any, resource.clone())?.get(SOURCE_KEY) != Some(&topic.id.to_string())
         {
-            notice(format_args!("skipping topic {name}: it exists"));
-            return Ok(());
+            return self.skip_existing(driver, topic);
         }
 
         // A partition responds once it has taken over its segments.
@@ -137,6 +139,29 @@ impl Restore {
         for (_, result) in request(driver, call, admin::decode_alter_configs)? {
             result.map_err(|error| Failure::new(format!("cannot complete the restore of topic {name}: {error}")))?;
         }
+        Ok(())
+    }
+
+    /// Fails unless an existing topic can be the result of an earlier run. A client may have created it automatically.
+    fn skip_existing(&self, driver: &mut Driver, topic: &SavedTopic) -> Result<(), Failure> {
+        let name = &topic.newest().topic;
+        let resource = Resource { kind: TOPIC_RESOURCE, name: name.clone() };
+        let configs = describe(driver, Target::Any, resource)?;
+        let mut is_restored = configs.get("remote.storage.enable").is_some_and(|value| value == "true");
+        if is_restored {
+            let partitions: Vec<i32> = topic.manifests.keys().copied().collect();
+            let ends = offsets(driver, name, &partitions, Position::End, false, self.connect.timeout());
+            let ends =
+                ends.map_err(|error| Failure::new(format!("topic {name} exists, but is unreadable: {error}")))?;
+            is_restored = topic.manifests.iter().all(|(partition, manifest)| ends[partition] >= manifest.end());
+        }
+
+        if !is_restored {
+            return Err(Failure::new(format!(
+                "topic {name} exists without the saved records; stop its clients, delete it, and run this again"
+            )));
+        }
+        notice(format_args!("skipping topic {name}: it exists"));
         Ok(())
     }
 

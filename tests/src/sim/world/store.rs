@@ -91,7 +91,7 @@ impl Store {
     fn execute(&mut self, request: StoreRequest, fault: StoreFault) -> Result<StoreResult, String> {
         Ok(match request {
             _ if fault == StoreFault::Error => Err("injected error".to_owned()),
-            StoreRequest::Put { key, data } => {
+            StoreRequest::Put { key, data, .. } => {
                 let data = if fault == StoreFault::Corruption { self.corrupted(&data, 1) } else { data };
                 if fault != StoreFault::LostWrite {
                     self.bucket.objects.insert(key, data);

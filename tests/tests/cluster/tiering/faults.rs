@@ -35,6 +35,29 @@ fn unreachable_store_blocks_only_remote_reads() {
     wait_until("the other segments have expired", || partition.log_start() == 12 && store.segments().is_empty());
 }
 
+#[test]
+fn empty_mount_point_takes_no_uploads() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..4);
+    partition.wait_until_remote(3);
+
+    broker.kill();
+    let share = store.0.path().join("share");
+    fs::rename(store.objects(), &share).unwrap();
+    fs::create_dir(store.objects()).unwrap();
+    broker.restart();
+    let mut new = Partition::create(&broker, "new", TIERED);
+    new.append(0..4);
+    wait_until("uploads have failed", || metric(&broker, "errors_total") > 20);
+
+    // This replaces only an empty directory.
+    fs::rename(&share, store.objects()).unwrap();
+    new.wait_until_remote(3);
+    new.assert_has(0..4);
+}
+
 /// Kafka 4.4.0 discards such a read, so that the consumer never advances.
 #[test]
 fn read_that_outlasts_the_fetch_is_kept() {
@@ -124,4 +147,46 @@ fn read_cache_stays_within_its_budget() {
     }
     let downloaded = metric(&broker, "downloaded_bytes_total");
     assert!((12_000_000..13_000_000).contains(&downloaded), "each chunk is downloaded once: {downloaded}");
+}
+
+/// A consumer takes a part of each partition's chunk in turn, which is the worst case for evicting by age.
+#[test]
+fn more_partitions_than_chunks_fit_take_turns() {
+    const PARTITIONS: i32 = 40;
+    const BATCHES: i64 = 4;
+    let store = Store::new();
+    let options = store.options().set("corelog.memory.bytes", &(512 << 20).to_string());
+    let mut broker =
+        options.set("corelog.journal.file.bytes", "4194304").set("corelog.remote.chunk.bytes", "262144").start();
+    let mut client = Partition::create(&broker, "t", &format!("--partitions={PARTITIONS}")).client;
+    run(&broker, "config set topic:t segment.bytes=250000");
+    let batch = batch_of_size(60_000);
+    for _ in 0..=BATCHES {
+        assert!(client.produce_to_all("t", PARTITIONS, &batch).unwrap().iter().all(|error| error.is_none()));
+    }
+    run(&broker, &format!("config set topic:t {TIERED}"));
+    wait_until("all closed segments are uploaded", || store.segments().len() == PARTITIONS as usize);
+    let has_one_batch = |partition| {
+        let directory = broker.data_dir().join(format!("topics/t-{partition}"));
+        !directory.join("00000000000000000000.log").exists()
+    };
+    wait_until("they are deleted locally", || (0..PARTITIONS).all(has_one_batch));
+
+    // Now the cache holds 16 chunks. Earlier, so little memory would have closed segments before they were full.
+    broker.kill();
+    broker.change_options(|it| it.set("corelog.memory.bytes", &(64 << 20).to_string()));
+    broker.restart();
+    let mut client = Partition::connect(&broker, "t").client;
+
+    let mut positions = [0; PARTITIONS as usize];
+    wait_until("all batches are read", || {
+        for (partition, position) in (0..).zip(&mut positions).filter(|(_, position)| **position < BATCHES) {
+            *position += i64::from(!client.fetch("t", partition, *position, 1).unwrap().records.is_empty());
+        }
+        positions == [BATCHES; PARTITIONS as usize]
+    });
+
+    // Without pins, each batch costs a whole chunk. A stall of this test lets pins expire, so some repeats are allowed.
+    let chunks = metric(&broker, "downloaded_bytes_total") / (BATCHES as u64 * batch.len() as u64);
+    assert!((40..120).contains(&chunks), "{chunks} downloads of {PARTITIONS} chunks");
 }

@@ -128,3 +128,36 @@ fn restored_topic_can_be_restored_again() {
     let fourth = allowing().start();
     assert_fails(&fourth, &restore, "topic t lacks");
 }
+
+#[test]
+fn corruption_or_a_conflict_stops_only_its_topic() {
+    let store = Store::new();
+    let restore = format!("restore --from {}", store.url());
+    let old = store.options().start();
+    Partition::create(&old, "gap", TIERED).append(0..7);
+    wait_for_manifest(&store, "gap", 6);
+    let oldest = store.files("index")[0].parent().unwrap().to_owned();
+    for topic in ["corrupt", "taken"] {
+        Partition::create(&old, topic, TIERED).append(0..4);
+        wait_for_manifest(&store, topic, 3);
+    }
+    drop(old);
+
+    fs::remove_dir_all(oldest).unwrap();
+    for path in store.files(".manifest") {
+        if Manifest::decode(&fs::read(&path).unwrap()).unwrap().topic == "corrupt" {
+            flip_last_byte(&path);
+        }
+    }
+    let new = store.options().set("corelog.remote.restore.enable", "true").start();
+    assert_fails(&new, &restore, "select other topics");
+
+    assert_fails(&new, &format!("{restore} --topic gap"), "--accept-loss restores the other segments");
+    run(&new, &format!("{restore} --topic gap --accept-loss"));
+    let mut partition = Partition::connect(&new, "gap");
+    assert_eq!(partition.fetch_error(0), ErrorCode::KAFKA_STORAGE_ERROR);
+    partition.assert_has(3..6);
+
+    run(&new, "topic create taken");
+    assert_fails(&new, &format!("{restore} --topic taken"), "exists without the saved records");
+}

@@ -84,8 +84,9 @@ impl Reader<'_> {
         Ok(responses.into_iter().map(data).collect())
     }
 
-    /// Reads the manifests of a topic. Returns `None` if it has none, as while it is being deleted.
-    fn topic(&self, id: TopicId) -> Result<Option<SavedTopic>, Failure> {
+    /// Reads the manifests of a topic. Returns `None` if it has none, as while it is being deleted, or if `only` is not
+    /// empty and does not have it.
+    fn topic(&self, id: TopicId, only: &[String]) -> Result<Option<SavedTopic>, Failure> {
         let names = self.list(&[keys::topic(id)])?.concat();
         let partitions: Vec<i32> = names.iter().filter_map(|name| name.strip_suffix('/')?.parse().ok()).collect();
         let directories: Vec<_> = partitions.iter().map(|partition| keys::partition(id, *partition)).collect();
@@ -100,22 +101,39 @@ impl Reader<'_> {
         }
 
         let mut manifests = BTreeMap::new();
+        let mut corruption = None;
         for ((partition, key), data) in found.into_iter().zip(&manifest_keys).zip(self.get(&manifest_keys)?) {
-            let manifest = Manifest::decode(&data).map_err(|error| {
-                Failure::new(format!("{}/{key}: {error}; if an older manifest is beside it, remove this one", self.url))
-            })?;
-            manifests.insert(partition, manifest);
+            match Manifest::decode(&data) {
+                Ok(manifest) => drop(manifests.insert(partition, manifest)),
+                Err(error) => corruption = Some(format!("{}/{key}: {error}", self.url)),
+            }
         }
-        Ok((!manifests.is_empty()).then(|| SavedTopic { id, manifests, groups: BTreeMap::new() }))
+
+        let topic = (!manifests.is_empty()).then(|| SavedTopic { id, manifests, groups: BTreeMap::new() });
+        let names_it = |name: &String| *name == id.to_string() || topic.as_ref().is_some_and(|it| it.is_named(name));
+        let is_selected = only.is_empty() || only.iter().any(names_it);
+        match corruption {
+            Some(corruption) if is_selected => Err(Failure::new(format!(
+                "{corruption}; remove it to use an older manifest or restore that partition empty, or select other \
+                 topics with --topic"
+            ))),
+            Some(corruption) => {
+                notice(format_args!("skipping {corruption}"));
+                Ok(None)
+            }
+            None => Ok(topic.filter(|_| is_selected)),
+        }
     }
 
     /// Fails unless the directory of every segment exists. It may belong to a topic that an earlier restore took over.
-    fn check_segments(&self, topic: &SavedTopic) -> Result<(), Failure> {
+    ///
+    /// With `accept_loss`, only the newest segment of each partition is required. Its index has the open transactions.
+    fn check_segments(&self, topic: &SavedTopic, accept_loss: bool) -> Result<(), Failure> {
         let mut needed = Vec::new();
         let mut directories = BTreeSet::new();
         for (partition, manifest) in &topic.manifests {
             for segment in &manifest.segments {
-                needed.push(keys::segment(segment, *partition));
+                needed.push((keys::segment(segment, *partition), segment.end_offset == manifest.end()));
                 directories.insert(keys::partition(TopicId(segment.topic_id), *partition));
             }
         }
@@ -125,10 +143,17 @@ impl Reader<'_> {
         for (directory, names) in directories.iter().zip(self.list(&directories)?) {
             present.extend(names.iter().map(|name| format!("{directory}{name}")));
         }
-        match needed.iter().find(|segment| !present.contains(*segment)) {
-            Some(missing) => Err(Failure::new(format!("topic {} lacks {}/{missing}", topic.newest().topic, self.url))),
-            None => Ok(()),
+        for (missing, is_newest) in needed.iter().filter(|(segment, _)| !present.contains(segment)) {
+            let problem = format!("topic {} lacks {}/{missing}", topic.newest().topic, self.url);
+            if *is_newest {
+                return Err(Failure::new(format!("{problem}, its newest segment; put that back from a copy")));
+            }
+            if !accept_loss {
+                return Err(Failure::new(format!("{problem}; --accept-loss restores the other segments")));
+            }
+            notice(format_args!("{problem}; consumers must skip its offsets"));
         }
+        Ok(())
     }
 
     fn read_groups(&self, topic: &mut SavedTopic) -> Result<(), Failure> {
@@ -152,13 +177,13 @@ impl Reader<'_> {
 
 impl Backup {
     /// Reads the topics whose name or id is in `only`, or all if that is empty. Of several with one name, it takes the one saved last.
-    pub(super) fn read(url: &str, only: &[String]) -> Result<Self, Failure> {
+    pub(super) fn read(url: &str, only: &[String], accept_loss: bool) -> Result<Self, Failure> {
         let client = StoreClient::new(url, Duration::ZERO).map_err(Failure::new)?;
         let reader = Reader { url: url.trim_end_matches('/'), client };
 
         let mut found = Vec::new();
         for id in reader.list(&[String::new()])?.concat().iter().filter_map(|name| keys::parse_topic(name)) {
-            found.extend(reader.topic(id)?.filter(|topic| only.is_empty() || only.iter().any(|it| topic.is_named(it))));
+            found.extend(reader.topic(id, only)?);
         }
         found.sort_by_key(|topic| (!topic.is_unfinished_copy(), topic.newest().written_ms));
 
@@ -177,7 +202,7 @@ impl Backup {
         }
 
         for (name, topic) in &mut by_name {
-            reader.check_segments(topic)?;
+            reader.check_segments(topic, accept_loss)?;
             reader.read_groups(topic)?;
             if topic.manifests.len() < topic.partition_count() as usize {
                 notice(format_args!(
