@@ -2,12 +2,13 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_wire::record_batch::Record;
+use corelog_wire::schedule::ScheduleHeaders;
 use serde_json::{Value, json};
 
 /// A syntax error in a format string or escape sequence.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
-    #[error("unknown placeholder %{0}; expected one of %t %p %o %k %K %s %S %T %h %%")]
+    #[error("unknown placeholder %{0}; expected one of %t %p %o %k %K %s %S %T %D %h %%")]
     UnknownPlaceholder(char),
     #[error("unknown escape \\{0}; expected one of \\n \\r \\t \\0 \\\\ \\xHH")]
     UnknownEscape(char),
@@ -25,6 +26,7 @@ enum Token {
     Partition,
     Offset,
     Timestamp,
+    DeliverAt,
     Key,
     KeyLength,
     Value,
@@ -41,6 +43,7 @@ Format placeholders:
   %t topic        %k key            %s value             %h headers, as k=v,k=v
   %p partition    %K key length     %S value length      %T timestamp in ms since 1970
   %o offset       (lengths are -1 for null)              %% percent sign
+  %D due time in the header corelog-deliver-at, in ms since 1970, or -1
 Escapes: \\n \\r \\t \\0 \\\\ \\xHH";
 
 impl Format {
@@ -63,6 +66,7 @@ impl Format {
                 Some(b'p') => Token::Partition,
                 Some(b'o') => Token::Offset,
                 Some(b'T') => Token::Timestamp,
+                Some(b'D') => Token::DeliverAt,
                 Some(b'k') => Token::Key,
                 Some(b'K') => Token::KeyLength,
                 Some(b's') => Token::Value,
@@ -92,6 +96,10 @@ impl Format {
                 Token::Partition => number(i64::from(partition), out),
                 Token::Offset => number(record.offset, out),
                 Token::Timestamp => number(record.timestamp, out),
+                Token::DeliverAt => {
+                    let headers = ScheduleHeaders::parse(record.headers).unwrap_or_default();
+                    number(headers.deliver_at_ms.unwrap_or(-1), out);
+                }
                 Token::Key => out.extend_from_slice(record.key.unwrap_or(&[])),
                 Token::KeyLength => number(length(record.key), out),
                 Token::Value => out.extend_from_slice(record.value.unwrap_or(&[])),

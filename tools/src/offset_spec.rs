@@ -48,13 +48,13 @@ pub(crate) fn now_ms() -> i64 {
 }
 
 /// Parses an age such as `90s` or `7d`. It must fit in an `i64` of milliseconds.
-fn ago(text: &str) -> Option<Duration> {
+pub(crate) fn ago(text: &str) -> Option<Duration> {
     let age = humantime::parse_duration(text.strip_prefix('+').unwrap_or(text)).ok()?;
     i64::try_from(age.as_millis()).is_ok().then_some(age)
 }
 
 /// Parses Unix milliseconds, or a UTC date with an optional time of day.
-fn timestamp(text: &str) -> Option<i64> {
+pub(crate) fn timestamp(text: &str) -> Option<i64> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().ok();
     }

@@ -56,7 +56,9 @@ pub use loggers::{LOG_LEVELS, LOGGERS, Loggers};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use overrides::check_group;
-pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TieringConfig, TopicBounds, TopicConfig};
+pub use topic::{
+    CleanupPolicy, Ratio, ScheduleConfig, TOPIC_KEYS, ThrottledReplicas, TieringConfig, TopicBounds, TopicConfig,
+};
 
 #[cfg(test)]
 mod tests;

@@ -17,8 +17,8 @@ pub use histogram::{BUCKETS, Histogram};
 pub use requests::{ApiStats, Received, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
     CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReadCounts,
-    ReplicationStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats, ShareRequestCounts, TieringStats,
-    TopicStats,
+    ReplicationStats, SchedulePartitionStats, ScheduleStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats,
+    ShareRequestCounts, TieringStats, TopicStats,
 };
 pub use window::{Window, WindowStats};
 

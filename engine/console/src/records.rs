@@ -12,10 +12,12 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::{Record, batches};
+use corelog_wire::schedule::ScheduleHeaders;
 
 use crate::format::{self, Excerpt};
 use crate::page::{Markup, PageError, PageResult, Pager, Query};
 use crate::session::{RESPONSE_BYTES_MAX, Session, lookup};
+use crate::topics;
 
 /// The last Fetch version that identifies topics by name.
 const FETCH_VERSION: i16 = 12;
@@ -45,6 +47,8 @@ impl HtmlSafe for Field {}
 struct Row {
     offset: i64,
     timestamp: String,
+    /// In a schedule, the due time.
+    due: Option<String>,
     key: Field,
     value: Field,
     headers: Vec<(Field, Field)>,
@@ -52,12 +56,17 @@ struct Row {
 }
 
 impl Row {
-    fn new(record: &Record<'_>, view: &View) -> Self {
+    fn new(record: &Record<'_>, view: &View, delay_ms: Option<i64>) -> Self {
         let field = |contents| Field(Excerpt::new(contents, view.field_bytes, view.records == 1));
         let header = |contents| Field(Excerpt::new(contents, view.header_bytes, false));
         Self {
             offset: record.offset,
             timestamp: format::timestamp(record.timestamp),
+            due: delay_ms.map(|delay_ms| match ScheduleHeaders::parse(record.headers) {
+                Ok(headers) if headers.is_cancellation(record) => "cancellation".to_owned(),
+                Ok(headers) => format::timestamp(headers.due_ms(record.timestamp, delay_ms)),
+                Err(_) => format::NONE.to_owned(),
+            }),
             key: field(record.key),
             value: field(record.value),
             headers: record.headers.take(view.headers).map(|(key, value)| (header(Some(key)), header(value))).collect(),
@@ -72,6 +81,8 @@ struct Source<'a> {
     partition: i32,
     leader: i32,
     is_read_committed: bool,
+    /// `corelog.schedule.delay.ms`, if the topic is a schedule.
+    delay_ms: Option<i64>,
 }
 
 impl Source<'_> {
@@ -135,7 +146,7 @@ impl Source<'_> {
             };
             fetched.decompressed_bytes_max = RESPONSE_BYTES_MAX;
             let visited = fetched.records(|record| {
-                rows.push(Row::new(record, view));
+                rows.push(Row::new(record, view, self.delay_ms));
                 match rows.len() == view.records || session.check_deadline() {
                     true => ControlFlow::Break(record.offset.saturating_add(1)),
                     false => ControlFlow::Continue(()),
@@ -187,7 +198,9 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     };
     let leader =
         described.leader.ok_or_else(|| PageError::unavailable(format!("Partition {partition} is offline.")))?;
-    let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed") };
+    let schedule = topics::overrides(session, name).as_deref().and_then(topics::schedule_of);
+    let delay_ms = schedule.map(|schedule| schedule.delay_ms);
+    let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed"), delay_ms };
     let start = source.offset_at(session, EARLIEST_TIMESTAMP)?;
     let end = source.offset_at(session, LATEST_TIMESTAMP)?;
     let view = if single.is_some() { SINGLE } else { LIST };

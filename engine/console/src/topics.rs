@@ -5,6 +5,7 @@ use askama::filters::HtmlSafe;
 use corelog_client::admin::{self, ConfigEntry, PartitionDescription, Resource, TopicDescription};
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
+use corelog_wire::schedule;
 
 use crate::format;
 use crate::page::{Markup, PageError, PageResult, Query, ROWS};
@@ -138,6 +139,19 @@ struct TopicPage<'a> {
     pager: Markup,
     /// The topic's overrides; `None` if they cannot be described.
     configs: Option<Vec<ConfigEntry>>,
+    schedule: Option<schedule::Settings>,
+}
+
+/// Returns the configs that are set on a topic, or `None` if they cannot be described.
+pub(crate) fn overrides(session: &mut Session, name: &str) -> Option<Vec<ConfigEntry>> {
+    let call = admin::describe_configs(vec![Resource { kind: TOPIC_RESOURCE, name: name.to_owned() }], None, false);
+    let (_, configs) = session.call(call, admin::decode_describe_configs)?.pop()?;
+    Some(configs.ok()?.into_iter().filter(|it| it.source == TOPIC_SOURCE).collect())
+}
+
+/// Returns the settings of a topic with these overrides, if it is a schedule.
+pub(crate) fn schedule_of(overrides: &[ConfigEntry]) -> Option<schedule::Settings> {
+    schedule::Settings::from_configs(overrides.iter().map(|it| (it.name.as_str(), it.value.as_deref())))
 }
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
@@ -148,14 +162,20 @@ pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
     let [starts, ends] = [EARLIEST_TIMESTAMP, LATEST_TIMESTAMP]
         .map(|timestamp| session.offsets(shown.iter().map(|it| (name, it.index, it.leader)), timestamp));
     let sizes = session.sizes(|it| it == name);
-    let call = admin::describe_configs(vec![Resource { kind: TOPIC_RESOURCE, name: name.to_owned() }], None, false);
-    let configs = session.call(call, admin::decode_describe_configs).and_then(|mut all| all.pop()?.1.ok());
-    let configs = configs.map(|all| all.into_iter().filter(|it| it.source == TOPIC_SOURCE).collect());
+    let configs = overrides(session, name);
+    let schedule = configs.as_deref().and_then(schedule_of);
     let rows = shown.into_iter().map(|partition| PartitionRow {
         partition,
         start: format::optional(lookup(&starts, name, partition.index)),
         end: format::optional(lookup(&ends, name, partition.index)),
         size: format::bytes(lookup(&sizes, name, partition.index)),
     });
-    Ok(Markup::of(&TopicPage { query, summary: TopicRow::new(&topic, &sizes), rows: rows.collect(), pager, configs }))
+    Ok(Markup::of(&TopicPage {
+        query,
+        summary: TopicRow::new(&topic, &sizes),
+        rows: rows.collect(),
+        pager,
+        configs,
+        schedule,
+    }))
 }

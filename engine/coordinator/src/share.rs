@@ -9,11 +9,11 @@
 //! - [`Request::Acquire`] is answered at once, and every acknowledgement gets exactly one [`Reply::Confirmed`].
 //! - While records can be acquired and requests wait for them, one of those has been woken.
 
-mod chunk;
+pub(crate) mod chunk;
 pub mod coordinator;
 mod dead_letters;
 mod partition;
-mod reader;
+pub(crate) mod reader;
 pub mod sessions;
 mod window;
 

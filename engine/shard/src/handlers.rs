@@ -119,6 +119,7 @@ pub(crate) mod topics {
     pub(crate) mod metadata;
     mod mutation_quota;
     pub(crate) mod partition_changes;
+    pub(crate) mod schedule_target;
     pub(crate) mod streams_topics;
     mod topic_proposals;
 }
@@ -261,13 +262,13 @@ handlers! {
         routing: Routing::MetadataShard;
     UpdateFeatures => cluster::update_features [cluster Alter], routing: Routing::MetadataShard;
     AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard;
-    AlterConfigs => configs::alter_configs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
-        routing: Routing::MetadataShard;
+    AlterConfigs => configs::alter_configs
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic], routing: Routing::MetadataShard;
     DescribeClientQuotas => configs::describe_client_quotas [cluster DescribeConfigs], has_large_response: true;
     DescribeConfigs => configs::describe_configs
         [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true;
     IncrementalAlterConfigs => configs::incremental_alter_configs
-        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster], routing: Routing::MetadataShard;
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic], routing: Routing::MetadataShard;
     ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
     ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
     ConsumerGroupHeartbeat => groups::group_heartbeat::consumer [Read Group, Describe Topic];
@@ -284,7 +285,8 @@ handlers! {
     ShareGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
     ShareGroupHeartbeat => groups::group_heartbeat::share [Read Group, Describe Topic];
     StreamsGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
-    StreamsGroupHeartbeat => groups::streams_group_heartbeat [Read Group, Describe Topic, Create Cluster, Create Topic];
+    StreamsGroupHeartbeat => groups::streams_group_heartbeat
+        [Read Group, Describe Topic, Create Cluster, Create Topic, Write Topic];
     StreamsGroupTopologyDescriptionUpdate => groups::streams_group_topology_description_update [Read Group];
     SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
     TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
@@ -325,7 +327,7 @@ handlers! {
     AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
         routing: Routing::MetadataShard;
     CreatePartitions => topics::create_partitions [Alter Topic], routing: Routing::MetadataShard;
-    CreateTopics => topics::create_topics [Create Cluster, Create Topic, DescribeConfigs Topic],
+    CreateTopics => topics::create_topics [Create Cluster, Create Topic, DescribeConfigs Topic, Write Topic],
         routing: Routing::MetadataShard;
     DeleteTopics => topics::delete_topics [Delete Cluster, Delete Topic, Describe Topic],
         routing: Routing::MetadataShard;

@@ -114,6 +114,9 @@ impl Shard {
         let mut replicas =
             Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
         replicas.tiering().start(seed, metadata.image());
+        for replica in Partitions::new(&mut logs, &mut replicas).iter() {
+            services.schedules.handle_replica_change(replica);
+        }
 
         Self {
             authorizer: Authorizer::new(&config.authorizer),
@@ -366,6 +369,7 @@ impl Shard {
             self.services.transactions.next_deadline(),
             self.services.share_coordinator.next_deadline(),
             self.services.shares.next_deadline(),
+            self.services.schedules.next_deadline(),
             self.services.high_watermarks.next_deadline(),
             self.shutdown.next_deadline(),
         ];
@@ -420,6 +424,7 @@ impl Shard {
             replicas.poll_appends(&mut cx);
         }
         env.services.shares.poll(&mut env.cx.for_coordinator());
+        env.services.schedules.poll(&mut env.cx.for_coordinator());
         calls::poll(server, &mut env);
 
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
@@ -631,10 +636,15 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
             ReadOwner::TransactionCoordinator => env.services.transactions.handle_read(cx, *read, result),
             ReadOwner::ShareCoordinator => env.services.share_coordinator.handle_read(cx, *read, result),
             // These take their reads from `events`, together with the other events that concern them.
-            ReadOwner::Follower | ReadOwner::SharePartition | ReadOwner::Request | ReadOwner::Tiering => {}
+            ReadOwner::Follower
+            | ReadOwner::SharePartition
+            | ReadOwner::Request
+            | ReadOwner::Tiering
+            | ReadOwner::Schedule => {}
         }
     }
     env.services.shares.handle_log_events(cx, &events);
+    env.services.schedules.handle_log_events(cx, &events);
 
     server.handle_log_events(env, &events);
     env.cx.partitions.recycle_events(events);
@@ -660,6 +670,9 @@ fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
             env.services.transactions.handle_leadership_change(cx, id);
             env.services.share_coordinator.handle_leadership_change(cx, id);
             env.services.shares.unload_log(id);
+            if cx.partitions.exists(id) {
+                env.services.schedules.handle_replica_change(cx.partitions.replica(id));
+            }
         }
         server.interrupt_watchers(env, id);
     }

@@ -5,5 +5,6 @@ mod compaction;
 mod control;
 mod groups;
 mod producer_limit;
+mod schedules;
 mod transactions;
 mod writeback;

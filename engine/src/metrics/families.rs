@@ -7,6 +7,7 @@ mod credentials;
 mod exporter;
 mod groups;
 mod kafka;
+mod schedules;
 mod shards;
 mod share;
 
@@ -39,6 +40,7 @@ impl Collector for Page {
         exporter::encode(self, &mut out)?;
         groups::encode(self, &mut out)?;
         share::encode(self, &mut out)?;
+        schedules::encode(self, &mut out)?;
         shards::encode(self, &mut out)
     }
 }

@@ -208,17 +208,19 @@ pub enum ReadOwner {
     SharePartition,
     /// An upload to the object store, or the local part of a lookup in both tiers.
     Tiering,
+    /// The leader of a schedule's partition.
+    Schedule,
 }
 
 impl ReadOwner {
     /// Returns whether the read copies records within the cluster, so that they do not count as consumed.
     #[inline]
     fn is_copy(self) -> bool {
-        matches!(self, Self::Follower | Self::Tiering)
+        matches!(self, Self::Follower | Self::Tiering | Self::Schedule)
     }
 
     /// Indexed by discriminant.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Request,
         Self::Follower,
         Self::GroupCoordinator,
@@ -226,6 +228,7 @@ impl ReadOwner {
         Self::ShareCoordinator,
         Self::SharePartition,
         Self::Tiering,
+        Self::Schedule,
     ];
 }
 

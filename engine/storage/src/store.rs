@@ -762,6 +762,11 @@ impl LogStore {
         }
     }
 
+    /// Allows the records of a schedule below `offset` to be deleted.
+    pub fn set_retention_floor(&mut self, id: PartitionId, offset: Offset) {
+        self.partitions[id].retention_floor = offset;
+    }
+
     /// Keeps compaction from removing the expired tombstones and markers from `offset` on, or lifts that restriction.
     #[inline]
     pub fn set_retained_from(&mut self, id: PartitionId, offset: Option<Offset>) {

@@ -139,6 +139,13 @@ impl MetadataImage {
         self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
     }
 
+    /// Returns whether every node keeps the pending records of a schedule, and accepts its deliveries.
+    #[must_use]
+    pub fn supports_schedules(&self) -> bool {
+        // Both features came with the same version.
+        self.supports_remote_logs()
+    }
+
     /// The total partition count across all topics.
     #[must_use]
     pub fn partition_count(&self) -> usize {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::Action;
-use corelog_base::types::{Now, ShardTopology};
+use corelog_base::types::{Now, Offset, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
     AbortedTransaction, AckPoint, FutureReplica, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner,
@@ -176,6 +176,11 @@ impl<'a> Partitions<'a> {
         }
         let end = high_watermark(self.logs.partition(id));
         self.logs.lookup_timestamp(id, owner, target, end, actions)
+    }
+
+    /// Sets the [retention floor](ReplicaHandle::retention_floor) of a schedule's replica.
+    pub fn set_retention_floor(&mut self, id: PartitionId, offset: Offset) {
+        self.logs.set_retention_floor(id, offset);
     }
 
     /// Starts moving a replica to the log directory with this number, and cancels any earlier move of it (KIP-113).

@@ -1,6 +1,6 @@
 //! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
-//! write markers, and share groups to reach the share coordinator and dead-letter topics. Only the call that precedes
-//! a repair may go to a follower.
+//! write markers, share groups to reach the share coordinator and dead-letter topics, and schedules to reach their targets.
+//! Only the call that precedes a repair may go to a follower.
 //!
 //! Invariants:
 //! - Every call gets exactly one result, within `CALL_TIMEOUT`. Nothing is retried here.
@@ -73,6 +73,11 @@ pub enum Call {
         /// The broker's id.
         broker: i32,
     },
+    /// Appends the batch of a schedule's round, unless the partition has it. Succeeds once it is below the high watermark.
+    DeliverScheduled {
+        /// One record batch with a producer id.
+        batch: Vec<u8>,
+    },
 }
 
 impl Call {
@@ -80,7 +85,7 @@ impl Call {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::ShareState { operation: StateOperation::Write(state), .. } => size_of_val(&*state.batches),
-            Self::AppendDeadLetters { batch } => batch.len(),
+            Self::AppendDeadLetters { batch } | Self::DeliverScheduled { batch } => batch.len(),
             _ => 0,
         }
     }
@@ -136,6 +141,8 @@ pub enum CallOwner {
     SharePartitions,
     /// The group coordinator's changes to share state.
     ShareGroups,
+    /// The schedules that this shard leads.
+    Schedules,
     /// See [`crate::high_watermarks`].
     Metrics,
     /// A corrupt replica, and the broker that checks its own copy.
@@ -557,6 +564,7 @@ mod tests {
             | Call::LogBounds
             | Call::AppendDeadLetters { .. }
             | Call::CheckReplica { .. }
+            | Call::DeliverScheduled { .. }
             | Call::ShareState {
                 operation:
                     StateOperation::Create { .. }
@@ -592,6 +600,7 @@ mod tests {
             ("log bounds", request(Call::LogBounds)),
             ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),
             ("check replica", request(Call::CheckReplica { broker: 7 })),
+            ("deliver scheduled", request(Call::DeliverScheduled { batch: vec![7, 8, 9] })),
             ("responses", PeerCalls::Responses(vec![(id, 3)])),
             ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
             ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),

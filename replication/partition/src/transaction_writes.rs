@@ -74,7 +74,7 @@ pub struct TransactionWrites {
     guards: BTreeMap<(PartitionId, i64), Weak<()>>,
     /// The number of guards at which unused ones are removed.
     prune_at: usize,
-    /// Calls whose markers or dead letters wait for the high watermark, in log order.
+    /// Calls whose markers or batches wait for the high watermark, in log order.
     markers: BTreeMap<PartitionId, VecDeque<(CommitPoint, CallTicket)>>,
 }
 

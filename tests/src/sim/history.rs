@@ -16,6 +16,7 @@ mod cluster;
 mod known_batches;
 mod ownership;
 mod queues;
+pub mod schedules;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,6 +151,8 @@ pub struct History {
     lossy: BTreeMap<String, BTreeSet<i32>>,
     /// The deliveries of share groups.
     pub queues: Queues,
+    /// The records of the schedule and their deliveries.
+    pub schedules: schedules::Schedules,
     /// The transactions and their outcomes.
     pub transactions: Transactions,
     /// The run simulates a cluster.

@@ -14,6 +14,7 @@ mod placement;
 mod producers;
 mod queues;
 mod scenarios;
+mod schedules;
 mod steady;
 mod tiering;
 mod transactions;
@@ -105,6 +106,10 @@ pub enum ClientPlan {
     TransactionObserver,
     /// Revokes and restores its own access to a topic.
     AclProber,
+    /// Writes to the schedule, in transactions if it has a transactional id.
+    ScheduleProducer(Option<std::sync::Arc<str>>),
+    /// Creates and changes the schedule, and waits for its deliveries. It must not crash.
+    ScheduleAdmin,
     /// Imports a topic and checks the copy. It must not crash.
     Importer,
     /// Overwrites, adds and deletes keys of a compacted topic.
@@ -134,6 +139,8 @@ pub enum Target {
     ShareCoordinator,
     /// The leader of the topic of [`ClientPlan::KeyDeleter`].
     TombstoneLeader,
+    /// The leader of the first partition of the schedule.
+    ScheduleLeader,
     /// The active controller.
     Controller,
 }

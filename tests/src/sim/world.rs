@@ -277,6 +277,7 @@ impl World {
         }
         self.history.queues.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.history.transactions.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
+        self.history.schedules.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.report.end(self.now_us);
     }
 

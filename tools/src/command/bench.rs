@@ -81,6 +81,8 @@ enum Workload {
     Commits(workload::commits::Commits),
     /// Measure how fast a share group acquires and accepts records
     Queue(workload::queue::Queue),
+    /// Measure how late a schedule with many pending records delivers them
+    Schedule(workload::schedule::Schedule),
     /// Measure transaction throughput and commit latency
     Transactions(workload::transactions::Transactions),
     /// Measure how long producers are stalled by a broker restart
@@ -162,6 +164,7 @@ impl Workload {
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
             Self::Queue(workload) => workload.run(bench),
+            Self::Schedule(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),

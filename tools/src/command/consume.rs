@@ -7,6 +7,7 @@ mod group;
 mod printer;
 mod queue;
 mod queue_end;
+mod schedule;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -23,6 +24,7 @@ use corelog_client::offsets::{Offsets, offsets};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::Record;
+use schedule::NotDue;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -47,6 +49,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
        corelog consume orders --partition 0 --from 41 --count 1 --json\n  \
        corelog consume orders --group billing\n  \
        corelog consume jobs --queue workers\n  \
+       corelog consume reminders --not-due --exit --format '%D %s\\n'\n  \
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
@@ -85,6 +88,12 @@ pub(crate) struct Consume {
     /// Do not commit offsets
     #[arg(long, requires = "group")]
     no_commit: bool,
+    /// For a schedule: print only the records that are not due yet, and cancellations. Replaced records are included
+    #[arg(long, conflicts_with_all = ["group", "queue"])]
+    not_due: bool,
+    /// The filter for `--not-due`, once the topic's delay is known.
+    #[arg(skip)]
+    filter: Option<NotDue>,
     /// Output format for each record
     #[arg(long, short = 'f', value_name = "FORMAT", default_value = "%s\\n", value_parser = Format::parse,
         conflicts_with = "json", allow_hyphen_values = true)]
@@ -109,7 +118,7 @@ enum Isolation {
 }
 
 impl Consume {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
         if self.count == Some(0) {
             return Ok(());
         }
@@ -121,6 +130,9 @@ impl Consume {
         config.consumer.read_committed = self.isolation == Isolation::ReadCommitted;
         let mut driver = self.connect.connect_with(config)?;
         let partition_count = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
+        if self.not_due {
+            self.filter = Some(NotDue::describe(&mut driver, &self.topic)?);
+        }
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
         if let Some(group) = &self.group {
@@ -382,6 +394,9 @@ impl Consume {
         let flow = fetched.records(|record| {
             if *remaining == 0 || record.offset >= end {
                 return ControlFlow::Break(record.offset);
+            }
+            if self.filter.as_ref().is_some_and(|filter| !filter.matches(record)) {
+                return ControlFlow::Continue(());
             }
             *remaining -= 1;
             self.format_record(fetched, record, text);

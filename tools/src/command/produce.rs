@@ -4,6 +4,7 @@
 //! reading, waits for in-flight records and reports how many were written, failed or have an unknown outcome.
 
 mod monitor;
+mod schedule;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -17,6 +18,7 @@ use corelog_client::producer::{Acks, Delivery, EnqueueError};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
 use monitor::DeliveryMonitor;
+use schedule::ScheduleOptions;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -46,6 +48,7 @@ const LINE_BYTES_MAX: usize = 128 << 20;
      Examples:\n  \
        echo hello | corelog produce greetings\n  \
        corelog produce orders --file orders.txt --key-separator : --compression zstd\n  \
+       echo call | corelog produce reminders --delay 15m --schedule-id call-7\n  \
        corelog produce orders --header source=shop --header version=2 --partition 0\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Produce {
@@ -76,6 +79,8 @@ pub(crate) struct Produce {
     /// Print a summary as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    schedule: ScheduleOptions,
     #[command(flatten)]
     connect: Connect,
 }
@@ -306,8 +311,6 @@ impl Produce {
 
     /// Submits lines until the input ends or a delivery fails.
     fn send(&self, session: &mut Session, lines: &Receiver<Input>) -> Result<(), InputError> {
-        let headers: Vec<(&[u8], Option<&[u8]>)> =
-            self.header.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
         let is_piped = self.file.is_some() || !std::io::stdin().is_terminal();
         let mut progress = Progress::new(is_piped);
         let mut number = 0;
@@ -315,6 +318,10 @@ impl Produce {
             match lines.try_recv() {
                 Ok(Input::Lines(block)) => {
                     let timestamp = now_ms();
+                    let scheduling = self.schedule.headers(timestamp);
+                    let headers = self.header.iter().chain(&scheduling);
+                    let headers: Vec<_> =
+                        headers.map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
                     for line in block.strip_suffix(b"\n").unwrap_or(&block).split(|byte| *byte == b'\n') {
                         number += 1;
                         let (key, value) = self.split(line, number)?;

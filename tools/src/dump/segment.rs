@@ -9,6 +9,7 @@ use super::{DumpError, Options, Report};
 use corelog_wire::record_batch::{
     ControlRecord, ControlType, HEADER_LEN, MalformedBatch, NO_PRODUCER_ID, RecordBatch, TimestampType,
 };
+use corelog_wire::schedule::CHECKPOINT_TYPE;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -213,6 +214,9 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
             Some(ControlRecord { control_type, coordinator_epoch: Some(epoch) }) => {
                 let outcome = if control_type == ControlType::Commit { "commit" } else { "abort" };
                 format!(", {outcome} marker of coordinator epoch {epoch}")
+            }
+            Some(ControlRecord { control_type: ControlType::Other(CHECKPOINT_TYPE), .. }) => {
+                ", schedule checkpoint".to_owned()
             }
             _ => ", control".to_owned(),
         };

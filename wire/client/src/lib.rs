@@ -23,7 +23,6 @@ pub mod limits;
 pub mod log_copy;
 pub mod metadata;
 pub mod offsets;
-pub mod partitioner;
 pub mod producer;
 pub mod quotas;
 pub mod security;

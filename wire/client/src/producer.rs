@@ -20,13 +20,13 @@ use std::time::Duration;
 use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::partitioner::partition_of;
 use corelog_wire::record_batch::NewRecord;
 use partition_queue::{Batch, PartitionQueue};
 
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{ConnectionError, Response, SendError};
 use crate::limits::{EXPIRY_CHECK_INTERVAL, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
-use crate::partitioner::partition_of;
 
 /// The acknowledgement required for delivery (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -314,6 +314,8 @@ pub struct BrokerConfig {
     pub producer_id_expiration_min_ms: u64,
     /// `corelog.producer.states.max`: producer states per shard, or `None` to derive the limit from the memory budget.
     pub producer_states_max: Option<usize>,
+    /// `corelog.schedule.memory.bytes`, for the whole node, or `None` to derive it from the memory budget.
+    pub schedule_memory_bytes: Option<u64>,
     /// `quota.window.num` and `quota.window.size.seconds`.
     pub quota_windows: (u32, u32),
     /// `controller.quota.window.num` and `controller.quota.window.size.seconds`.
@@ -396,6 +398,7 @@ impl Default for BrokerConfig {
             producer_id_expiration_ms: 0,
             producer_id_expiration_min_ms: 0,
             producer_states_max: None,
+            schedule_memory_bytes: None,
             quota_windows: (0, 0),
             mutation_quota_windows: (0, 0),
             telemetry_bytes_max: 0,

@@ -21,7 +21,7 @@ use super::client_metrics::CLIENT_METRICS_KEYS;
 use super::group::{GROUP_KEYS, INTERNAL_GROUP_KEYS};
 use super::key::{ConfigKey, Effect, Kind, Value};
 use super::overrides::INTERNAL_SEGMENT_BYTES;
-use super::topic::{TOPIC_KEYS, TopicConfig};
+use super::topic::{ScheduleConfig, TOPIC_KEYS, TopicConfig};
 
 /// One entry of a DescribeConfigs response.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,9 +89,10 @@ pub fn describe_topic(
             synonyms.extend(broker_synonyms(broker, &names, first));
         }
 
+        let implied_value = ScheduleConfig::implied_value(overrides, row.name).map(String::from);
         ConfigDescription {
             name: row.name.into(),
-            value: own_value.or_else(|| broker.topic_default(row)),
+            value: own_value.or(implied_value).or_else(|| broker.topic_default(row)),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),

@@ -33,6 +33,7 @@ impl TopicConfig {
         }
         config.check(|name| overrides.contains_key(name))?;
         config.apply_internal_segment_bytes(overrides);
+        config.apply_schedule();
         Ok(config)
     }
 
@@ -59,6 +60,7 @@ impl TopicConfig {
             }
         }
         config.apply_internal_segment_bytes(overrides);
+        config.apply_schedule();
         (config, ignored)
     }
 

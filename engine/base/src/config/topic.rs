@@ -4,6 +4,7 @@
 //! defaults.
 
 mod keys;
+mod schedule;
 mod tiering;
 
 use alloc::format;
@@ -16,6 +17,7 @@ use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
+pub use schedule::ScheduleConfig;
 pub use tiering::TieringConfig;
 
 use super::error::{ConfigError, ConfigErrorKind};
@@ -204,6 +206,8 @@ pub struct TopicConfig {
     pub is_migrating: bool,
     /// Tiered storage.
     pub tiering: TieringConfig,
+    /// Scheduled delivery.
+    pub schedule: ScheduleConfig,
     /// Broker-imposed limits.
     pub bounds: TopicBounds,
 }
@@ -241,6 +245,7 @@ impl TopicConfig {
             durability: Durability::Fsync,
             is_migrating: false,
             tiering: TieringConfig::default(),
+            schedule: ScheduleConfig::default(),
             bounds,
         };
         set_defaults(TOPIC_KEYS, &mut config);
@@ -331,6 +336,9 @@ impl TopicConfig {
             return Err(ConfigError::new("segment.bytes", out_of_range(got, min, i64::MAX)));
         }
 
+        if is_selected(corelog_wire::schedule::TARGET_CONFIG) && self.is_schedule() {
+            self.check_schedule(&is_selected)?;
+        }
         if is_selected("remote.storage.enable") {
             self.check_tiering()?;
         }

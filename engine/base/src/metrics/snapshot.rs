@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 
 use corelog_wire::ids::TopicId;
 
-use super::{ClusterStats, CommitStats, ElectionCounts, LogCounts, PartitionCounts, RequestStats, WindowStats};
+use super::{
+    ClusterStats, CommitStats, ElectionCounts, Histogram, LogCounts, PartitionCounts, RequestStats, WindowStats,
+};
 use crate::types::Offset;
 
 /// The counters and gauges of one shard's tiered storage.
@@ -27,6 +29,36 @@ pub struct TieringStats {
     pub lag_bytes: u64,
 }
 
+/// The counters and gauges of the schedules that one shard leads.
+#[derive(Clone, Debug, Default)]
+pub struct ScheduleStats {
+    /// Records that their target has committed.
+    pub delivered: u64,
+    /// Invalid records, which were stored before their topic became a schedule.
+    pub skipped: u64,
+    /// Bytes of log that were read, after decompression.
+    pub scanned_bytes: u64,
+    /// Microseconds from a record's due time, or its append if that was later, until its target has committed it.
+    pub lateness: Histogram,
+    /// Memory of the indexes and of the records in flight, in bytes.
+    pub memory_bytes: u64,
+    /// The loaded partitions, up to the cardinality limit.
+    pub partitions: Vec<SchedulePartitionStats>,
+}
+
+/// The backlog of one partition of a schedule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchedulePartitionStats {
+    /// The topic name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// Records that are not delivered yet. Of those that are not in memory, replaced ones count too.
+    pub pending: u64,
+    /// Milliseconds for which the next record has been due, or 0.
+    pub overdue_ms: i64,
+}
+
 /// The counters and gauges of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
@@ -38,6 +70,8 @@ pub struct MetricsSnapshot {
     pub replication: ReplicationStats,
     /// Tiered storage.
     pub tiering: TieringStats,
+    /// Scheduled delivery.
+    pub schedules: ScheduleStats,
     /// Logs and journal.
     pub logs: LogStats,
     /// Commits of the journal.

@@ -14,26 +14,26 @@ type AbortedRanges = BTreeMap<(i64, Offset), Offset>;
 
 /// A batch of a chunk, with the offsets `first..end`.
 #[derive(Clone, Debug)]
-pub(super) struct Batch {
-    pub(super) first: Offset,
-    pub(super) end: Offset,
+pub(crate) struct Batch {
+    pub(crate) first: Offset,
+    pub(crate) end: Offset,
     /// The batch's position in the chunk.
-    pub(super) bytes: Range<usize>,
+    pub(crate) bytes: Range<usize>,
     /// False for markers, empty batches and aborted transactions.
-    pub(super) is_deliverable: bool,
+    pub(crate) is_deliverable: bool,
 }
 
 /// All batches that overlap a range of offsets.
 #[derive(Debug)]
-pub(super) struct Chunk {
-    pub(super) offsets: Range<Offset>,
+pub(crate) struct Chunk {
+    pub(crate) offsets: Range<Offset>,
     slices: Slices,
     batches: Vec<Batch>,
 }
 
 impl Chunk {
     /// Indexes the result of reading `requested`. Returns `None` if a batch header is malformed.
-    pub(super) fn new(requested: Range<Offset>, slices: Slices, aborted: &[AbortedTransaction]) -> Option<Self> {
+    pub(crate) fn new(requested: Range<Offset>, slices: Slices, aborted: &[AbortedTransaction]) -> Option<Self> {
         let aborted: AbortedRanges =
             aborted.iter().map(|it| ((it.producer_id, it.last_offset), it.first_offset)).collect();
 
@@ -66,12 +66,12 @@ impl Chunk {
     }
 
     /// Returns the batches that end after `offset`.
-    pub(super) fn batches_from(&self, offset: Offset) -> &[Batch] {
+    pub(crate) fn batches_from(&self, offset: Offset) -> &[Batch] {
         &self.batches[self.batches.partition_point(|batch| batch.end <= offset)..]
     }
 
     /// Returns a range of the bytes without copying them.
-    pub(super) fn slice(&self, bytes: Range<usize>) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn slice(&self, bytes: Range<usize>) -> impl Iterator<Item = Bytes> {
         let mut end = 0;
         self.slices.iter().filter_map(move |slice| {
             let start = end;
@@ -82,8 +82,18 @@ impl Chunk {
         })
     }
 
+    /// Returns the bytes of a batch, which are copied only if they span several slices.
+    pub(crate) fn contiguous(&self, batch: &Batch) -> Bytes {
+        let mut slices = self.slice(batch.bytes.clone());
+        let first = slices.next().expect("a batch is not empty");
+        if first.len() == batch.bytes.len() {
+            return first;
+        }
+        core::iter::once(first).chain(slices).collect::<Vec<_>>().concat().into()
+    }
+
     /// Returns the estimated size in bytes.
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.batches.last().map_or(0, |batch| batch.bytes.end) + size_of_val(&*self.batches)
     }
 }

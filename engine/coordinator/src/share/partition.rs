@@ -298,6 +298,7 @@ impl SharePartition {
             max_bytes,
             read_ahead_bytes: shared.read_ahead_bytes(cx),
             is_read_committed: self.settings.is_read_committed,
+            owner: ReadOwner::SharePartition,
         };
         let result = self.reader.read(cx, self.key.0, wanted);
         if let Some(read) = self.reader.in_flight() {

@@ -15,20 +15,21 @@ use crate::context::Context;
 
 /// The records to read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
-    pub(super) first: Offset,
+pub(crate) struct Wanted {
+    pub(crate) first: Offset,
     /// Batches that start at or after this offset are not needed yet.
-    pub(super) soft_end: Offset,
-    pub(super) readable_end: Offset,
-    pub(super) max_bytes: usize,
+    pub(crate) soft_end: Offset,
+    pub(crate) readable_end: Offset,
+    pub(crate) max_bytes: usize,
     /// The size of a disk read.
-    pub(super) read_ahead_bytes: usize,
-    pub(super) is_read_committed: bool,
+    pub(crate) read_ahead_bytes: usize,
+    pub(crate) is_read_committed: bool,
+    pub(crate) owner: ReadOwner,
 }
 
 /// The read-ahead state of one share partition.
 #[derive(Debug, Default)]
-pub(super) struct Reader {
+pub(crate) struct Reader {
     read_ahead: Option<Arc<Chunk>>,
     /// The disk read in flight, with the offsets that it requested.
     in_flight: Option<(ReadId, Range<Offset>)>,
@@ -38,7 +39,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Returns a chunk that includes `wanted.first`, or `None` while a disk read is in flight.
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         cx: &mut Context<'_>,
         log: PartitionId,
@@ -61,14 +62,7 @@ impl Reader {
             None => (wanted.readable_end, wanted.read_ahead_bytes),
         };
         let from = wanted.first;
-        let request = ReadRequest {
-            from,
-            end,
-            max_bytes,
-            min_one_batch: true,
-            zero_copy: false,
-            owner: ReadOwner::SharePartition,
-        };
+        let request = ReadRequest { from, end, max_bytes, min_one_batch: true, zero_copy: false, owner: wanted.owner };
         let (read, aborted) = if wanted.is_read_committed {
             cx.partitions.read_committed(log, request, cx.actions)
         } else {
@@ -89,12 +83,12 @@ impl Reader {
         }
     }
 
-    pub(super) fn in_flight(&self) -> Option<ReadId> {
+    pub(crate) fn in_flight(&self) -> Option<ReadId> {
         self.in_flight.as_ref().map(|(read, _)| *read)
     }
 
     /// Handles a finished disk read. Ignores one that an earlier reader of the share partition started.
-    pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+    pub(crate) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         let Some((_, requested)) = self.in_flight.take_if(|(expected, _)| *expected == read) else { return };
         match result {
             Ok(fetched) => {
@@ -108,11 +102,11 @@ impl Reader {
     }
 
     /// Frees the chunk if it ends at or before `offset`.
-    pub(super) fn release_below(&mut self, offset: Offset) {
+    pub(crate) fn release_below(&mut self, offset: Offset) {
         self.read_ahead.take_if(|chunk| chunk.offsets.end <= offset);
     }
 
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.read_ahead.as_ref().map_or(0, |chunk| chunk.memory())
     }
 }

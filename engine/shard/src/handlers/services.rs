@@ -11,6 +11,7 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::{RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 use corelog_coordinator::group::{GroupCoordinator, Reply};
+use corelog_coordinator::schedule::Schedules;
 use corelog_coordinator::share::coordinator::ShareCoordinator;
 use corelog_coordinator::share::sessions::ShareSessions;
 use corelog_coordinator::share::{self, SharePartitions};
@@ -47,6 +48,7 @@ pub(crate) struct Services {
     pub(crate) share_coordinator: ShareCoordinator,
     pub(crate) shares: SharePartitions,
     pub(crate) share_sessions: ShareSessions,
+    pub(crate) schedules: Schedules,
     pub(crate) telemetry: Telemetry,
     pub(crate) high_watermarks: RemoteHighWatermarks,
     pub(crate) entropy: Entropy,
@@ -74,6 +76,7 @@ impl Services {
             share_coordinator: ShareCoordinator::new(),
             shares: SharePartitions::default(),
             share_sessions: ShareSessions::default(),
+            schedules: Schedules::default(),
             telemetry: Telemetry::new(seed),
             entropy,
             clients: BTreeMap::new(),

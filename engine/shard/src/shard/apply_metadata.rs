@@ -16,6 +16,7 @@ use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
     TopicImage,
 };
+use corelog_partition::ReplicaHandle;
 use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
 use corelog_storage::LogStore;
@@ -61,9 +62,14 @@ impl Shard {
         partitions: impl IntoIterator<Item = &'p PartitionAssignment>,
         actions: &mut Vec<Action>,
     ) {
-        let (replicas, mut cx) = self.replication(now, actions);
         for partition in partitions {
+            let (replicas, mut cx) = self.replication(now, actions);
             replicas.reconcile(&mut cx, topic, partition);
+
+            if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                let replica = ReplicaHandle::new(self.logs.partition(id), &self.replicas);
+                self.services.schedules.handle_replica_change(replica);
+            }
         }
     }
 

@@ -1,9 +1,11 @@
 //! Runs the calls that a shard receives, and delivers the results of those that it sent.
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::types::Now;
 use corelog_coordinator::runtime::validated;
+use corelog_coordinator::schedule;
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, Envelope};
-use corelog_partition::{MARKER_BYTES, Marker, PartitionId, WriteKind};
+use corelog_partition::{Admitted, LeaderHandle, MARKER_BYTES, Marker, PartitionId, Partitions, WriteKind};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
@@ -63,6 +65,7 @@ fn deliver_result(server: &mut KafkaServer, env: &mut Env<'_>, owner: CallOwner,
         CallOwner::ShareGroups => {
             env.services.coordinator.handle_share_state_result(&mut env.cx.for_coordinator(), id, code)
         }
+        CallOwner::Schedules => env.services.schedules.handle_call_result(&mut env.cx.for_coordinator(), id, code),
         CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
         CallOwner::ShareRequest(request, entry) => {
             server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
@@ -123,6 +126,7 @@ fn run(env: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), 
         }
         Call::WriteMarker { marker } => write_marker(env, log, marker, ticket)?,
         Call::AppendDeadLetters { batch } => append_dead_letters(cx, log, &batch, ticket)?,
+        Call::DeliverScheduled { batch } => deliver_scheduled(cx, log, &batch, ticket)?,
     }
     Ok(())
 }
@@ -158,11 +162,7 @@ fn append_dead_letters(
     batch: &[u8],
     ticket: CallTicket,
 ) -> Result<(), ErrorCode> {
-    let mut leader = cx.partitions.leader(log).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-    if leader.replica().config().is_migrating {
-        return Err(ErrorCode::POLICY_VIOLATION);
-    }
-    let admitted = leader.admit(cx.now.monotonic, WriteKind::DeadLetters).map_err(|error| error.code())?;
+    let (mut leader, admitted) = admit(&mut cx.partitions, cx.now, log, WriteKind::DeadLetters)?;
     if !leader.has_capacity(batch.len()) {
         return Err(ErrorCode::REQUEST_TIMED_OUT);
     }
@@ -171,4 +171,34 @@ fn append_dead_letters(
     leader.append(cx.now, admitted, &batch, &validated(&batch)).map_err(|error| error.code())?;
     cx.transaction_writes.respond_when_committed(leader.commit_point(), ticket);
     Ok(())
+}
+
+/// Runs [`Call::DeliverScheduled`].
+fn deliver_scheduled(
+    cx: &mut Context<'_>,
+    log: PartitionId,
+    batch: &[u8],
+    ticket: CallTicket,
+) -> Result<(), ErrorCode> {
+    let (mut leader, admitted) = admit(&mut cx.partitions, cx.now, log, WriteKind::Coordinator)?;
+    schedule::target::append(cx.now, &mut leader, admitted, batch)?;
+
+    // A batch that the partition already had may not be committed either.
+    cx.transaction_writes.respond_when_committed(leader.commit_point(), ticket);
+    Ok(())
+}
+
+/// Admits a batch that a broker has built for a client's topic.
+fn admit<'a>(
+    partitions: &'a mut Partitions<'_>,
+    now: Now,
+    log: PartitionId,
+    kind: WriteKind,
+) -> Result<(LeaderHandle<'a>, Admitted), ErrorCode> {
+    let mut leader = partitions.leader(log).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    if leader.replica().config().is_migrating {
+        return Err(ErrorCode::POLICY_VIOLATION);
+    }
+    let admitted = leader.admit(now.monotonic, kind).map_err(|error| error.code())?;
+    Ok((leader, admitted))
 }

@@ -21,6 +21,7 @@ const GROUPS_MAX: usize = 1_000;
 /// Limit on committed offsets in a snapshot, over all groups.
 const COMMITTED_MAX: usize = 12_000;
 const SHARE_PARTITIONS_MAX: usize = 5_000;
+const SCHEDULE_PARTITIONS_MAX: usize = 5_000;
 /// Time beyond `transaction.max.timeout.ms` after which a transaction is late, as in KIP-664.
 const LATE_TRANSACTION_MARGIN_MS: i64 = 300_000;
 /// Groups with longer ids are omitted, because the id is repeated as a label on every offset.
@@ -77,6 +78,7 @@ impl Shard {
         };
         self.collect_group_stats(&mut metrics);
         self.collect_share_stats(&mut metrics);
+        self.collect_schedule_stats(&mut metrics);
         if self.topology.is_metadata_shard() {
             self.collect_node_stats(&mut metrics);
         }
@@ -96,6 +98,12 @@ impl Shard {
         let shares = self.services.shares.stats(|id| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
         let listed = shares.filter(|share| share.group.len() <= GROUP_NAME_BYTES_MAX);
         metrics.share_partitions = listed.take(SHARE_PARTITIONS_MAX).collect();
+    }
+
+    fn collect_schedule_stats(&self, metrics: &mut MetricsSnapshot) {
+        let replica = |id| self.logs.exists(id).then(|| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
+        metrics.schedules = self.services.schedules.stats(self.scraped_at_ms, replica);
+        metrics.schedules.partitions.truncate(SCHEDULE_PARTITIONS_MAX);
     }
 
     fn collect_node_stats(&self, metrics: &mut MetricsSnapshot) {

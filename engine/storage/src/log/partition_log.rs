@@ -90,6 +90,8 @@ pub struct PartitionLog {
     pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
     pub(crate) replicated_end: Offset,
+    /// Set by the leader of a schedule: see [`Self::retention_floor`].
+    pub(crate) retention_floor: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
     pub(crate) is_replicated: bool,
     /// A lower bound on the high watermark, saved with each checkpoint.
@@ -189,6 +191,12 @@ impl PartitionLog {
     #[inline]
     pub fn config(&self) -> &TopicConfig {
         &self.config
+    }
+
+    /// Returns the offset from which no record may be deleted. Only the leader of a schedule knows which of its records are
+    /// finished, so its followers delete none by themselves.
+    pub fn retention_floor(&self) -> Offset {
+        if self.config.is_schedule() { self.retention_floor } else { Offset::MAX }
     }
 
     /// Returns the replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
@@ -346,6 +354,7 @@ impl PartitionLog {
             is_moving: false,
             assigned_at: 0,
             replicated_end: Offset::MAX,
+            retention_floor: Offset(0),
             is_replicated: false,
             high_watermark_hint: Offset(0),
             tracked_ordinal: 0,
@@ -870,6 +879,7 @@ impl PartitionLog {
             return None;
         }
 
+        let bound = bound.min(self.retention_floor());
         let mut target = self.log_start;
         let mut size = self.size_bytes();
         for (index, segment) in self.segments.iter().enumerate().filter(|(_, s)| s.len > 0) {

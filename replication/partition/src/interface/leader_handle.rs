@@ -17,7 +17,7 @@ pub enum WriteKind {
         /// Whether the client waits for all in-sync replicas.
         acks_all: bool,
     },
-    /// A coordinator's records.
+    /// A coordinator's records, or a schedule's checkpoints and deliveries.
     Coordinator,
     /// A coordinator's records that end an open transaction. They may use the space reserved on a full disk.
     Reserved,

@@ -83,6 +83,11 @@ impl ReplicaHandle<'_> {
         Offsets { log_start: log.first_offset(), high_watermark: offsets::high_watermark(log), log_end: log.log_end() }
     }
 
+    /// Returns the offset from which no record may be deleted, because a schedule may have yet to deliver it.
+    pub fn retention_floor(self) -> Offset {
+        self.log.retention_floor()
+    }
+
     /// Returns the first offset that this replica has on its own disk (KIP-405).
     pub fn local_log_start(self) -> Offset {
         self.log.log_start().max(self.log.first_offset())

@@ -16,6 +16,7 @@ mod recovery;
 mod replication;
 mod requests;
 mod scheduler;
+mod schedules;
 mod tiering;
 mod transactions;
 
@@ -34,7 +35,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 21] = [
+const LISTS: [(&[Mutant], &[&str]); 23] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -52,6 +53,8 @@ const LISTS: [(&[Mutant], &[&str]); 21] = [
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
+    (schedules::MUTANTS, &["--scenario", "standalone-schedules"]),
+    (schedules::CLUSTER_MUTANTS, &["--cluster", "--scenario", "schedules"]),
     (tiering::MUTANTS, &["--scenario", "standalone-tiering"]),
     (tiering::CLUSTER_MUTANTS, &["--cluster", "--scenario", "tiering"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),

@@ -71,6 +71,10 @@ pub enum Scenario {
     Tiering,
     /// Tiered topics on one node, with random faults of the node and of the object store
     StandaloneTiering,
+    /// Scheduled delivery on a cluster with random faults
+    Schedules,
+    /// Scheduled delivery on one node with random faults
+    StandaloneSchedules,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -110,6 +114,8 @@ impl Scenario {
             | Self::StandalonePlacement
             | Self::Tiering
             | Self::StandaloneTiering
+            | Self::Schedules
+            | Self::StandaloneSchedules
             | Self::AutoPlacement
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
@@ -191,6 +197,9 @@ impl Plan {
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
+                Scenario::Schedules | Scenario::StandaloneSchedules => {
+                    Self::dense_schedules(seed, scenario == Scenario::Schedules)
+                }
                 Scenario::Tiering | Scenario::StandaloneTiering => {
                     Self::dense_tiering(seed, scenario == Scenario::Tiering)
                 }

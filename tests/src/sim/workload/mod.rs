@@ -20,6 +20,7 @@ mod producer;
 mod queues;
 mod quota_admin;
 mod reader;
+mod schedules;
 mod session_reader;
 mod single_member_group;
 mod timestamp_lookup;
@@ -50,6 +51,7 @@ pub use producer::{Producer, ProducerPlan};
 pub use queues::{QueueMember, QueueObserver};
 pub use quota_admin::QuotaAdmin;
 pub use reader::Reader;
+pub use schedules::{ScheduleAdmin, ScheduleProducer};
 pub use session_reader::SessionReader;
 pub use single_member_group::SingleMemberGroup;
 pub use timestamp_lookup::TimestampLookup;
@@ -113,6 +115,10 @@ pub enum Role {
     QueueMember(Box<QueueMember>),
     /// Sets up share groups and reads their dead letters.
     QueueObserver(QueueObserver),
+    /// Schedules, replaces and cancels records.
+    ScheduleProducer(ScheduleProducer),
+    /// Creates and changes the schedule, and waits for its deliveries.
+    ScheduleAdmin(ScheduleAdmin),
     /// Imports a topic and checks the copy.
     Importer(Importer),
     /// Overwrites, adds and deletes keys.
@@ -144,6 +150,8 @@ impl Role {
             Self::Operator(role) => role.step(cx),
             Self::AclProber(role) => role.step(cx),
             Self::Importer(role) => role.step(cx),
+            Self::ScheduleProducer(role) => role.step(cx),
+            Self::ScheduleAdmin(role) => role.step(cx),
             Self::KeyDeleter(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
@@ -165,6 +173,8 @@ impl Role {
             Self::Operator(role) => role.next_at(),
             Self::AclProber(role) => role.next_at(),
             Self::Importer(role) => role.next_at(),
+            Self::ScheduleProducer(role) => role.next_at(),
+            Self::ScheduleAdmin(role) => role.next_at(),
             Self::KeyDeleter(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
             Self::QueueMember(role) => role.next_at(),
@@ -199,6 +209,8 @@ impl Role {
             Self::Mover(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
             Self::Importer(role) => role.finish(),
+            Self::ScheduleProducer(role) => role.finish(),
+            Self::ScheduleAdmin(role) => role.finish(),
             Self::KeyDeleter(role) => role.finish(),
             Self::Observer(role) => role.finish(),
             Self::QueueMember(role) => role.finish(),
@@ -224,6 +236,8 @@ impl Role {
             Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::Importer(role) => role.pending_work(),
+            Self::ScheduleProducer(role) => role.pending_work(),
+            Self::ScheduleAdmin(role) => role.pending_work(history),
             Self::KeyDeleter(_) | Self::Mover(_) => None,
             Self::FinalProducer(role) => role.pending_work(),
             Self::QueueMember(role) => role.pending_work(history),

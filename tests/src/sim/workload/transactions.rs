@@ -2,7 +2,7 @@
 
 mod observer;
 mod producer;
-mod requests;
+pub(super) mod requests;
 
 pub use observer::TransactionObserver;
 pub use producer::{TransactionPlan, TransactionalProducer};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_base::io::{Action, LogLevel, Piece, Pieces};
 use corelog_base::metrics::ServerStats;
 use corelog_base::types::{ConnectionId, METADATA_SHARD, ShardId};
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
@@ -329,6 +329,9 @@ impl World {
             self.inspect(node, core);
         }
         self.inspect_tiering(node, core);
+        if matches!(self.plan.scenario, Some(Scenario::Schedules | Scenario::StandaloneSchedules)) {
+            self.inspect_schedule(node, core, now.wall_ms);
+        }
         if self.plan.scenario == Some(Scenario::AutoPlacement) {
             self.observe_placement(node, core);
         }
@@ -350,6 +353,20 @@ impl World {
         let process = self.nodes[node].process.as_ref().expect("process is running");
         if let Some(shard) = process.cores[core].machine.as_shard() {
             self.checker.inspect(self.now_us, BrokerId(node as i32), process.incarnation, shard, &mut self.history);
+        }
+    }
+
+    /// Passes the logs of a core's shard to the checker of scheduled delivery.
+    fn inspect_schedule(&mut self, node: usize, core: usize, wall_ms: i64) {
+        let process = self.nodes[node].process.as_ref().expect("process is running");
+        let Some(shard) = process.cores[core].machine.as_shard() else { return };
+        let id = BrokerId(self.nodes[node].config.node_id);
+        for log in shard.logs().iter() {
+            let assignment = shard.metadata().image().partition(log.topic_id(), PartitionIndex(log.index()));
+            let is_leader = assignment.is_some_and(|it| it.leader == Some(id));
+            if let Err(message) = self.history.schedules.inspect(log, is_leader.then_some(wall_ms)) {
+                self.history.fail(format!("{}-{} on node {node}: {message}", log.topic(), log.index()));
+            }
         }
     }
 

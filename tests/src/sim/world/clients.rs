@@ -21,8 +21,8 @@ use super::super::timer::Timer;
 use super::super::workload::{
     AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter, Member, Mover, Observer,
     Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role,
-    SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
-    TransactionalProducer, WorkloadContext,
+    ScheduleAdmin, ScheduleProducer, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup,
+    TopicSpec, TransactionObserver, TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -181,6 +181,8 @@ impl World {
                 config.security.sasl = self.sasl.as_ref().map(|sasl| sasl.prober.clone());
                 Role::AclProber(AclProber::default())
             }
+            ClientPlan::ScheduleProducer(id) => Role::ScheduleProducer(ScheduleProducer::new(id.clone())),
+            ClientPlan::ScheduleAdmin => Role::ScheduleAdmin(ScheduleAdmin::default()),
             ClientPlan::Importer => Role::Importer(Importer::new(self.senders)),
             ClientPlan::KeyDeleter => {
                 // A retry on the next leader would hide a record that only the previous one has.

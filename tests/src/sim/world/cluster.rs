@@ -6,6 +6,7 @@ use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::quorum::Role;
 use corelog_storage::paths;
 
+use super::super::history::schedules::SCHEDULE_TOPIC;
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
 use super::super::plan::{Direction, SEGMENT_PATH, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
@@ -239,8 +240,9 @@ impl World {
                 let partition = self.history.coordinator_partition(TRANSACTION_STATE_TOPIC, TARGET_TRANSACTIONAL_ID);
                 partition.and_then(|it| it.leader).map(|id| id.0 as usize).into_iter().collect()
             }
-            Target::TombstoneLeader => {
-                let topic = self.history.metadata.topic_by_name(TOMBSTONE_TOPIC);
+            Target::TombstoneLeader | Target::ScheduleLeader => {
+                let name = if target == Target::ScheduleLeader { SCHEDULE_TOPIC } else { TOMBSTONE_TOPIC };
+                let topic = self.history.metadata.topic_by_name(name);
                 topic.and_then(|it| it.partitions()[0].leader).map(|id| id.0 as usize).into_iter().collect()
             }
             Target::Controller => self.controller().into_iter().collect(),

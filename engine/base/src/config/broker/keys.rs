@@ -770,6 +770,16 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "corelog.schedule.memory.bytes",
+        Kind::Long(1, i64::MAX),
+        None,
+        "Memory for the records of schedules that are due next. By default, an eighth of the memory budget.",
+        |config, value| {
+            config.schedule_memory_bytes = Some(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
         "corelog.log.format",
         Kind::Choice(&["text", "json"]),
         Some("text"),

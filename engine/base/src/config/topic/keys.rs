@@ -1,9 +1,13 @@
 //! Table of topic configuration keys.
 
+use alloc::string::ToString;
+
+use corelog_metadata::topic_name;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::import;
+use corelog_wire::schedule;
 
-use super::{CleanupPolicy, Durability, Ratio, ThrottledReplicas, TopicConfig};
+use super::{CleanupPolicy, Durability, Ratio, ScheduleConfig, ThrottledReplicas, TopicConfig};
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym};
 
 const fn same(name: &'static str) -> Synonym {
@@ -490,6 +494,30 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
          segment. It bounds the data that a restore lacks. -1 uploads only closed segments.",
         effect: Effect::Field(|config, value| {
             config.tiering.upload_interval_ms = value.number();
+            Ok(())
+        }),
+    },
+    ConfigKey {
+        name: schedule::DELAY_CONFIG,
+        kind: Kind::Long(0, i64::MAX),
+        default: Some("0"),
+        synonyms: &[],
+        doc: "In a schedule, the time after its append at which a record without the header `corelog-deliver-at` is due.",
+        effect: Effect::Field(|config, value| {
+            config.schedule.delay_ms = value.number();
+            Ok(())
+        }),
+    },
+    ConfigKey {
+        name: schedule::TARGET_CONFIG,
+        kind: Kind::Text,
+        default: Some(""),
+        synonyms: &[],
+        doc: "Makes the topic a schedule: each of its records is appended to the named topic when it is due.",
+        effect: Effect::Field(|config, value| {
+            let target = ScheduleConfig::parse_target(value.text());
+            target.map_or(Ok(()), topic_name::validate).map_err(|error| error.to_string())?;
+            config.schedule.target = target.map(Into::into);
             Ok(())
         }),
     },

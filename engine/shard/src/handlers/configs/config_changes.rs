@@ -11,8 +11,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::config::{
-    BrokerConfig, ClientMetricsConfig, Kind, TOPIC_KEYS, broker_list_default, check_group, client_metrics_list_default,
-    group_list_default, is_tls_store_key,
+    BrokerConfig, ClientMetricsConfig, Kind, ScheduleConfig, TOPIC_KEYS, broker_list_default, check_group,
+    client_metrics_list_default, group_list_default, is_tls_store_key,
 };
 use corelog_base::limits;
 use corelog_metadata::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
@@ -29,6 +29,7 @@ use crate::context::Context;
 use crate::handlers::configs::broker_loggers;
 use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request, unknown_resource};
 use crate::handlers::proposals::Proposals;
+use crate::handlers::topics::schedule_target;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext};
 
 /// A config resource and its requested change.
@@ -61,6 +62,8 @@ struct StagedChanges {
     /// Number of newly configured groups and subscriptions. `subscriptions` counts only the latter.
     added: usize,
     subscriptions: usize,
+    /// Topics with their new `corelog.schedule.target`.
+    targets: Vec<(String, Option<String>)>,
 }
 
 /// The result for one resource.
@@ -144,7 +147,7 @@ fn alter_resource(
     let change = resource.change.as_ref().map_err(Clone::clone)?;
     change.check_keys()?;
     match resource.kind {
-        TOPIC_RESOURCE => alter_topic(cx, resource.name, change, validate_only),
+        TOPIC_RESOURCE => alter_topic(cx, request_cx, resource.name, change, validate_only, staged),
         BROKER_RESOURCE => {
             let broker = match resource.name {
                 "" => None,
@@ -175,9 +178,11 @@ fn alter_resource(
 
 fn alter_topic(
     cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
     name: &str,
     change: &ConfigChange<'_>,
     validate_only: bool,
+    staged: &mut StagedChanges,
 ) -> Result<Option<ProposalId>, Rejection> {
     let current = cx.metadata.image().topic_by_name(name).map(|topic| (topic.id(), topic.configs()));
     let altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
@@ -186,8 +191,34 @@ fn alter_topic(
         tiering(&altered.configs)
             .check_change(tiering(before).is_enabled, cx.metadata.image())
             .map_err(invalid_config)?;
+
+        let target = ScheduleConfig::target_of(&altered.configs);
+        if target != ScheduleConfig::target_of(before) {
+            check_new_target(cx, request_cx, name, target, staged)?;
+        }
     }
     propose(cx, &altered.records, validate_only)
+}
+
+/// Checks a change of the target to which `topic` delivers its records, and stages it.
+fn check_new_target(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    topic: &str,
+    target: Option<&str>,
+    staged: &mut StagedChanges,
+) -> Result<(), Rejection> {
+    if let Some(target) = target {
+        authorize(cx, request_cx, AclOperation::Write, TOPIC_RESOURCE, target)?;
+        // Otherwise AlterConfigs would suffice to have the topic's records copied to one that the client can read.
+        authorize(cx, request_cx, AclOperation::Read, TOPIC_RESOURCE, topic)?;
+
+        let earlier = staged.targets.iter().map(|(topic, target)| (topic.as_str(), target.as_deref()));
+        let changed = earlier.chain([(topic, Some(target))]).collect();
+        schedule_target::check(cx.metadata.image(), topic, target, &changed)?;
+    }
+    staged.targets.push((topic.into(), target.map(String::from)));
+    Ok(())
 }
 
 /// Alters the configs of one broker, or the cluster-wide defaults if `broker` is `None`.

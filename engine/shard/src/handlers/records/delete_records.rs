@@ -129,6 +129,9 @@ fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<Offse
     if !committed.contains(&offset) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
+    if offset > replica.retention_floor().max(replica.offsets().log_start) {
+        return Err(ErrorCode::POLICY_VIOLATION);
+    }
 
     // If the journal is full, return a retriable error; write-back will free space.
     if leader.delete_before(offset) { Ok(offset) } else { Err(ErrorCode::REQUEST_TIMED_OUT) }

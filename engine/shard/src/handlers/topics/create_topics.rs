@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::config::{BrokerConfig, Synonym, described_topic_keys};
+use corelog_base::config::{BrokerConfig, ScheduleConfig, Synonym, described_topic_keys};
 use corelog_metadata::controller::{CreatedTopic, NewAssignment, NewTopic, Rejection};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
@@ -20,9 +20,9 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::topics::creator;
 use crate::handlers::topics::mutation_quota::MutationQuota;
 use crate::handlers::topics::topic_proposals::{CreationApi, TopicProposals};
+use crate::handlers::topics::{creator, schedule_target};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
@@ -69,7 +69,9 @@ pub(crate) fn handle(
 
     let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
     let (topics, denied): (Vec<NewTopic<'_>>, Vec<_>) = request.topics.iter().map(new_topic).partition(|topic| {
-        may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
+        let may_create =
+            may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok();
+        may_create && schedule_target::may_write_target(cx, request_cx, topic)
     });
     let results = creator::validate(cx, &topics, &mut services.topic_creator.rng_state, request.validate_only);
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();
@@ -194,6 +196,9 @@ fn effective_configs<'a>(broker: &BrokerConfig, overrides: &BTreeMap<String, Str
     let resolve = |name, synonyms: &[Synonym], default: Option<&str>| {
         if let Some(value) = overrides.get(name) {
             return EffectiveConfig { name, value: Some(value.clone()), source: TOPIC_SOURCE };
+        }
+        if let Some(value) = ScheduleConfig::implied_value(overrides, name) {
+            return EffectiveConfig { name, value: Some(value.into()), source: DEFAULT_SOURCE };
         }
         for source in BROKER_SOURCES {
             if let Some(value) = synonyms.iter().find_map(|synonym| broker_value(broker, source, synonym)) {

@@ -14,6 +14,7 @@ use corelog_metadata::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITIO
 use corelog_metadata::placement::Placement;
 use corelog_metadata::quorum::ProposalId;
 
+use super::schedule_target;
 use crate::context::Context;
 
 /// Creates topics on demand and holds the random state for topic IDs.
@@ -172,14 +173,26 @@ pub(super) fn validate(
 ) -> Vec<TopicResult> {
     let config = cx.config;
     let defaults = topic_defaults(config, cx.metadata.image());
-    controller::create_topics(
+    let mut results = controller::create_topics(
         cx.metadata.image(),
         topics,
         &defaults,
         &mut || random_topic_id(rng_state),
         &|configs| check_configs(cx, configs),
         validate_only,
-    )
+    );
+
+    // Topics that are created together may form a loop among themselves.
+    let targets = topics.iter().flat_map(|topic| schedule_target::targets_of(topic).map(|it| (topic.name, Some(it))));
+    let targets: BTreeMap<_, _> = targets.collect();
+    for result in results.iter_mut().filter(|result| result.outcome.is_ok()) {
+        if let Some(Some(target)) = targets.get(result.name.as_str())
+            && let Err(rejection) = schedule_target::check(cx.metadata.image(), &result.name, target, &targets)
+        {
+            result.outcome = Err(rejection);
+        }
+    }
+    results
 }
 
 /// Returns the controller's defaults and the broker's limits for new topics.

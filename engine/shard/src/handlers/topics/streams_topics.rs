@@ -16,7 +16,7 @@ use corelog_metadata::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::streams_group_heartbeat::TopicInfo;
 
-use super::creator;
+use super::{creator, schedule_target};
 use crate::context::Context;
 use crate::handlers::messages::{ShardMessage, StreamsTopics};
 use crate::handlers::{RequestContext, Services};
@@ -43,7 +43,9 @@ impl StreamsTopics {
         let image = cx.metadata.image();
         let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
         let (allowed, denied): (Vec<_>, Vec<_>) = topology.missing_topics(image).into_iter().partition(|topic| {
-            may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
+            let may_create =
+                may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok();
+            may_create && schedule_target::may_write_target(cx, request_cx, &new_topic(*topic))
         });
 
         // The first topic is always included, so that one above the limit is reported instead of skipped.

@@ -25,17 +25,17 @@ use super::super::batch::Batch;
 use super::PLAIN_TOPIC;
 
 /// The identity in the first InitProducerId of a producer.
-pub(super) const NO_IDENTITY: ProducerIdentity = (-1, -1);
+pub(in super::super) const NO_IDENTITY: ProducerIdentity = (-1, -1);
 
 /// The Produce request's `timeout_ms`.
 const PRODUCE_TIMEOUT_MS: i32 = 1_500;
 
 /// A topic and partition.
-pub(super) type Partition = (Arc<str>, i32);
+pub(in super::super) type Partition = (Arc<str>, i32);
 
 /// A request of a transactional producer.
 #[derive(Clone, Debug)]
-pub(super) enum Request {
+pub(in super::super) enum Request {
     /// InitProducerId with this transaction timeout in milliseconds.
     Init(i32),
     AddPartitions(Vec<Partition>),
@@ -48,10 +48,10 @@ pub(super) enum Request {
 
 /// The decoded response to a [`Request`].
 #[derive(Debug, Default)]
-pub(super) struct Reply {
+pub(in super::super) struct Reply {
     /// The first error, preferring one that is not retriable.
-    pub(super) error: Option<ErrorCode>,
-    pub(super) identity: Option<ProducerIdentity>,
+    pub(in super::super) error: Option<ErrorCode>,
+    pub(in super::super) identity: Option<ProducerIdentity>,
     /// The base offset of each appended batch, or -1 if it is unknown.
     pub(super) appended: Vec<(Partition, i64)>,
 }
@@ -69,7 +69,12 @@ impl Request {
     }
 
     /// Builds the call in the highest version of transaction version 1 or 2 that names topics.
-    pub(super) fn call(&self, id: &Arc<str>, (producer_id, producer_epoch): ProducerIdentity, is_v2: bool) -> Call {
+    pub(in super::super) fn call(
+        &self,
+        id: &Arc<str>,
+        (producer_id, producer_epoch): ProducerIdentity,
+        is_v2: bool,
+    ) -> Call {
         let request = self.clone();
         let id = id.clone();
         let mut call = Call::new(self.api(), move |header| {
@@ -152,7 +157,7 @@ impl Request {
         call.mutating()
     }
 
-    pub(super) fn decode(&self, raw: &Response) -> Result<Reply, DecodeError> {
+    pub(in super::super) fn decode(&self, raw: &Response) -> Result<Reply, DecodeError> {
         let mut reply = Reply::default();
         let codes: Vec<ErrorCode> = match self {
             Self::Init(_) => {
@@ -196,7 +201,7 @@ impl Request {
 }
 
 /// Builds a FindCoordinator request, which also creates the coordinator's topic.
-pub(super) fn find_coordinator(key_type: i8, key: &Arc<str>) -> Call {
+pub(in super::super) fn find_coordinator(key_type: i8, key: &Arc<str>) -> Call {
     let key = key.clone();
     let mut call = Call::new(ApiKey::FindCoordinator, move |header| {
         encode_request(header, &FindCoordinatorRequest { key: &key, key_type, ..Default::default() })
@@ -206,7 +211,7 @@ pub(super) fn find_coordinator(key_type: i8, key: &Arc<str>) -> Call {
 }
 
 /// Returns the broker in the response to [`find_coordinator`].
-pub(super) fn decode_coordinator(raw: &Response) -> Result<Option<i32>, DecodeError> {
+pub(in super::super) fn decode_coordinator(raw: &Response) -> Result<Option<i32>, DecodeError> {
     let response: FindCoordinatorResponse<'_> = raw.decode()?;
     Ok(response.error_code.is_none().then_some(response.node_id))
 }

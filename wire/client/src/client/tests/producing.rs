@@ -194,7 +194,7 @@ fn keyed_and_sticky_partitioning() {
     let sent = mock.next_produce();
     for batch in batches_of(&sent) {
         for value in &batch.values {
-            assert_eq!(batch.partition, crate::partitioner::partition_of(value.as_bytes(), 8));
+            assert_eq!(batch.partition, corelog_wire::partitioner::partition_of(value.as_bytes(), 8));
         }
     }
     mock.complete_produce(&sent, ErrorCode::NONE, 0);

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::limits;
+use corelog_coordinator::schedule;
 use corelog_metadata::TopicImage;
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
@@ -72,6 +73,14 @@ pub(super) fn append(
             return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
         }
     };
+
+    if let Some(name) = &config.schedule.target
+        && let Err(rejection) = schedule::target::check_produced(cx.config, cx.metadata.image(), name, &batch)
+    {
+        let scan_cost = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+        cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + scan_cost);
+        return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
+    }
 
     // Uncompressed batches above the decompression limit are stored as received.
     let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;

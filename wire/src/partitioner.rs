@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn keys_cover_all_partitions() {
-        let partitions: std::collections::BTreeSet<_> =
+        let partitions: alloc::collections::BTreeSet<_> =
             (0..100).map(|key: i32| partition_of(&key.to_be_bytes(), 6)).collect();
         assert_eq!(partitions, (0..6).collect());
         assert_eq!(partition_of(b"foobar", 1), 0);

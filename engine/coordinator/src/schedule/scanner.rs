@@ -1,0 +1,173 @@
+//! Reads a partition's committed records into its index.
+
+use alloc::format;
+use alloc::sync::Arc;
+use core::ops::Range;
+
+use corelog_base::io::LogLevel;
+use corelog_base::types::Offset;
+use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::RecordBatch;
+use corelog_wire::schedule::BATCH_BYTES_MAX;
+
+use super::Shared;
+use super::checkpoint::Delivered;
+use super::index::{Index, Scan};
+use crate::context::Context;
+use crate::share::chunk::Chunk;
+use crate::share::reader::{Reader, Wanted};
+
+/// The decompressed bytes after which a scan leaves the rest of a read to the next step.
+const STEP_BYTES_MAX: usize = 1 << 20;
+
+/// Returns batches from the start of `range`, or `None` while a disk read is in flight.
+pub(super) fn read(
+    cx: &mut Context<'_>,
+    shared: &mut Shared,
+    (log, reader): (PartitionId, &mut Reader),
+    range: Range<Offset>,
+    max_bytes: usize,
+    is_read_committed: bool,
+) -> Result<Option<Arc<Chunk>>, ErrorCode> {
+    let wanted = Wanted {
+        first: range.start,
+        soft_end: range.end,
+        readable_end: range.end,
+        max_bytes,
+        read_ahead_bytes: max_bytes,
+        is_read_committed,
+        owner: ReadOwner::Schedule,
+    };
+    let chunk = reader.read(cx, log, wanted);
+    if let Some(read) = reader.in_flight() {
+        shared.reads.insert(read, log);
+    }
+    chunk
+}
+
+/// An index with the reads of its two scans.
+#[derive(Debug)]
+pub(super) struct Scanner {
+    pub(super) index: Index,
+    log: PartitionId,
+    tail: Reader,
+    refill: Reader,
+    has_warned: bool,
+}
+
+impl Scanner {
+    pub(super) fn new(log: PartitionId, start: Offset, delay_ms: i64) -> Self {
+        let index = Index::new(start, delay_ms);
+        Self { index, log, tail: Reader::default(), refill: Reader::default(), has_warned: false }
+    }
+
+    pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+        self.tail.handle_read(read, result);
+        self.refill.handle_read(read, result);
+    }
+
+    /// Advances a scan by at most one read of `range`, which is its unread part. Returns whether it advanced.
+    pub(super) fn step(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared,
+        scan: Scan,
+        range: Range<Offset>,
+        delivered: &Delivered,
+    ) -> Result<bool, ErrorCode> {
+        if range.is_empty() {
+            return Ok(false);
+        }
+
+        // Retention may have removed finished records.
+        let first = range.start.max(cx.partitions.replica(self.log).offsets().log_start);
+        if first >= range.end {
+            self.index.handle_scanned(scan, range.end, 0);
+            return Ok(true);
+        }
+
+        let log = self.log;
+        let max_bytes = self.index.read_bytes();
+        let Some(chunk) = read(cx, shared, (log, self.reader(scan)), first..range.end, max_bytes, true)? else {
+            return Ok(false);
+        };
+
+        let mut end = chunk.offsets.end;
+        let mut bytes = 0;
+        let mut skipped = 0;
+        for batch in chunk.batches_from(first) {
+            bytes += batch.bytes.len();
+            if batch.is_deliverable {
+                let contents = chunk.contiguous(batch);
+                let (batch, _) = RecordBatch::split_from(&contents).expect("the chunk has read the header");
+                let (decompressed_bytes, invalid) = self.scan_batch(scan, &batch, first, delivered);
+                bytes += decompressed_bytes.saturating_sub(batch.payload().len());
+                skipped += invalid;
+            }
+            if bytes >= STEP_BYTES_MAX {
+                end = batch.end;
+                break;
+            }
+        }
+
+        self.reader(scan).release_below(end);
+        self.index.handle_scanned(scan, end, bytes);
+        shared.stats.scanned_bytes += bytes as u64;
+        if scan == Scan::Tail && skipped > 0 {
+            shared.stats.skipped += skipped;
+            self.warn_of_skipped(cx, first..end);
+        }
+        Ok(true)
+    }
+
+    /// Passes the records from offset `first` on to the index. Returns their decompressed size and how many are invalid.
+    fn scan_batch(
+        &mut self,
+        scan: Scan,
+        batch: &RecordBatch<'_>,
+        first: Offset,
+        delivered: &Delivered,
+    ) -> (usize, u64) {
+        let count = batch.record_count().unsigned_abs().into();
+        let payload = match batch.decompressed_payload(BATCH_BYTES_MAX) {
+            Ok(payload) if payload.len() <= BATCH_BYTES_MAX => payload,
+            _ => return (BATCH_BYTES_MAX, count),
+        };
+
+        // An imported batch may have offsets that are out of order.
+        let mut next = first.0.max(batch.base_offset());
+        let mut valid = 0;
+        for record in batch.records(&payload).map_while(Result::ok) {
+            if record.offset < first.0 {
+                valid += 1;
+            } else if (next..batch.next_offset()).contains(&record.offset) {
+                next = record.offset + 1;
+                valid += u64::from(self.index.handle_record(scan, &record, delivered).is_ok());
+            }
+        }
+        (payload.len(), count - valid)
+    }
+
+    fn reader(&mut self, scan: Scan) -> &mut Reader {
+        match scan {
+            Scan::Tail => &mut self.tail,
+            Scan::Refill => &mut self.refill,
+        }
+    }
+
+    /// Produce refuses such records, so they were stored before the topic became a schedule.
+    fn warn_of_skipped(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) {
+        if !core::mem::replace(&mut self.has_warned, true) {
+            let replica = cx.partitions.replica(self.log);
+            let message = format!(
+                "schedule {}-{} skips records with a malformed header or in an oversized batch, first within offsets \
+                 {offsets:?}",
+                replica.topic(),
+                replica.index(),
+                offsets = offsets.start.0..offsets.end.0,
+            );
+            cx.log(LogLevel::Warn, message);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The options of `corelog produce` for topics with `corelog.schedule.target`.
+
+use std::time::Duration;
+
+use clap::Args;
+use corelog_wire::schedule::{DELIVER_AT_HEADER, ID_HEADER};
+
+use crate::offset_spec::{ago, timestamp};
+
+#[derive(Debug, Args)]
+pub(super) struct ScheduleOptions {
+    /// For a schedule: deliver at this time (Unix milliseconds, or 2026-01-31T12:00:00 in UTC)
+    #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "delay")]
+    deliver_at: Option<i64>,
+    /// For a schedule: deliver this long after the line is read, such as 90s or 7d
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    delay: Option<Duration>,
+    /// For a schedule: replace the pending record with this id and the same key; with --tombstones, an empty value
+    /// cancels it
+    #[arg(long, value_name = "ID")]
+    schedule_id: Option<String>,
+}
+
+impl ScheduleOptions {
+    /// Returns the headers of a record that is produced at Unix time `now_ms`.
+    pub(super) fn headers(&self, now_ms: i64) -> Vec<(String, String)> {
+        let delayed_ms = self.delay.map(|delay| now_ms.saturating_add(delay.as_millis() as i64));
+        let due = self.deliver_at.or(delayed_ms).map(|due_ms| (DELIVER_AT_HEADER.to_owned(), due_ms.to_string()));
+        let id = self.schedule_id.clone().map(|id| (ID_HEADER.to_owned(), id));
+        due.into_iter().chain(id).collect()
+    }
+}
+
+fn time(text: &str) -> Result<i64, &'static str> {
+    timestamp(text).ok_or("expected Unix milliseconds, or a time in UTC such as 2026-01-31T12:00:00")
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    ago(text).ok_or("expected a duration such as 500ms, 90s or 7d")
+}
