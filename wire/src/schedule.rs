@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use crate::array::Array;
 use crate::decoder::DecodeError;
 use crate::ids::TopicId;
+use crate::record_batch::conditional::parse_expected_offset as parse_decimal;
 use crate::record_batch::{BatchBuilder, ControlRecord, ControlType, NewRecord, Record, RecordBatch};
 use crate::versioned;
 
@@ -88,14 +89,6 @@ impl<'a> ScheduleHeaders<'a> {
     pub fn due_ms(&self, appended_ms: i64, delay_ms: i64) -> i64 {
         self.deliver_at_ms.unwrap_or(appended_ms.saturating_add(delay_ms))
     }
-}
-
-/// Parses ASCII digits, without a sign or spaces.
-fn parse_decimal(text: &[u8]) -> Option<i64> {
-    if !text.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    str::from_utf8(text).ok()?.parse().ok()
 }
 
 message! {

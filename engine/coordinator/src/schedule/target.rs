@@ -16,6 +16,7 @@ use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::partitioner::partition_of;
+use corelog_wire::record_batch::conditional::EXPECTED_OFFSET_HEADER;
 use corelog_wire::record_batch::{
     self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, InvalidRecords, NewRecord, ProduceRules, Record,
     RecordBatch, RecordError,
@@ -120,7 +121,7 @@ pub fn append(now: Now, leader: &mut LeaderHandle<'_>, admitted: Admitted, bytes
 /// limits of a target that does not exist.
 ///
 /// # Errors
-/// `INVALID_RECORD` for a malformed header or a missing key, and `MESSAGE_TOO_LARGE`.
+/// `INVALID_RECORD` for a malformed header or a record that the target would refuse, and `MESSAGE_TOO_LARGE`.
 pub fn check_produced(
     broker: &BrokerConfig,
     image: &MetadataImage,
@@ -167,6 +168,11 @@ fn check_record(
 
     if config.cleanup_policy.compact && record.key.is_none() {
         return Err(invalid(format!("The compacted target {target} cannot accept a message without key")));
+    }
+    if config.is_conditional && { record.headers }.any(|(name, _)| name == EXPECTED_OFFSET_HEADER.as_bytes()) {
+        return Err(invalid(format!(
+            "A scheduled record cannot have {EXPECTED_OFFSET_HEADER} for the target {target}"
+        )));
     }
     if may_be_too_large {
         let headers: Vec<_> = record.headers.collect();

@@ -23,6 +23,7 @@ use corelog_wire::api::{alter_configs, incremental_alter_configs as incremental}
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Request;
+use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 use corelog_wire::schedule::{BATCH_BYTES_MAX, DELAY_CONFIG, DELIVER_AT_HEADER, ID_HEADER, TARGET_CONFIG};
 
@@ -44,6 +45,7 @@ struct Timer {
     value: Option<String>,
     deliver_at: Option<String>,
     id: Option<&'static str>,
+    expected_offset: Option<&'static str>,
 }
 
 /// Returns a record that is due `after_ms` after the start.
@@ -138,7 +140,11 @@ impl Fixture {
     fn try_schedule(&mut self, timers: &[Timer]) -> (ErrorCode, String) {
         let mut builder = BatchBuilder::new().compression(Compression::Lz4, None);
         for timer in timers {
-            let headers = [(DELIVER_AT_HEADER, timer.deliver_at.as_deref()), (ID_HEADER, timer.id)];
+            let headers = [
+                (DELIVER_AT_HEADER, timer.deliver_at.as_deref()),
+                (ID_HEADER, timer.id),
+                (EXPECTED_OFFSET_HEADER, timer.expected_offset),
+            ];
             let headers =
                 headers.iter().filter_map(|(name, value)| Some((name.as_bytes(), Some((*value)?.as_bytes()))));
             let key = timer.key.map(str::as_bytes);
@@ -258,6 +264,15 @@ fn records_that_the_target_would_refuse_are_refused_at_produce() {
     fixture.schedule(&[largest.clone(), largest, Timer { id: Some("cancellation"), ..Timer::default() }]);
     assert_eq!(fixture.alter(&[("t", "max.message.bytes", "100")]), [NONE]);
     assert_eq!(fixture.delivered_after(100).len(), 2);
+}
+
+#[test]
+fn a_schedule_does_not_bypass_the_conditions_of_its_target() {
+    let mut fixture = Fixture::new(&[], &[(CONDITIONAL_CONFIG, "true")]);
+    let conditional = Timer { expected_offset: Some("7"), ..delayed("a") };
+    assert_eq!(fixture.try_schedule(&[conditional]).0, ErrorCode::INVALID_RECORD);
+    fixture.schedule(&[delayed("b")]);
+    assert_eq!(fixture.delivered_after(100), ["b"]);
 }
 
 #[test]

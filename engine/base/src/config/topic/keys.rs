@@ -4,6 +4,7 @@ use alloc::string::ToString;
 
 use corelog_metadata::topic_name;
 use corelog_wire::compression::Compression;
+use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use corelog_wire::record_batch::import;
 use corelog_wire::schedule;
 
@@ -434,6 +435,17 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         doc: "Whether an out-of-sync replica may become leader.",
         // The controller reads the value from the metadata image.
         effect: Effect::Field(|_, _| Ok(())),
+    },
+    ConfigKey {
+        name: CONDITIONAL_CONFIG,
+        kind: Kind::Boolean,
+        default: Some("false"),
+        synonyms: &[],
+        doc: "Whether a record with the header `corelog-expected-offset` is appended only if it gets that offset.",
+        effect: Effect::Field(|config, value| {
+            config.is_conditional = value.boolean();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "corelog.durability",
