@@ -173,6 +173,20 @@ fn queue_acknowledges_whole_passes() {
 }
 
 #[test]
+fn schedule_measures_every_due_record() {
+    let cluster = in_memory();
+    let options = ["bench", "schedule", "--pending", "2000", "--rate", "500", "--ids", "--json", "--lead"];
+
+    // A stalled machine needs a longer lead.
+    let mut results = ["1", "4", "30"].into_iter().map(|lead| cluster.run(&[&options[..], &[lead], SHORT].concat()));
+    let result = results.find(|result| !result.err.contains("raise --lead")).unwrap();
+    assert_eq!(result.status, 0, "{}", result.err);
+    let outcome: Value = serde_json::from_str(&result.out).unwrap();
+    assert_eq!((number(&outcome["output"]["records"]), latencies(&outcome)), (500.0, vec!["late delivery"]));
+    assert!(!cluster.run_ok(&["topic", "list"]).contains("corelog-bench"));
+}
+
+#[test]
 fn transactions_commit_whole_with_both_versions() {
     let cluster = in_memory();
     for (option, version) in [(&[][..], "2"), (&["--transaction-version", "1"], "1")] {

@@ -112,6 +112,22 @@ fn attack_record() -> NewRecord<'static> {
 }
 
 #[test]
+fn a_schedule_shows_its_target_and_due_times() {
+    let broker = options().start();
+    run(
+        &broker.bootstrap(),
+        "topic create s --config corelog.schedule.target=t --config corelog.schedule.delay.ms=60000",
+    );
+    let distant = NewRecord { headers: &[(b"corelog-deliver-at", Some(b"4102444800000"))], ..record(0, b"v") };
+    let cancellation = NewRecord { value: None, headers: &[(b"corelog-schedule-id", Some(b"a"))], ..distant };
+    produce(&broker.bootstrap(), "s", Compression::None, &[distant, cancellation]);
+
+    let page = get(&broker, "/topic?name=s");
+    assert!(page.body.contains("<a href=\"topic?name=t\">t</a>") && page.body.contains("60,000 ms"), "{page:?}");
+    assert_eq!(get(&broker, "/records?topic=s").column("records", 2), ["2100-01-01 00:00:00.000", "cancellation"]);
+}
+
+#[test]
 fn records_are_found_by_offset_and_time() {
     let broker = options().start();
     run(&broker.bootstrap(), "topic create t --partitions 2 --config retention.ms=-1");

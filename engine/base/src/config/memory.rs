@@ -5,7 +5,7 @@
 //! | 1/2 | tail cache: dirty data awaiting write-back, and recent clean data |
 //! | 1/8 | request frames and unsent responses |
 //! | 1/8 | segment reads |
-//! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction |
+//! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction, schedules |
 //!
 //! One request at a time may exceed the frame budget, up to the size of the last quarter, which is rarely in use.
 //!
