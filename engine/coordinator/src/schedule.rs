@@ -18,7 +18,6 @@ mod scanner;
 pub mod target;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
 
 use corelog_base::metrics::{SchedulePartitionStats, ScheduleStats};
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
@@ -30,8 +29,8 @@ use self::loading::Loader;
 use self::partition::SchedulePartition;
 use crate::context::Context;
 
-/// The partitions that one poll advances, and the bytes of log after which it stops.
-const PARTITIONS_PER_POLL_MAX: usize = 64;
+/// How often one poll advances a partition, and the bytes of log after which it stops.
+const STEPS_PER_POLL_MAX: usize = 64;
 const SCANNED_BYTES_PER_POLL_MAX: u64 = 512 << 10;
 
 /// The state that all partitions of a shard use.
@@ -115,11 +114,9 @@ impl Schedules {
     }
 
     fn poll_partitions(&mut self, cx: &mut Context<'_>) {
-        let due = self.timers.iter().take_while(|(at, _)| *at <= cx.now.monotonic);
-        let due: Vec<_> = due.take(PARTITIONS_PER_POLL_MAX).map(|(_, log)| *log).collect();
-
         let scanned_max = self.shared.stats.scanned_bytes + SCANNED_BYTES_PER_POLL_MAX;
-        for log in due {
+        for _ in 0..STEPS_PER_POLL_MAX {
+            let Some(&(_, log)) = self.timers.first().filter(|(at, _)| *at <= cx.now.monotonic) else { break };
             self.advance(cx, log);
             if self.shared.stats.scanned_bytes >= scanned_max {
                 break;

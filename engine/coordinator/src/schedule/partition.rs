@@ -84,6 +84,10 @@ impl ReadTime {
         self.next.get_or_insert((high_watermark, now_ms));
     }
 
+    fn is_new(&self) -> bool {
+        self.reached_ms.is_none() && self.next.is_none()
+    }
+
     /// Returns the last position that may be delivered. The clock may have been set back since the last update.
     fn last_due(&self, now_ms: i64) -> Option<Position> {
         self.reached_ms.map(|reached_ms| Position::end_of(reached_ms.min(now_ms)))
@@ -255,6 +259,9 @@ impl SchedulePartition {
         let delay_ms = cx.partitions.replica(self.log).config().schedule.delay_ms;
         if delay_ms != self.index().delay_ms() {
             self.rebuild_index(start, delay_ms);
+        }
+        if self.read_time.is_new() {
+            // No event would start the scan of a rebuilt index.
             return Ok(cx.now.monotonic);
         }
         self.start_round(cx, shared, start)

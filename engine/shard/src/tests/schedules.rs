@@ -65,7 +65,10 @@ struct Fixture {
 
 impl Fixture {
     fn with(change: impl FnOnce(&mut BrokerConfig)) -> Self {
-        let mut host = TestBroker::with_shards(2, change);
+        let mut host = TestBroker::with_shards(2, |config| {
+            config.set("connections.max.idle.ms", &(100 * DAY_MS).to_string()).unwrap();
+            change(config);
+        });
         Self { connection: host.open(1), host }
     }
 
