@@ -216,7 +216,7 @@ impl Fixture {
 
 #[test]
 fn records_are_delivered_at_their_due_time_and_in_its_order() {
-    let mut fixture = Fixture::new(&[(DELAY_CONFIG, "300")], &[]);
+    let mut fixture = Fixture::new(&[(DELAY_CONFIG, "300")], &[("retention.ms", "-1")]);
     let tombstone = Timer { value: None, ..at(500, "") };
     fixture.schedule(&[at(30 * DAY_MS, "month"), at(500, "c"), delayed("b"), at(100, "a"), tombstone, at(-9, "late")]);
 
