@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use corelog_base::types::Offset;
 use corelog_partition::PartitionId;
 use corelog_wire::ids::TopicId;
@@ -67,11 +68,11 @@ pub(super) fn build(
     destination: Destination,
 ) -> (Vec<u8>, Offset) {
     // The dead letters of one call come from one source batch, or from one gap between batches.
-    let mut bytes = Vec::new();
+    let mut bytes = Bytes::new();
     if let Some(chunk) = source {
         let source_end = match chunk.batches_from(letters.first).first() {
             Some(batch) if batch.first <= letters.first => {
-                bytes = chunk.copy(batch);
+                bytes = chunk.contiguous(batch);
                 batch.end
             }
             Some(batch) => batch.first,

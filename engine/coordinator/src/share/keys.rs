@@ -189,7 +189,7 @@ impl KeyIndex {
     fn scan_batch(&mut self, window: &mut Window, chunk: &Chunk, batch: &Batch, limits: &ScanLimits) -> usize {
         if batch.end > self.undecodable_end {
             let from = self.scanned_end;
-            let decoded = decode_keys(&chunk.copy(batch), from, limits.decompressed_bytes_max, |offset, key| {
+            let decoded = decode_keys(&chunk.contiguous(batch), from, limits.decompressed_bytes_max, |offset, key| {
                 // Offsets that compaction removed are passed together with the next record.
                 let has_room = self.runs.len() < limits.runs_max;
                 if has_room {

@@ -382,6 +382,7 @@ impl SharePartition {
             max_bytes,
             read_ahead_bytes: shared.read_ahead_bytes(cx),
             is_read_committed: self.settings.is_read_committed,
+            owner: ReadOwner::SharePartition,
         }
     }
 

@@ -79,6 +79,10 @@ pub enum Scenario {
     Tiering,
     /// Tiered topics on one node, with random faults of the node and of the object store
     StandaloneTiering,
+    /// Scheduled delivery on a cluster with random faults
+    Schedules,
+    /// Scheduled delivery on one node with random faults
+    StandaloneSchedules,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -122,6 +126,8 @@ impl Scenario {
             | Self::StandalonePlacement
             | Self::Tiering
             | Self::StandaloneTiering
+            | Self::Schedules
+            | Self::StandaloneSchedules
             | Self::AutoPlacement
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
@@ -208,6 +214,9 @@ impl Plan {
                 }
                 Scenario::Conditional | Scenario::StandaloneConditional => {
                     Self::dense(seed, scenario == Scenario::Conditional, Target::Leader, Self::configure_conditional)
+                }
+                Scenario::Schedules | Scenario::StandaloneSchedules => {
+                    Self::dense_schedules(seed, scenario == Scenario::Schedules)
                 }
                 Scenario::Tiering | Scenario::StandaloneTiering => {
                     Self::dense_tiering(seed, scenario == Scenario::Tiering)

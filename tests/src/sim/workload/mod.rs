@@ -21,6 +21,7 @@ mod producer;
 mod queues;
 mod quota_admin;
 mod reader;
+mod schedules;
 mod session_reader;
 mod single_member_group;
 mod timestamp_lookup;
@@ -52,6 +53,7 @@ pub use producer::{Producer, ProducerPlan};
 pub use queues::{QueueMember, QueueObserver};
 pub use quota_admin::QuotaAdmin;
 pub use reader::Reader;
+pub use schedules::{ScheduleAdmin, ScheduleProducer};
 pub use session_reader::SessionReader;
 pub use single_member_group::SingleMemberGroup;
 pub use timestamp_lookup::TimestampLookup;
@@ -117,6 +119,10 @@ pub enum Role {
     QueueMember(Box<QueueMember>),
     /// Sets up share groups and reads their dead letters.
     QueueObserver(QueueObserver),
+    /// Schedules, replaces and cancels records.
+    ScheduleProducer(ScheduleProducer),
+    /// Creates and changes the schedule, and waits for its deliveries.
+    ScheduleAdmin(ScheduleAdmin),
     /// Imports a topic and checks the copy.
     Importer(Importer),
     /// Overwrites, adds and deletes keys.
@@ -149,6 +155,8 @@ impl Role {
             Self::Operator(role) => role.step(cx),
             Self::AclProber(role) => role.step(cx),
             Self::Importer(role) => role.step(cx),
+            Self::ScheduleProducer(role) => role.step(cx),
+            Self::ScheduleAdmin(role) => role.step(cx),
             Self::KeyDeleter(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
@@ -170,6 +178,8 @@ impl Role {
             Self::Operator(role) => role.next_at(),
             Self::AclProber(role) => role.next_at(),
             Self::Importer(role) => role.next_at(),
+            Self::ScheduleProducer(role) => role.next_at(),
+            Self::ScheduleAdmin(role) => role.next_at(),
             Self::KeyDeleter(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
             Self::QueueMember(role) => role.next_at(),
@@ -206,6 +216,8 @@ impl Role {
             Self::Mover(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
             Self::Importer(role) => role.finish(),
+            Self::ScheduleProducer(role) => role.finish(),
+            Self::ScheduleAdmin(role) => role.finish(),
             Self::KeyDeleter(role) => role.finish(),
             Self::Observer(role) => role.finish(),
             Self::QueueMember(role) => role.finish(),
@@ -231,6 +243,8 @@ impl Role {
             Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::Importer(role) => role.pending_work(),
+            Self::ScheduleProducer(role) => role.pending_work(),
+            Self::ScheduleAdmin(role) => role.pending_work(history),
             Self::KeyDeleter(_) | Self::Mover(_) => None,
             Self::FinalProducer(role) => role.pending_work(),
             Self::QueueMember(role) => role.pending_work(history),
