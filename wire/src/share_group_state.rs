@@ -16,6 +16,8 @@ use crate::versioned;
 pub const SNAPSHOT: i16 = 0;
 /// The record type of a [`ShareUpdateValue`].
 pub const UPDATE: i16 = 1;
+/// The record type of a [`KeyedSnapshotValue`], which Kafka does not have.
+pub const KEYED_SNAPSHOT: i16 = 10_000;
 
 impl<'a> ShareStateKey<'a> {
     /// Reads a record's type and key.
@@ -24,7 +26,7 @@ impl<'a> ShareStateKey<'a> {
         Ok((decoder.int16()?, Self::decode(&mut decoder, 0)?))
     }
 
-    /// Writes the key of a record of type [`SNAPSHOT`] or [`UPDATE`].
+    /// Writes the key of a record of type [`SNAPSHOT`], [`UPDATE`] or [`KEYED_SNAPSHOT`].
     pub fn to_bytes(&self, record_type: i16) -> Result<Vec<u8>, EncodeError> {
         versioned::write(record_type, 0, self)
     }
@@ -46,12 +48,12 @@ macro_rules! values {
     )*};
 }
 
-values! { ShareSnapshotValue ShareUpdateValue }
+values! { ShareSnapshotValue ShareUpdateValue KeyedSnapshotValue }
 
 message! {
     versions 0-0, flexible none;
 
-    /// The key of both record types.
+    /// The key of all record types.
     pub struct ShareStateKey<'a> {
         /// The group id.
         group_id: &'a str [0],
@@ -101,5 +103,25 @@ message! {
         delivery_complete_count: i32 [0+, tag 0, default -1],
         /// The states of offsets at or above the start offset.
         state_batches: Array<'a, StateBatch> [0+],
+    }
+}
+
+message! {
+    versions 0-0, flexible 0+;
+
+    /// The complete state of a share partition that is ordered by key and has deferred keys.
+    pub struct KeyedSnapshotValue<'a> {
+        /// An encoded [`ShareSnapshotValue`].
+        snapshot: &'a [u8] [0+],
+        /// The exceptions to its states.
+        deferred_keys: Array<'a, DeferredKey> [0+],
+    }
+
+    /// A key whose records are unfinished from an offset on.
+    pub struct DeferredKey {
+        /// The CRC-32C of the key.
+        checksum: i32 [0+],
+        /// The offset.
+        from: i64 [0+],
     }
 }

@@ -296,7 +296,10 @@ pub const SHARE_KEY_RUNS_MAX: usize = SHARE_STATE_BATCHES_MAX / 3;
 /// The runs that a share partition may index when the shard's memory for them is used up.
 pub const SHARE_KEY_RUNS_MIN: usize = 64;
 
-/// Estimated memory of such a run, with its part of the window.
+/// The keys of a share partition whose backlog may be left out of its index.
+pub const SHARE_DEFERRED_KEYS_MAX: usize = 1_000;
+
+/// Estimated memory of a run, with its part of the window.
 pub const SHARE_KEY_RUN_BYTES: u64 = 256;
 
 /// Cap on a share partition's start offset, so that offsets in its window cannot overflow.

@@ -79,6 +79,7 @@ impl Schedules {
         }
     }
 
+    #[cold]
     fn handle_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
         for log in &events.advanced {
             self.wake(cx, *log);
@@ -113,6 +114,7 @@ impl Schedules {
         }
     }
 
+    #[cold]
     fn poll_partitions(&mut self, cx: &mut Context<'_>) {
         let scanned_max = self.shared.stats.scanned_bytes + SCANNED_BYTES_PER_POLL_MAX;
         for _ in 0..STEPS_PER_POLL_MAX {

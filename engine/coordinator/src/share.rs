@@ -531,7 +531,17 @@ impl SharePartitions {
             let group = String::from(&**group);
             let topic = String::from(log.topic());
             let blocked = partition.keys.blocked_records();
-            Some(SharePartitionStats { group, topic, partition: log.index(), start_offset, acquired, blocked, lag })
+            let deferred_keys = partition.deferred_keys() as i64;
+            Some(SharePartitionStats {
+                group,
+                topic,
+                partition: log.index(),
+                start_offset,
+                acquired,
+                blocked,
+                deferred_keys,
+                lag,
+            })
         })
     }
 }

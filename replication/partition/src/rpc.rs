@@ -9,6 +9,7 @@
 
 #![expect(missing_docs, reason = "rkyv derives undocumented fields for enum variants with named fields")]
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,7 +25,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::protocol::{self, ENTRIES_MAX, MessageKind};
-use crate::share_state::{ShareState, StateKey, StateOperation};
+use crate::share_state::{KeyedState, ShareState, StateKey, StateOperation};
 
 const CALL_TIMEOUT: Micros = Micros::from_secs(5);
 /// An unused connection is closed after this time, before the other side expires it.
@@ -85,6 +86,9 @@ impl Call {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::ShareState { operation: StateOperation::Write(state), .. } => size_of_val(&*state.batches),
+            Self::ShareState { operation: StateOperation::Replace(keyed), .. } => {
+                size_of_val(&*keyed.state.batches) + size_of_val(&*keyed.deferred_keys)
+            }
             Self::AppendDeadLetters { batch } | Self::DeliverScheduled { batch } => batch.len(),
             _ => 0,
         }
@@ -103,6 +107,8 @@ pub enum CallOutput {
         /// The leader's high watermark.
         high_watermark: i64,
     },
+    /// The result of a leader's [`StateOperation::Read`], if the state has deferred keys.
+    KeyedState(Box<KeyedState>),
 }
 
 /// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
@@ -571,7 +577,8 @@ mod tests {
                     | StateOperation::Initialize { .. }
                     | StateOperation::Read { .. }
                     | StateOperation::Write(_)
-                    | StateOperation::Delete,
+                    | StateOperation::Delete
+                    | StateOperation::Replace(_),
                 ..
             }) = call;
             let calls = vec![Envelope { id, topic_id, partition: 3, leader_epoch: 4, call }];
@@ -583,6 +590,8 @@ mod tests {
             [DeliveryState::Available, DeliveryState::Acknowledged, DeliveryState::Archiving, DeliveryState::Archived];
         let batches = states.map(|state| StateBatch { first: 8, last: 9, state, deliveries: 10 }).into();
         let state = ShareState { state_epoch: 11, leader_epoch: 12, start_offset: 13, batches };
+        let deferred_keys = vec![crate::share_state::DeferredKey { checksum: 14, from: 15 }];
+        let keyed = Box::new(KeyedState { state: state.clone(), deferred_keys });
         let transactional_id = "a long transactional id".into();
         let partitions = vec![("topic".into(), 7)];
         let add = AddPartitions { transactional_id, producer_id: 8, producer_epoch, partitions, verify_only: true };
@@ -596,6 +605,7 @@ mod tests {
             ("read share state", share(StateOperation::Read { leader_epoch: 8 })),
             ("write share state", share(StateOperation::Write(state.clone()))),
             ("delete share state", share(StateOperation::Delete)),
+            ("replace share state", share(StateOperation::Replace(keyed.clone()))),
             ("unload share", request(Call::UnloadShare { group: "group".into() })),
             ("log bounds", request(Call::LogBounds)),
             ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),
@@ -603,12 +613,16 @@ mod tests {
             ("deliver scheduled", request(Call::DeliverScheduled { batch: vec![7, 8, 9] })),
             ("responses", PeerCalls::Responses(vec![(id, 3)])),
             ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
+            ("keyed state output", PeerCalls::Output(id, CallOutput::KeyedState(keyed))),
             ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
         ];
         let frames = samples.map(|(label, calls)| {
             let (PeerCalls::Requests { .. }
             | PeerCalls::Responses(_)
-            | PeerCalls::Output(_, CallOutput::ShareState(_) | CallOutput::LogBounds { .. })) = calls;
+            | PeerCalls::Output(
+                _,
+                CallOutput::ShareState(_) | CallOutput::LogBounds { .. } | CallOutput::KeyedState(_),
+            )) = calls;
             let Piece::Memory(frame) = protocol::header(MessageKind::Rpc, &calls, 0) else { panic!("a file range") };
             let (decoded, _) = protocol::split_header::<PeerCalls>(&frame.slice(4..)).unwrap();
             assert_eq!(format!("{decoded:?}"), format!("{calls:?}"));

@@ -2,6 +2,7 @@
 
 #![expect(missing_docs, reason = "rkyv derives undocumented fields for enum variants with named fields")]
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -188,6 +189,40 @@ impl ShareState {
     }
 }
 
+/// A key whose records from an offset on are unfinished, although their batches are archived. A backlog of any length
+/// thus needs no batches of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DeferredKey {
+    /// The CRC-32C of the key.
+    pub checksum: u32,
+    /// The offset.
+    pub from: i64,
+}
+
+/// The complete state of a share partition that is ordered by key.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct KeyedState {
+    /// The states of the offsets.
+    pub state: ShareState,
+    /// The exceptions to them.
+    pub deferred_keys: Vec<DeferredKey>,
+}
+
+impl KeyedState {
+    /// Returns the state for a reader that does not know the keys of the records. Every offset that may have a deferred
+    /// record is unfinished in it.
+    pub fn without_keys(self) -> ShareState {
+        let Self { mut state, deferred_keys } = self;
+        if let Some(from) = deferred_keys.iter().map(|key| key.from).min() {
+            state.batches.retain_mut(|batch| {
+                batch.last = batch.last.min(from - 1);
+                batch.first < from
+            });
+        }
+        state
+    }
+}
+
 /// A request to the share coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum StateOperation {
@@ -212,6 +247,10 @@ pub enum StateOperation {
     Write(ShareState),
     /// Removes the state.
     Delete,
+    /// Stores a state in which archived offsets may be available again. It gets the next state epoch, which fences all
+    /// earlier writes, and also a repetition of this one.
+    // The box keeps the encoding of the other variants unchanged.
+    Replace(Box<KeyedState>),
 }
 
 #[cfg(test)]

@@ -167,6 +167,8 @@ pub struct SharePartitionStats {
     pub acquired: i64,
     /// Records that are known to wait for an earlier one with the same key.
     pub blocked: i64,
+    /// Keys whose backlog is left in the log, and is not counted as blocked.
+    pub deferred_keys: i64,
     /// Unfinished offsets below the high watermark.
     pub lag: i64,
 }

@@ -122,6 +122,7 @@ pub fn append(now: Now, leader: &mut LeaderHandle<'_>, admitted: Admitted, bytes
 ///
 /// # Errors
 /// `INVALID_RECORD` for a malformed header or a record that the target would refuse, and `MESSAGE_TOO_LARGE`.
+#[cold]
 pub fn check_produced(
     broker: &BrokerConfig,
     image: &MetadataImage,

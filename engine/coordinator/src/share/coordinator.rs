@@ -10,6 +10,7 @@
 
 mod records;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -21,7 +22,9 @@ use corelog_base::types::{Instant, Micros, Now, Offset};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::ReadOwner;
 use corelog_partition::rpc::{CallOutput, CallTicket};
-use corelog_partition::share_state::{ShareState, StateBatch, StateKey, StateOperation, UNSET};
+use corelog_partition::share_state::{
+    DeferredKey, KeyedState, ShareState, StateBatch, StateKey, StateOperation, UNSET,
+};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
@@ -267,8 +270,14 @@ impl ShareCoordinator {
             }
 
             match (entry.tasks.pop_front().expect("checked above"), result, &entry.committed) {
-                (Task::Call(ticket, StateOperation::Read { .. }), Ok(()), Some(stored)) => {
-                    cx.calls.respond_with(ticket, CallOutput::ShareState(stored.state.clone()));
+                (Task::Call(ticket, StateOperation::Read { leader_epoch }), Ok(()), Some(stored)) => {
+                    let keyed = KeyedState { state: stored.state.clone(), deferred_keys: stored.deferred_keys.clone() };
+                    let output = if leader_epoch == UNSET || keyed.deferred_keys.is_empty() {
+                        CallOutput::ShareState(keyed.without_keys())
+                    } else {
+                        CallOutput::KeyedState(Box::new(keyed))
+                    };
+                    cx.calls.respond_with(ticket, output);
                 }
                 (Task::Call(ticket, _), ..) => cx.calls.respond(ticket, result.err().unwrap_or(ErrorCode::NONE)),
                 (Task::Sweep, ..) => {
@@ -378,7 +387,13 @@ impl Entry {
         *total -= self.memory;
         self.memory = match &self.committed {
             None if self.tasks.is_empty() => 0,
-            stored => ENTRY_BYTES + key.group.len() + stored.as_ref().map_or(0, |it| size_of_val(&*it.state.batches)),
+            None => ENTRY_BYTES + key.group.len(),
+            Some(stored) => {
+                ENTRY_BYTES
+                    + key.group.len()
+                    + size_of_val(&*stored.state.batches)
+                    + size_of_val(&*stored.deferred_keys)
+            }
         };
         *total += self.memory;
     }
@@ -387,6 +402,17 @@ impl Entry {
 /// Returns whether the share partition's topic and partition exist.
 fn exists(cx: &Context<'_>, key: &StateKey) -> bool {
     cx.metadata.image().partition(TopicId(key.topic_id), PartitionIndex(key.partition)).is_some()
+}
+
+/// Checks that neither epoch of a write is below that of the `current` state.
+fn check_epochs(current: &ShareState, state_epoch: i32, leader_epoch: i32) -> Result<(), ErrorCode> {
+    if leader_epoch != UNSET && leader_epoch < current.leader_epoch {
+        return Err(ErrorCode::FENCED_LEADER_EPOCH);
+    }
+    if state_epoch != UNSET && state_epoch < current.state_epoch {
+        return Err(ErrorCode::FENCED_STATE_EPOCH);
+    }
+    Ok(())
 }
 
 /// A record to write, and the state once it is committed.
@@ -408,7 +434,9 @@ impl Transition<'_, '_> {
         let operation = match (task, self.current) {
             (Task::Call(_, operation), _) => operation,
             (Task::Sweep, Some(current)) if exists(self.cx, self.key) => {
-                return self.snapshot(current.state.clone(), current.changed_ms).map(Some);
+                return self
+                    .snapshot(current.state.clone(), current.deferred_keys.clone(), current.changed_ms)
+                    .map(Some);
             }
             (Task::Sweep, _) => &StateOperation::Delete,
         };
@@ -429,7 +457,9 @@ impl Transition<'_, '_> {
             (StateOperation::Initialize { state_epoch, start_offset }, _) => {
                 self.initialize(*state_epoch, *start_offset)?
             }
-            (StateOperation::Read { .. } | StateOperation::Write(_), None) => return Err(ErrorCode::INVALID_REQUEST),
+            (StateOperation::Read { .. } | StateOperation::Write(_) | StateOperation::Replace(_), None) => {
+                return Err(ErrorCode::INVALID_REQUEST);
+            }
             // Storing the leader epoch fences the writes of earlier leaders.
             (StateOperation::Read { leader_epoch }, Some(current)) => {
                 self.update(current, UNSET, *leader_epoch, -1, &[])?
@@ -437,14 +467,20 @@ impl Transition<'_, '_> {
             (StateOperation::Write(change), Some(current)) => {
                 self.update(current, change.state_epoch, change.leader_epoch, change.start_offset, &change.batches)?
             }
+            (StateOperation::Replace(keyed), Some(current)) => self.replace(current, keyed)?,
             (StateOperation::Delete, Some(_)) => StateWrite { record: records::tombstone(self.key)?, state: None },
         };
         Ok(Some(write))
     }
 
-    fn snapshot(&self, state: ShareState, changed_ms: i64) -> Result<StateWrite, ErrorCode> {
+    fn snapshot(
+        &self,
+        state: ShareState,
+        deferred_keys: Vec<DeferredKey>,
+        changed_ms: i64,
+    ) -> Result<StateWrite, ErrorCode> {
         let snapshot_epoch = self.current.map_or(0, |it| it.snapshot_epoch.wrapping_add(1));
-        let stored = Stored { state, snapshot_epoch, updates: 0, changed_ms };
+        let stored = Stored { state, deferred_keys, snapshot_epoch, updates: 0, changed_ms };
         let record = records::snapshot(self.key, &stored, self.cx.now.wall_ms)?;
         Ok(StateWrite { record, state: Some(stored) })
     }
@@ -452,7 +488,23 @@ impl Transition<'_, '_> {
     /// Replaces the state with one in which no record has been delivered.
     fn initialize(&self, state_epoch: i32, start_offset: i64) -> Result<StateWrite, ErrorCode> {
         let state = ShareState { state_epoch, leader_epoch: UNSET, start_offset, batches: Vec::new() };
-        self.snapshot(state, self.cx.now.wall_ms)
+        self.snapshot(state, Vec::new(), self.cx.now.wall_ms)
+    }
+
+    /// Replaces the state with a leader's, unless one of its epochs is fenced.
+    fn replace(&self, current: &Stored, keyed: &KeyedState) -> Result<StateWrite, ErrorCode> {
+        let ShareState { state_epoch, leader_epoch, start_offset, ref batches } = keyed.state;
+        check_epochs(&current.state, state_epoch, leader_epoch)?;
+        if batches.len() > limits::SHARE_STATE_BATCHES_MAX
+            || keyed.deferred_keys.len() > limits::SHARE_DEFERRED_KEYS_MAX
+        {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+
+        let state_epoch = state_epoch.saturating_add(1);
+        let mut state = ShareState { state_epoch, leader_epoch, start_offset, batches: Vec::new() };
+        state.merge(leader_epoch, start_offset, batches);
+        self.snapshot(state, keyed.deferred_keys.clone(), self.cx.now.wall_ms)
     }
 
     /// Merges a leader's changes into the state, unless one of its epochs is fenced.
@@ -464,12 +516,7 @@ impl Transition<'_, '_> {
         start_offset: i64,
         changed: &[StateBatch],
     ) -> Result<StateWrite, ErrorCode> {
-        if leader_epoch != UNSET && leader_epoch < current.state.leader_epoch {
-            return Err(ErrorCode::FENCED_LEADER_EPOCH);
-        }
-        if state_epoch != UNSET && state_epoch < current.state.state_epoch {
-            return Err(ErrorCode::FENCED_STATE_EPOCH);
-        }
+        check_epochs(&current.state, state_epoch, leader_epoch)?;
 
         let mut stored = Stored { updates: current.updates + 1, ..current.clone() };
         stored.state.merge(leader_epoch, start_offset, changed);
@@ -480,7 +527,7 @@ impl Transition<'_, '_> {
         // An update record has no state epoch, so a new one needs a snapshot.
         if current.updates >= self.cx.config.share.updates_per_snapshot || state_epoch > current.state.state_epoch {
             stored.state.state_epoch = state_epoch.max(stored.state.state_epoch);
-            return self.snapshot(stored.state, self.cx.now.wall_ms);
+            return self.snapshot(stored.state, stored.deferred_keys, self.cx.now.wall_ms);
         }
         let record = records::update(self.key, &stored, changed)?;
         Ok(StateWrite { record, state: Some(stored) })

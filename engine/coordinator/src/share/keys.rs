@@ -3,10 +3,14 @@
 //! The *head* of a key is its first unfinished record. Only heads are acquired, and a record without a key is its own
 //! head. The index is not stored: a new leader builds it again from the window and the log.
 //!
+//! If a few keys fill the index, their backlogs are [deferred](deferral), so that the scan can reach the other keys.
+//!
 //! Invariants:
-//! - Every unfinished offset below `scanned_end` is in exactly one run.
+//! - Every unfinished offset below `scanned_end` is in exactly one run, unless it is deferred.
 //! - Keys are compared by checksum. A collision orders two keys together, which costs only parallelism.
 //! - The number of runs is limited, which also limits the spans of the window and the size of the stored state.
+
+mod deferral;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -22,6 +26,8 @@ use super::window::{Run, Window};
 
 /// The bytes of records after which a scan lets other requests run.
 const SCAN_BYTES_MAX: usize = 1 << 20;
+/// The runs that an index may have for each record that may be locked.
+const RUNS_PER_LOCK: usize = 5;
 
 /// The records that must be processed one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +47,19 @@ pub(super) struct ScanLimits {
     /// `share.partition.max.record.locks`. Further keys are of no use while this many heads are available or locked.
     pub(super) locks_max: i64,
     pub(super) decompressed_bytes_max: usize,
+    /// False while a group that is no longer ordered by key finishes its deferred records.
+    pub(super) may_defer: bool,
+}
+
+/// The work that gives an index more heads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum IndexTask {
+    /// [`KeyIndex::scan`] from this offset.
+    Scan(Offset),
+    /// [`KeyIndex::rescan`] from this offset.
+    Rescan(Offset),
+    /// [`KeyIndex::defer`].
+    Defer,
 }
 
 /// The numbers of heads by state. The others wait for a back-off or the dead-letter topic.
@@ -88,6 +107,9 @@ impl KeyIndex {
 
     /// Replaces each finished head with the next unfinished record of its key.
     pub(super) fn update(&mut self, window: &Window) {
+        if !self.awaits_undecodable(window) {
+            self.scanned_end = window.next_unfinished(self.scanned_end);
+        }
         if self.version == window.version() {
             return;
         }
@@ -140,22 +162,34 @@ impl KeyIndex {
         counts
     }
 
-    /// Returns the offset at which to [scan](Self::scan), if more keys are needed and there is room for them.
-    pub(super) fn scan_from(&self, window: &Window, limits: &ScanLimits) -> Option<Offset> {
-        let from = window.next_unfinished(self.scanned_end);
-        // Without the margin, a full index would decode the same batch again for every finished record.
-        let has_room = self.runs.len() <= limits.runs_max - limits.runs_max / 10;
-        let is_blocked = self.scanned_end <= self.undecodable_end && window.start() < self.scanned_end;
-        if from >= limits.readable_end || !has_room || is_blocked {
+    /// Returns whether the scan is in a batch with unknown keys, and waits for all earlier records.
+    fn awaits_undecodable(&self, window: &Window) -> bool {
+        self.scanned_end <= self.undecodable_end && window.start() < self.scanned_end
+    }
+
+    /// Returns the next task, if more heads are needed and can be found.
+    pub(super) fn next_task(&self, window: &Window, limits: &ScanLimits) -> Option<IndexTask> {
+        let rescan_from = self.rescan_from(window, limits);
+        let scan_from = window.next_unfinished(self.scanned_end);
+        if rescan_from.is_none() && (scan_from >= limits.readable_end || self.awaits_undecodable(window)) {
             return None;
         }
 
+        // Without the margin, a full index would decode the same batch again for every finished record.
+        if self.runs.len() > limits.runs_max - limits.runs_max / 10 {
+            let is_starved = !self.heads.keys().any(|offset| window.is_available(*offset));
+            return (is_starved && !self.keys_to_defer(window, limits).is_empty()).then_some(IndexTask::Defer);
+        }
+        if let Some(from) = rescan_from {
+            return Some(IndexTask::Rescan(from));
+        }
+
         let HeadCounts { available, locked } = self.count_heads(window);
-        (available + locked < limits.locks_max).then_some(from)
+        (available + locked < limits.locks_max).then_some(IndexTask::Scan(scan_from))
     }
 
-    /// Indexes records of `chunk`, which starts at or before the result of [`Self::scan_from`]. Offsets without deliverable
-    /// records are archived.
+    /// Indexes records of `chunk`, which includes the offset of [`IndexTask::Scan`]. Offsets without deliverable records
+    /// are archived.
     pub(super) fn scan(&mut self, window: &mut Window, chunk: &Chunk, limits: &ScanLimits) {
         self.scanned_end = window.next_unfinished(self.scanned_end);
         assert!(chunk.offsets.contains(&self.scanned_end), "the scan has no hole");
@@ -194,7 +228,12 @@ impl KeyIndex {
                 let has_room = self.runs.len() < limits.runs_max;
                 if has_room {
                     self.skip_to(window, offset);
-                    self.push(window, key);
+                    if deferral::is_deferred(window, key, offset) {
+                        window.skip_unnormalized(offset, offset + 1);
+                        self.scanned_end = offset + 1;
+                    } else {
+                        self.push(window, key);
+                    }
                 }
                 has_room
             });
@@ -209,7 +248,7 @@ impl KeyIndex {
         }
 
         // The record may have any key, so all earlier ones must be finished, and later ones wait for it.
-        if window.next_unfinished(window.start()) >= self.scanned_end {
+        if window.next_unfinished(window.start()).min(window.deferred_from()) >= self.scanned_end {
             self.push(window, OrderKey::Unordered(self.scanned_end));
         }
         0
@@ -236,10 +275,13 @@ impl KeyIndex {
     fn push(&mut self, window: &Window, key: OrderKey) {
         let offset = self.scanned_end;
         self.scanned_end = offset + 1;
-        if window.is_finished(offset) {
-            return;
+        if !window.is_finished(offset) {
+            self.insert(key, offset);
         }
+    }
 
+    /// Adds a record that follows all indexed ones with its key.
+    fn insert(&mut self, key: OrderKey, offset: Offset) {
         if self.runs.range(runs_of(key)).next().is_none() {
             self.heads.insert(offset, key);
         }
@@ -249,8 +291,10 @@ impl KeyIndex {
 }
 
 /// Returns the number of runs that an index with `run_count` may have, if its shard has memory for `free_runs` more.
-pub(super) fn runs_max(run_count: usize, free_runs: usize) -> usize {
-    (run_count + free_runs).clamp(limits::SHARE_KEY_RUNS_MIN, limits::SHARE_KEY_RUNS_MAX)
+pub(super) fn runs_max(run_count: usize, free_runs: usize, locks_max: i64) -> usize {
+    (run_count + free_runs)
+        .min(locks_max as usize * RUNS_PER_LOCK)
+        .clamp(limits::SHARE_KEY_RUNS_MIN, limits::SHARE_KEY_RUNS_MAX)
 }
 
 fn runs_of(key: OrderKey) -> Range<(OrderKey, Offset)> {

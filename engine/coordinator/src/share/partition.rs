@@ -11,6 +11,7 @@
 //! - In an ordered group, a record is delivered only after it is stored that its predecessor is finished.
 //! - A record is written to the dead-letter topic only after that decision is stored, and archived only afterwards.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::sync::Arc;
@@ -21,7 +22,7 @@ use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
-use corelog_partition::share_state::{ShareState, StateKey, StateOperation};
+use corelog_partition::share_state::{DeferredKey, KeyedState, ShareState, StateKey, StateOperation};
 use corelog_partition::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
@@ -29,7 +30,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 
 use super::chunk::Chunk;
-use super::keys::{self, KeyIndex, ScanLimits};
+use super::keys::{self, IndexTask, KeyIndex, ScanLimits};
 use super::reader::{Reader, Wanted};
 use super::window::{DeadLetters, Run, Window};
 use super::{
@@ -98,7 +99,9 @@ pub(super) struct SharePartition {
     coordinator: Option<(TopicId, i32)>,
     leader_epoch: i32,
     state_epoch: i32,
+    /// Their order is by key, whatever is configured, until no key is deferred.
     settings: Settings,
+    configured_order: ShareOrder,
     /// The metadata offset at which the settings were read.
     settings_offset: u64,
     stage: PartitionStage,
@@ -107,6 +110,8 @@ pub(super) struct SharePartition {
     stored_version: u64,
     /// The read or write in flight, with the version that it stores.
     call: Option<(CallId, u64)>,
+    /// Whether that call replaces the stored state.
+    is_replacing: bool,
     /// Set from a failed call until the next successful one.
     retry_at: Option<Instant>,
     confirmations: VecDeque<Confirmation>,
@@ -143,12 +148,14 @@ impl SharePartition {
             coordinator: None,
             leader_epoch: log.leader_epoch().0,
             state_epoch: 0,
-            window: Window::new(Offset(0), &[], cx.now.monotonic, &settings),
+            window: Window::new(Offset(0), &[], &[], cx.now.monotonic, &settings),
+            configured_order: settings.order,
             settings,
             settings_offset: cx.metadata.image().offset().0,
             stage: PartitionStage::Loading,
             stored_version: 0,
             call: None,
+            is_replacing: false,
             retry_at: None,
             confirmations: VecDeque::new(),
             waiters: VecDeque::new(),
@@ -178,23 +185,31 @@ impl SharePartition {
         Some((self.window.start(), self.window.count(high_watermark)))
     }
 
+    pub(super) fn deferred_keys(&self) -> usize {
+        self.window.deferred().len()
+    }
+
     fn is_active(&self) -> bool {
         matches!(self.stage, PartitionStage::Active(_))
     }
 
     /// Applies changes of the configuration and of the log start offset.
     fn refresh(&mut self, cx: &Context<'_>) {
+        let previous = (self.settings.is_read_committed, self.settings.order);
         let offset = cx.metadata.image().offset().0;
         if self.settings_offset != offset {
             self.settings_offset = offset;
-            let previous = core::mem::replace(&mut self.settings, Settings::of(cx, &self.key.1));
-            if previous.is_read_committed != self.settings.is_read_committed || previous.order != self.settings.order {
-                // The chunks and keys were indexed for the other settings.
-                self.reader = Reader::default();
-                self.key_reader = Reader::default();
-                self.keys = KeyIndex::default();
-            }
+            self.settings = Settings::of(cx, &self.key.1);
+            self.configured_order = self.settings.order;
             self.coordinator = None;
+        }
+
+        self.settings.order = if self.window.deferred().is_empty() { self.configured_order } else { ShareOrder::Key };
+        if previous != (self.settings.is_read_committed, self.settings.order) {
+            // The chunks and keys were indexed for the other settings.
+            self.reader = Reader::default();
+            self.key_reader = Reader::default();
+            self.keys = KeyIndex::default();
         }
 
         if self.is_active() {
@@ -232,8 +247,8 @@ impl SharePartition {
         run.filter(has_enough)
     }
 
-    /// Returns the offset and the limits of a scan for keys, if one is needed and no disk read for it is in flight.
-    fn next_scan(&self, cx: &Context<'_>, shared: &Shared) -> Option<(Offset, ScanLimits)> {
+    /// Returns the next task of the key index with its limits, unless a disk read for one is in flight.
+    fn next_index_task(&self, cx: &Context<'_>, shared: &Shared) -> Option<(IndexTask, ScanLimits)> {
         if self.settings.order != ShareOrder::Key || !self.may_acquire() || self.key_reader.in_flight().is_some() {
             return None;
         }
@@ -241,26 +256,48 @@ impl SharePartition {
         let config = cx.partitions.replica(self.key.0).config();
         let limits = ScanLimits {
             readable_end: self.readable_end(cx),
-            runs_max: keys::runs_max(self.key_runs, shared.free_key_runs(cx)),
+            runs_max: keys::runs_max(self.key_runs, shared.free_key_runs(cx), self.settings.locks_max),
             locks_max: self.settings.locks_max,
             decompressed_bytes_max: config.reencoded_bytes_max().min(DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT),
+            may_defer: self.configured_order == ShareOrder::Key,
         };
-        Some((self.keys.scan_from(&self.window, &limits)?, limits))
+        Some((self.keys.next_task(&self.window, &limits)?, limits))
     }
 
     /// Brings the key index up to date, and extends it by one chunk if it needs more keys.
     fn index_keys(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> Result<(), ErrorCode> {
         self.keys.update(&self.window);
-        let Some((from, limits)) = self.next_scan(cx, shared) else { return Ok(()) };
+        let Some((task, limits)) = self.next_index_task(cx, shared) else { return Ok(()) };
 
-        let wanted = self.wanted(cx, shared, from..limits.readable_end, shared.read_ahead_bytes(cx));
-        if let Some(chunk) = self.key_reader.read(cx, self.key.0, wanted)? {
-            self.keys.scan(&mut self.window, &chunk, &limits);
+        match task {
+            IndexTask::Defer => self.keys.defer(&mut self.window, &limits),
+            IndexTask::Scan(from) => {
+                if let Some(chunk) = self.read_keys(cx, shared, from..limits.readable_end)? {
+                    self.keys.scan(&mut self.window, &chunk, &limits);
+                }
+            }
+            IndexTask::Rescan(from) => {
+                if let Some(chunk) = self.read_keys(cx, shared, from..limits.readable_end)? {
+                    self.keys.rescan(&mut self.window, &chunk, from, &limits);
+                }
+            }
         }
+        Ok(())
+    }
+
+    /// Returns a chunk that includes the first of `offsets`, or `None` while a disk read is in flight.
+    fn read_keys(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared,
+        offsets: Range<Offset>,
+    ) -> Result<Option<Arc<Chunk>>, ErrorCode> {
+        let wanted = self.wanted(cx, shared, offsets, shared.read_ahead_bytes(cx));
+        let result = self.key_reader.read(cx, self.key.0, wanted);
         if let Some(read) = self.key_reader.in_flight() {
             shared.reads.insert(read, self.key.clone());
         }
-        Ok(())
+        result
     }
 
     /// Acquires records within `budget` and subtracts them from it.
@@ -462,16 +499,14 @@ impl SharePartition {
 
         let Some((_, version)) = self.call.take_if(|(expected, _)| *expected == call) else { return };
         self.retry_at = retry_at;
+        let was_replacing = core::mem::take(&mut self.is_replacing);
         match (code, output) {
-            (_, Some(CallOutput::ShareState(state))) => {
-                self.state_epoch = state.state_epoch;
-                self.stage =
-                    if state.start_offset < 0 { PartitionStage::Resetting(None) } else { PartitionStage::Active(0) };
-                let start = Offset(state.start_offset.clamp(0, limits::SHARE_START_OFFSET_MAX));
-                self.window = Window::new(start, &state.batches, now, &self.settings);
-                self.window.release(now, &self.settings, |_| false);
+            (_, Some(CallOutput::ShareState(state))) => self.load(now, &state, &[]),
+            (_, Some(CallOutput::KeyedState(keyed))) => self.load(now, &keyed.state, &keyed.deferred_keys),
+            (ErrorCode::NONE, _) => {
+                self.stored_version = version;
+                self.state_epoch = self.state_epoch.saturating_add(was_replacing.into());
             }
-            (ErrorCode::NONE, _) => self.stored_version = version,
             (ErrorCode::INVALID_REQUEST, _) if self.stage == PartitionStage::Loading => {
                 self.stage = PartitionStage::Uninitialized
             }
@@ -483,9 +518,20 @@ impl SharePartition {
             _ => {
                 // It is unknown which changes were stored, so the next write has all of them.
                 self.window.mark_all_changed();
+                if was_replacing {
+                    self.window.require_replacement();
+                }
                 self.reply(shared, ErrorCode::REQUEST_TIMED_OUT, |it| it.deadline <= now);
             }
         }
+    }
+
+    fn load(&mut self, now: Instant, state: &ShareState, deferred_keys: &[DeferredKey]) {
+        self.state_epoch = state.state_epoch;
+        self.stage = if state.start_offset < 0 { PartitionStage::Resetting(None) } else { PartitionStage::Active(0) };
+        let start = Offset(state.start_offset.clamp(0, limits::SHARE_START_OFFSET_MAX));
+        self.window = Window::new(start, &state.batches, deferred_keys, now, &self.settings);
+        self.window.release(now, &self.settings, |_| false);
     }
 
     /// Handles the result of the reset policy's timestamp lookup.
@@ -550,7 +596,7 @@ impl SharePartition {
             return;
         }
 
-        let is_due = self.stage == PartitionStage::Uninitialized || self.next_scan(cx, shared).is_some();
+        let is_due = self.stage == PartitionStage::Uninitialized || self.next_index_task(cx, shared).is_some();
         let may_lock = self.keys.may_lock(&self.window, self.settings.locks_max);
         let is_ready = |min_bytes| is_due || (may_lock && self.next_run(cx, Offset::MIN, min_bytes).is_some());
         if !is_ready(0) {
@@ -583,15 +629,21 @@ impl SharePartition {
         }
     }
 
-    /// Writes the changes of the window since the last write.
+    /// Writes the changes of the window since the last write, or all of it if the deferred keys have changed.
     fn send_changes(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
-        let change = ShareState {
+        let replacement = self.window.take_replacement();
+        self.is_replacing = replacement.is_some();
+        let state = ShareState {
             state_epoch: self.state_epoch,
             leader_epoch: self.leader_epoch,
             start_offset: self.window.start().0,
             batches: self.window.take_changes(),
         };
-        self.send(cx, shared, StateOperation::Write(change));
+        let operation = match replacement {
+            Some(deferred_keys) => StateOperation::Replace(Box::new(KeyedState { state, deferred_keys })),
+            None => StateOperation::Write(state),
+        };
+        self.send(cx, shared, operation);
     }
 
     /// Calls the share coordinator.
@@ -641,7 +693,7 @@ impl SharePartition {
         };
 
         self.retry_at = None;
-        self.window = Window::new(start, &[], cx.now.monotonic, &self.settings);
+        self.window = Window::new(start, &[], &[], cx.now.monotonic, &self.settings);
         // The start offset must be stored before anything is acquired.
         self.window.raise_version();
         self.stage = PartitionStage::Active(self.window.version());

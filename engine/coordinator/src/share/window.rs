@@ -4,17 +4,21 @@
 //! in the same state, so the cost of an operation does not depend on its number of records.
 //!
 //! Invariants:
-//! - The spans are contiguous, and the first one is unfinished.
-//! - An offset is acquired only while it is available. A finished offset stays finished.
+//! - The spans are contiguous, and the first one is unfinished or may have a deferred record.
+//! - An offset is acquired only while it is available. A finished record stays finished.
+//! - The records of a *deferred* key are archived from some offset on, although they are unfinished. The start offset does
+//!   not pass that offset, and only those records become available again.
 //! - Every change that must be stored raises the version and marks its spans.
 
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use corelog_base::config::ShareOrder;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Offset};
-use corelog_partition::share_state::{DeliveryState, StateBatch};
+use corelog_partition::share_state::{DeferredKey, DeliveryState, StateBatch};
 use corelog_wire::error_code::ErrorCode;
 
 use super::{AcknowledgeType, Acknowledgement, Settings, ShareMember};
@@ -104,12 +108,23 @@ pub(super) struct Window {
     spans: Vec<Span>,
     /// Counts the changes that must be stored.
     version: u64,
+    /// The offset from which each key is deferred, by its checksum.
+    deferred: BTreeMap<u32, Offset>,
+    /// Whether a change since the last write cannot be merged into the stored state.
+    needs_replacement: bool,
 }
 
 impl Window {
     /// Restores a window from its stored state. The retry back-off starts again.
-    pub(super) fn new(start: Offset, batches: &[StateBatch], now: Instant, settings: &Settings) -> Self {
-        let mut window = Self { start, spans: Vec::new(), version: 0 };
+    pub(super) fn new(
+        start: Offset,
+        batches: &[StateBatch],
+        deferred_keys: &[DeferredKey],
+        now: Instant,
+        settings: &Settings,
+    ) -> Self {
+        let deferred = deferred_keys.iter().map(|key| (key.checksum, start.max(Offset(key.from)))).collect();
+        let mut window = Self { start, spans: Vec::new(), version: 0, deferred, needs_replacement: false };
         for batch in batches.iter().filter(|batch| batch.last >= start.0) {
             let state = match batch.state {
                 // A record that waited for its key has not failed.
@@ -155,8 +170,57 @@ impl Window {
             self.spans.iter().filter(|span| wanted(span)).map(|span| span.end - span.first).sum()
         };
         let acquired = sum(|span| matches!(span.state, SpanState::Acquired { .. }));
-        let unfinished = end - self.start - sum(Span::is_finished);
-        (acquired, unfinished.max(0))
+
+        let deferred_from = self.deferred_from();
+        let finished = self.spans.iter().filter(|span| span.is_finished() && span.first < deferred_from);
+        let finished: i64 = finished.map(|span| span.end.min(deferred_from) - span.first).sum();
+        (acquired, (end - self.start - finished).max(0))
+    }
+
+    pub(super) fn span_count(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Returns the offset from which each key is deferred, by its checksum.
+    pub(super) fn deferred(&self) -> &BTreeMap<u32, Offset> {
+        &self.deferred
+    }
+
+    /// Returns the lowest offset that may have a deferred record, or [`Offset::MAX`].
+    pub(super) fn deferred_from(&self) -> Offset {
+        self.deferred.values().copied().min().unwrap_or(Offset::MAX)
+    }
+
+    /// Sets the offset from which a key is deferred. The caller archives the key's records from there on, and reopens
+    /// those below. [`Self::normalize`] must follow.
+    pub(super) fn defer(&mut self, checksum: u32, from: Offset) {
+        assert!(from >= self.start, "deferred records are in the window");
+        self.deferred.insert(checksum, from);
+        self.require_replacement();
+    }
+
+    /// Makes deferred records available. [`Self::normalize`] must follow the last call.
+    pub(super) fn reopen(&mut self, offsets: Range<Offset>) {
+        for span in self.select(offsets.start, offsets.end).iter_mut().filter(|span| span.is_finished()) {
+            span.set(AVAILABLE);
+            span.deliveries = 0;
+        }
+        self.require_replacement();
+    }
+
+    /// Has the next write replace the stored state.
+    pub(super) fn require_replacement(&mut self) {
+        self.needs_replacement = true;
+        self.version += 1;
+    }
+
+    /// Returns the deferred keys if the next write must replace the stored state. The next changes then have all spans.
+    pub(super) fn take_replacement(&mut self) -> Option<Vec<DeferredKey>> {
+        if !core::mem::take(&mut self.needs_replacement) {
+            return None;
+        }
+        self.mark_all_changed();
+        Some(self.deferred.iter().map(|(&checksum, from)| DeferredKey { checksum, from: from.0 }).collect())
     }
 
     /// Returns the span that has `offset`.
@@ -261,7 +325,10 @@ impl Window {
     pub(super) fn handle_log_start(&mut self, log_start: Offset) {
         let is_lost = |state: &SpanState| matches!(state, SpanState::Available { .. } | SpanState::Acquired { .. });
         let mut deleted = self.spans.iter().take_while(|span| span.first < log_start);
-        if self.end() < log_start || deleted.any(|span| is_lost(&span.state)) {
+        if self.end() < log_start || deleted.any(|span| is_lost(&span.state)) || self.deferred_from() < log_start {
+            for from in self.deferred.values_mut() {
+                *from = log_start.max(*from);
+            }
             self.archive(self.start, log_start, is_lost);
             self.normalize();
         }
@@ -460,7 +527,18 @@ impl Window {
 
     /// Advances the start offset and joins equal neighbours.
     pub(super) fn normalize(&mut self) {
-        let finished = self.spans.iter().take_while(|span| span.is_finished()).count();
+        let mut start_max = Offset::MAX;
+        if !self.deferred.is_empty() {
+            // No record is archived beyond the window, so a key that has caught up with its end is ordinary again.
+            let end = self.end();
+            if self.deferred.extract_if(.., |_, from| *from >= end).count() > 0 {
+                self.require_replacement();
+            }
+            start_max = self.deferred_from();
+            self.split_at(start_max);
+        }
+
+        let finished = self.spans.iter().take_while(|span| span.is_finished() && span.end <= start_max).count();
         if let Some(last) = self.spans.drain(..finished).next_back() {
             self.start = last.end;
         }

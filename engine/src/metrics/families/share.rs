@@ -9,12 +9,13 @@ use crate::metrics::aggregator::Page;
 
 type Gauge = (&'static str, &'static str, fn(&SharePartitionStats) -> i64);
 
-const GAUGES: [Gauge; 4] = [
+const GAUGES: [Gauge; 5] = [
     ("corelog_share_start_offset", "Offset below which a share group has finished all records.", |it| {
         it.start_offset.0
     }),
     ("corelog_share_acquired_records", "Records that are locked by members of a share group.", |it| it.acquired),
     ("corelog_share_blocked_records", "Records that wait for an earlier one with the same key.", |it| it.blocked),
+    ("corelog_share_deferred_keys", "Keys whose backlog was set aside for other keys.", |it| it.deferred_keys),
     ("corelog_share_lag", "Records below the high watermark that a share group has not finished.", |it| it.lag),
 ];
 

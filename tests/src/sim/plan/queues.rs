@@ -75,6 +75,10 @@ impl Plan {
                     unreachable!("the plan is that of a producer")
                 };
                 plan.keys = *random.one_of(&[3, 8, 30]);
+                if plan.keys > 3 {
+                    // The backlog exceeds the index, so that keys are deferred.
+                    plan.burst = 10..30;
+                }
                 config.compression = *random.one_of(&[Compression::None, Compression::Lz4]);
                 clients.push(ClientPlan::Producer(plan, config));
             }

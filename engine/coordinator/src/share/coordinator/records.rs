@@ -2,13 +2,14 @@
 
 use alloc::vec::Vec;
 
-use corelog_partition::share_state::{ShareState, StateBatch, StateKey};
+use corelog_partition::share_state::{DeferredKey, ShareState, StateBatch, StateKey};
 use corelog_wire::array::Array;
 use corelog_wire::encoder::EncodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::share_group_state::{
-    self as wire, SNAPSHOT, ShareSnapshotValue, ShareStateKey, ShareUpdateValue, UPDATE,
+    self as wire, KEYED_SNAPSHOT, KeyedSnapshotValue, SNAPSHOT, ShareSnapshotValue, ShareStateKey, ShareUpdateValue,
+    UPDATE,
 };
 
 use crate::runtime::NewRecord;
@@ -17,6 +18,7 @@ use crate::runtime::NewRecord;
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(super) state: ShareState,
+    pub(super) deferred_keys: Vec<DeferredKey>,
     pub(super) snapshot_epoch: i32,
     /// Update records since the snapshot.
     pub(super) updates: usize,
@@ -37,7 +39,15 @@ pub(super) fn snapshot(key: &StateKey, stored: &Stored, now_ms: i64) -> Result<N
         write_timestamp: now_ms,
         state_batches: (&batches).into(),
     };
-    record(key, SNAPSHOT, value.to_bytes().map(Some))
+    if stored.deferred_keys.is_empty() {
+        return record(key, SNAPSHOT, value.to_bytes().map(Some));
+    }
+
+    let to_wire = |key: &DeferredKey| wire::DeferredKey { checksum: key.checksum.cast_signed(), from: key.from };
+    let keys: Vec<_> = stored.deferred_keys.iter().map(to_wire).collect();
+    let keyed =
+        |snapshot: Vec<u8>| KeyedSnapshotValue { snapshot: &snapshot, deferred_keys: (&keys).into() }.to_bytes();
+    record(key, KEYED_SNAPSHOT, value.to_bytes().and_then(keyed).map(Some))
 }
 
 /// Encodes the `changed` batches, which `stored` already includes.
@@ -82,7 +92,16 @@ pub(super) fn replay(stored: &mut Option<Stored>, record_type: i16, value: Optio
             let ShareSnapshotValue { snapshot_epoch, state_epoch, leader_epoch, start_offset, .. } = value;
             let mut state = ShareState { state_epoch, leader_epoch, start_offset, batches: Vec::new() };
             state.merge(leader_epoch, start_offset, &batches(value.state_batches)?);
-            *stored = Some(Stored { state, snapshot_epoch, updates: 0, changed_ms: value.create_timestamp });
+            let changed_ms = value.create_timestamp;
+            *stored = Some(Stored { state, deferred_keys: Vec::new(), snapshot_epoch, updates: 0, changed_ms });
+        }
+        (KEYED_SNAPSHOT, Some(value)) => {
+            let value = KeyedSnapshotValue::from_bytes(value).ok()?;
+            replay(stored, SNAPSHOT, Some(value.snapshot))?;
+
+            let from_wire =
+                |key: wire::DeferredKey| DeferredKey { checksum: key.checksum.cast_unsigned(), from: key.from };
+            stored.as_mut()?.deferred_keys = value.deferred_keys.iter().map(from_wire).collect();
         }
         (UPDATE, Some(value)) => {
             let value = ShareUpdateValue::from_bytes(value).ok()?;

@@ -196,6 +196,7 @@ impl TryComplete<CallReturned> for DelayedShareState {
     fn try_complete(&mut self, _: &mut Env<'_>, CallReturned(entry, code, output): CallReturned) -> Status {
         self.results[entry] = match (code, output) {
             (_, Some(CallOutput::ShareState(state))) => (code, Some(state)),
+            (_, Some(CallOutput::KeyedState(keyed))) => (code, Some(keyed.without_keys())),
             // A summary of missing state has no start offset.
             (ErrorCode::INVALID_REQUEST, _) if self.to.api == ApiKey::ReadShareGroupStateSummary => {
                 (ErrorCode::NONE, None)

@@ -2,6 +2,7 @@
 
 use super::Mutant;
 
+const DEFERRAL: &str = "engine/coordinator/src/share/keys/deferral.rs";
 const KEYS: &str = "engine/coordinator/src/share/keys.rs";
 const PARTITION: &str = "engine/coordinator/src/share/partition.rs";
 const WINDOW: &str = "engine/coordinator/src/share/window.rs";
@@ -72,5 +73,19 @@ pub(super) const KEY_ORDER_MUTANTS: &[Mutant] = &[
         file: KEYS,
         original: "let first = self.runs.remove(&(key, offset)).unwrap_or(offset);",
         mutated: "if MUTANT && self.runs.contains_key(&(key, offset)) { return; } let first = self.runs.remove(&(key, offset)).unwrap_or(offset);",
+    },
+    Mutant {
+        name: "deferred-record-skipped",
+        breaks: "a rescan passes the record at which it stops",
+        file: DEFERRAL,
+        original: "window.defer(checksum, offset);",
+        mutated: "window.defer(checksum, offset + i64::from(MUTANT));",
+    },
+    Mutant {
+        name: "deferred-keys-not-loaded",
+        breaks: "a new leader takes the deferred records for finished",
+        file: PARTITION,
+        original: "&keyed.state, &keyed.deferred_keys)",
+        mutated: "&keyed.state, if MUTANT { &[] } else { &keyed.deferred_keys })",
     },
 ];

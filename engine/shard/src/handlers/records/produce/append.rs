@@ -77,9 +77,7 @@ pub(super) fn append(
     if let Some(name) = &config.schedule.target
         && let Err(rejection) = schedule::target::check_produced(cx.config, cx.metadata.image(), name, &batch)
     {
-        let scan_cost = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-        cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + scan_cost);
-        return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
+        return refuse_scheduled(cx, target, result, rejection, validated.uncompressed_bytes);
     }
 
     // Uncompressed batches above the decompression limit are stored as received.
@@ -145,6 +143,20 @@ fn recompress(
     AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
 }
 
+/// Refuses a valid batch of `scanned_bytes` that a schedule cannot deliver.
+#[cold]
+fn refuse_scheduled(
+    cx: &mut Context<'_>,
+    target: Target,
+    result: PartitionResult,
+    rejection: record_batch::BatchRejection,
+    scanned_bytes: usize,
+) -> AppendStep {
+    let scan_cost = scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+    cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + scan_cost);
+    AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id))
+}
+
 /// Appends a batch in its final encoding, unless its transaction was not verified or its condition is not met.
 fn append_batch(
     cx: &mut Context<'_>,
@@ -172,13 +184,15 @@ fn append_batch(
         }
     }
 
-    if cx.partitions.replica(target.id).config().is_conditional
-        && let Some(refused) = conditional::check(cx, target, result.index, batch, validated)
-    {
-        return refused;
+    // Other topics look the partition up only once.
+    let mut leader = target.leader(cx);
+    if leader.replica().config().is_conditional {
+        if let Some(refused) = conditional::check(cx, target, result.index, batch, validated) {
+            return refused;
+        }
+        leader = target.leader(cx);
     }
 
-    let mut leader = target.leader(cx);
     match leader.append(now, target.admitted, batch, validated) {
         Ok(appended) => PartitionResult {
             base_offset: appended.base_offset,

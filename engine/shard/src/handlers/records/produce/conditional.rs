@@ -42,7 +42,7 @@ enum Condition {
 
 /// Checks a batch for a topic with `corelog.conditional.produce`. Returns the result of partition `index` if the batch
 /// must not be appended.
-#[inline(never)]
+#[cold]
 pub(super) fn check(
     cx: &mut Context<'_>,
     target: Target,

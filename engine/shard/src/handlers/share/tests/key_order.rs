@@ -137,6 +137,95 @@ fn stuck_key_does_not_fill_the_window() {
     assert_eq!(offsets(&f.fetch(&mut c, &[])), [0, stuck + 6_000]);
 }
 
+/// The index has 500 runs.
+const FEW_LOCKS: (&str, &str) = ("share.partition.max.record.locks", "100");
+
+impl Fixture {
+    /// Appends `count` records with the key "stuck", each followed by one with a key of its own.
+    fn append_alternating(&mut self, count: usize) {
+        let keys: Vec<_> = (0..count).map(|key| key.to_string()).collect();
+        for keys in keys.chunks(200) {
+            self.append(BatchBuilder::new(), &keys.iter().flat_map(|key| ["stuck", key]).collect::<Vec<_>>());
+        }
+    }
+
+    fn deferred_keys(&mut self) -> i64 {
+        self.host.shard().metrics().share_partitions[0].deferred_keys
+    }
+}
+
+/// Returns a partition whose first record is locked by the member, and whose odd offsets below 1,600 are finished.
+fn with_deferred_key() -> (Fixture, Member) {
+    let mut f = with_keys(&[FEW_LOCKS], &["stuck"]);
+    let mut a = f.member("a");
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 1)]);
+    f.append(BatchBuilder::new(), &["other"]);
+    f.append_alternating(799);
+
+    let mut b = f.member("b");
+    assert_eq!(f.drain(&mut b), (1..1_600).step_by(2).collect::<Vec<_>>());
+    assert_eq!(f.deferred_keys(), 1);
+    (f, a)
+}
+
+#[test]
+fn stuck_key_with_more_runs_than_the_stored_state_holds_starves_no_other() {
+    let mut f = with_keys(&[], &["stuck"]);
+    let mut a = f.member("a");
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 1)]);
+
+    let count = limits::SHARE_STATE_BATCHES_MAX / 2 + 1_000;
+    f.append_alternating(count);
+    let mut b = f.member("b");
+    assert_eq!(f.drain(&mut b), (1..=count as i64).map(|index| 2 * index).collect::<Vec<_>>());
+    assert_eq!(f.deferred_keys(), 1);
+}
+
+#[test]
+fn deferred_records_are_delivered_in_order_through_restarts() {
+    let (mut f, _) = with_deferred_key();
+    let mut delivered = Vec::new();
+    for _ in 0..2 {
+        f.restart(1);
+        let mut c = f.member("c");
+        for _ in 0..150 {
+            let [(offset, _, 1)] = f.fetch(&mut c, &[])[..] else { panic!("not one record after {delivered:?}") };
+            assert_eq!(f.acknowledge(&mut c, &[(offset, offset, &[ACCEPT])]), ErrorCode::NONE);
+            delivered.push(offset);
+        }
+    }
+    assert!(f.describe()[0].1 >= 500, "the lag includes deferred records");
+
+    f.restart(1);
+    f.append(BatchBuilder::new(), &["stuck"]);
+    let mut c = f.member("c");
+    delivered.extend(f.drain(&mut c));
+    assert_eq!(delivered, (0..=1_600).step_by(2).collect::<Vec<_>>());
+    assert_eq!((f.describe(), f.deferred_keys()), (vec![(1_601, 0)], 0));
+}
+
+#[test]
+fn deferred_records_survive_a_change_of_the_order() {
+    let (mut f, mut a) = with_deferred_key();
+    f.configure(BY_KEY.0, "false");
+    assert_eq!(f.acknowledge(&mut a, &[(0, 0, &[ACCEPT])]), ErrorCode::NONE);
+    assert_eq!(f.drain(&mut a), (2..1_600).step_by(2).collect::<Vec<_>>());
+
+    f.append(BatchBuilder::new(), &["x", "x"]);
+    assert_eq!(f.fetch(&mut a, &[]), [(1_600, 1_601, 1)]);
+}
+
+#[test]
+fn deleted_records_of_a_deferred_key_are_skipped() {
+    let (mut f, mut a) = with_deferred_key();
+    let log = f.host.partition(TOPIC, 0);
+    f.host.logs().begin_log_start(log, Offset(1_401));
+    f.host.tick();
+    f.host.commit();
+    assert_eq!(f.drain(&mut a), (1_402..1_600).step_by(2).collect::<Vec<_>>());
+    assert_eq!(f.describe(), [(1_600, 0)]);
+}
+
 #[test]
 fn index_is_bounded() {
     let mut f = Fixture::new(&[BY_KEY]);
