@@ -100,7 +100,7 @@ class Scenario:
 
             # The markers have the offsets 3 and 4.
             idempotent = [refused(9, 0), "stored 0", refused(0, 1), "stored 1"]
-            transactional = ["stored 2", "committed", refused(3, 4), "aborted", "stored 5", "committed"]
+            transactional = ["stored 2", "committed", refused(3, 4), "aborted", *["stored 5"] * (language == "java"), "committed"]
             check(f"{language}: producers continue after a refusal", idempotent + transactional, find(process, "result: (.*)"))
 
     def election(self):

@@ -5,7 +5,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** The Java counterpart of refusals.py. */
+/** Sends conditional records, alone and in transactions, and prints the results. Arguments: BOOTSTRAP TOPIC. */
 public class Refusals {
     static KafkaProducer<String, String> producer(Map<String, Object> config) {
         return new KafkaProducer<>(config, new StringSerializer(), new StringSerializer());

@@ -2,14 +2,14 @@
 
 import sys
 
-from confluent_kafka import KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 bootstrap, topic = sys.argv[1:]
 
 
-def send(producer, offset):
+def send(producer, offset, label="result"):
     def report(error, record):
-        print("result:", f"refused {error.name()}" if error else f"stored {record.offset()}")
+        print(f"{label}:", f"refused {error.name()}" if error else f"stored {record.offset()}")
 
     producer.produce(topic, "value", headers={"corelog-expected-offset": str(offset)}, on_delivery=report)
     producer.flush()
@@ -21,12 +21,26 @@ for offset in 9, 0, 0, 1:
 
 transactional = Producer({"bootstrap.servers": bootstrap, "transactional.id": topic})
 transactional.init_transactions()
-for offset in 2, 3, 5:
+
+
+def transact(offset, label="result"):
     transactional.begin_transaction()
-    send(transactional, offset)
+    send(transactional, offset, label)
     try:
         transactional.commit_transaction()
-        print("result: committed")
+        print(f"{label}: committed")
+        return True
     except KafkaException:
         transactional.abort_transaction()
-        print("result: aborted")
+        print(f"{label}: aborted")
+        return False
+
+
+transact(2)
+transact(3)
+
+# librdkafka keeps the gap in its sequence, and so fails the next transaction by itself. That one may have a marker too.
+consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "unused", "isolation.level": "read_uncommitted"})
+while not transact(consumer.get_watermark_offsets(TopicPartition(topic, 0))[1], "attempt"):
+    pass
+print("result: committed")
