@@ -75,10 +75,14 @@ impl Plan {
                     unreachable!("the plan is that of a producer")
                 };
                 plan.keys = *random.one_of(&[3, 8, 30]);
-                if plan.keys > 3 {
-                    // The backlog exceeds the index, so that keys are deferred.
-                    plan.burst = 10..30;
-                }
+                // With many keys, the backlog exceeds the index, so that keys are deferred. Each record of a key takes a
+                // commit, so the backlog that can be finished in time is smaller for a cluster and for few keys.
+                plan.burst = match (plan.keys, self.is_cluster()) {
+                    (3, _) => 1..4,
+                    (8, true) => 2..6,
+                    (_, true) => 5..15,
+                    (_, false) => 15..35,
+                };
                 config.compression = *random.one_of(&[Compression::None, Compression::Lz4]);
                 clients.push(ClientPlan::Producer(plan, config));
             }

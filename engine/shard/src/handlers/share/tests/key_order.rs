@@ -1,6 +1,7 @@
 //! Groups with `corelog.share.ordered=key`.
 
 use corelog_base::limits;
+use corelog_base::types::Offset;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
