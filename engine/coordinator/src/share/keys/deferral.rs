@@ -126,10 +126,11 @@ impl KeyIndex {
                     end = end.min(offset);
                     return false;
                 }
-                let OrderKey::Checksum(checksum) = key else { return true };
-                let Some(room) = rooms.get_mut(&checksum).filter(|_| is_deferred(window, key, offset)) else {
+                if !is_deferred(window, key, offset) {
                     return true;
-                };
+                }
+                let OrderKey::Checksum(checksum) = key else { return true };
+                let Some(room) = rooms.get_mut(&checksum) else { return true };
                 if *room == 0 {
                     rooms.remove(&checksum);
                     window.defer(checksum, offset);
