@@ -19,6 +19,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("tests/harness", &[]),
     ("tools/xtask", &[]),
     ("wire/tls", &[]),
+    ("wire/schema", &[]),
     ("wire/client", &["wire", "wire/tls"]),
     ("replication/metadata", &["wire", "tests/harness"]),
     ("engine/base", &["wire", "replication/metadata", "tests/harness"]),

@@ -1,0 +1,117 @@
+//! Conversion, printing and compatibility of each format, and mutated inputs.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use corelog_schema::framing::{Framed, prefix};
+use corelog_schema::{Budget, Error, Format, Schema, Validation};
+
+const AVRO: &str = r#"{"type":"record","name":"a.R",/* comment */"fields":[{"name":"n","type":"long"},
+    {"name":"u","type":["int","string"]},{"name":"l","type":{"type":"array","items":"float"}},
+    {"name":"next","type":["null","R"],"default":null}]}"#;
+const PROTOBUF: &str = r#"syntax = "proto3"; package p; import "google/type/money.proto"; import "confluent/meta.proto";
+    message M { map<string, int32> m = 3; message Inner { string s = 1; } reserved 9 to 11;
+      optional int32 n = 1 [(confluent.field_meta) = { doc: "d" params: { key: "k" value: "v" } }];
+      oneof o { Inner i = 2; google.type.Money money = 4; } }"#;
+const JSON: &str = r##"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
+    "n":{"type":"integer","minimum":0},"s":{"type":"string","pattern":"^\\d+$"},"next":{"$ref":"#"}}}"##;
+const SAMPLES: [(Format, &str, &str); 3] = [
+    (Format::Avro, AVRO, r#"{"n":-2,"u":{"string":"x"},"l":[0.1],"next":{"n":1,"u":{"int":1},"l":[],"next":null}}"#),
+    (Format::Protobuf, PROTOBUF, r#"{"n":0,"m":{"a":1},"money":{"currency_code":"EUR","units":"5"}}"#),
+    (Format::Json, JSON, r#"{"n":1,"next":{"n":2,"s":"42"}}"#),
+];
+
+fn parse(format: Format, text: &str) -> Result<Schema, Error> {
+    Schema::parse(format, text, &[], Validation::Strict, &mut Budget::default())
+}
+
+fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, Error> {
+    let mut out = prefix(7);
+    schema.encode(json.as_bytes(), None, &mut out).map(|()| out)
+}
+
+#[test]
+fn records_and_texts_survive_a_round_trip() {
+    for (format, text, json) in SAMPLES {
+        let schema = parse(format, text).unwrap();
+        assert_eq!(schema.decode(&Framed::parse(&encode(&schema, json).unwrap(), None).unwrap()).unwrap(), json);
+        assert!(encode(&schema, r#"{"n":"x"}"#).is_err());
+        for normalize in [false, true] {
+            let printed = schema.print(normalize).unwrap();
+            for form in [Some(printed.clone()), schema.descriptor()].into_iter().flatten() {
+                assert_eq!(parse(format, &form).unwrap().print(normalize).unwrap(), printed);
+            }
+        }
+    }
+    assert!(parse(Format::Protobuf, PROTOBUF).unwrap().print(false).unwrap().contains(r#"doc: "d""#));
+}
+
+/// The indexes of confluent-kafka 2.16.2, of @confluentinc/schemaregistry 1.10.1, and none as in KafkaJS's 4.1.0.
+#[test]
+fn message_indexes_of_all_clients_are_read() {
+    let schema = parse(Format::Protobuf, &parse(Format::Protobuf, PROTOBUF).unwrap().print(true).unwrap()).unwrap();
+    let decode = |bytes: &[u8]| schema.decode(&Framed::parse(&[&prefix(1), bytes].concat(), None).unwrap()).unwrap();
+    assert_eq!(decode(b"\x04\x00\x02\x0a\x01x"), r#"{"s":"x"}"#);
+    assert_eq!(decode(b"\x04\x00\x00\x0a\x01x"), r#"{"s":"x"}"#);
+    assert_eq!(decode(b"\x08\x05"), r#"{"n":5}"#);
+}
+
+#[test]
+fn every_built_in_file_compiles() {
+    for path in include_str!("../src/protobuf/built_in.txt").lines().filter_map(|line| line.strip_prefix("// ")) {
+        parse(Format::Protobuf, &format!("import \"{path}\";")).unwrap();
+    }
+}
+
+#[test]
+fn changes_are_accepted_or_refused_with_their_place() {
+    let cases = [
+        (0, "\"long\"", "\"double\"", ""),
+        (0, "\"long\"", "\"int\"", "a.R.n"),
+        (1, "optional int32", "optional uint64", ""),
+        (1, "optional int32", "optional sint32", "p.M.n"),
+        (1, "optional int32", "repeated int32", "p.M.n"),
+        (1, "Inner i = 2;", "", "p.M.i"),
+        (1, "package p", "package q", "package"),
+        (2, "\"integer\"", "\"number\"", ""),
+        (2, "\"n\":{", "\"new\":{\"type\":\"null\"},\"n\":{", ""),
+        (2, "\"minimum\":0", "\"minimum\":1", "#/n"),
+        (2, "[\"n\"]", "[\"n\",\"s\"]", "\"s\""),
+    ];
+    for (sample, from, to, place) in cases {
+        let (format, text, _) = SAMPLES[sample];
+        let [old, new] = [text, &text.replace(from, to)].map(|text| parse(format, text).unwrap());
+        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap().concat();
+        assert!(reasons.contains(place) && reasons.is_empty() == place.is_empty(), "{to}: {reasons}");
+    }
+}
+
+#[test]
+fn nothing_is_loaded_and_empty_items_are_bounded() {
+    assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());
+    assert!(parse(Format::Protobuf, r#"import "Cargo.toml";"#).is_err());
+    let nulls = parse(Format::Avro, r#"{"type":"array","items":"null"}"#).unwrap();
+    assert_eq!(nulls.decode(&Framed::parse(b"\0\0\0\0\x01\x80\x80\x10\0", None).unwrap()), Err(Error::TooComplex));
+}
+
+#[test]
+fn mutated_schemas_and_records_cause_no_panic() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut mutate = |bytes: &[u8]| {
+        let mut bytes = bytes.to_vec();
+        let [to, from] = [(); 2].map(|()| random.usize(..bytes.len()));
+        bytes[to] = bytes[from];
+        bytes
+    };
+    for (format, text, json) in SAMPLES {
+        let schema = parse(format, text).unwrap();
+        let record = encode(&schema, json).unwrap();
+        for form in [Some(text.to_owned()), schema.descriptor()].iter().flatten().flat_map(|form| [form; 100]) {
+            let _ = Framed::parse(&mutate(&record), None).map(|framed| schema.decode(&framed));
+            let Ok(mutant) = parse(format, str::from_utf8(&mutate(form.as_bytes())).unwrap()) else { continue };
+            let printed = mutant.print(false).unwrap();
+            let again = parse(format, &printed).unwrap();
+            assert_eq!(again.print(false).unwrap(), printed);
+            assert_eq!(again.incompatibilities(&mutant, &mut Budget::default()), Ok(Vec::new()), "{printed}");
+        }
+    }
+}
