@@ -78,7 +78,7 @@ fn verdict(reader: &str, writer: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs Java and Maven"]
+#[ignore = "full tier"]
 fn verdicts_and_texts_are_those_of_java_avro() {
     let mut random = Rng::with_seed(1);
     let mut pairs = Vec::new();
