@@ -11,6 +11,7 @@ use corelog_tests::harness::wait_until;
 use corelog_wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
+use corelog_wire::api::delete_topics::DeleteTopicsRequest;
 use corelog_wire::api::describe_log_dirs::DescribeLogDirsRequest;
 use corelog_wire::api::metadata::MetadataRequest;
 use corelog_wire::api::offset_fetch::OffsetFetchRequest;
@@ -122,8 +123,9 @@ fn partial_restore_stops_startup() {
             assert_eq!(client.produce_to_all("small", PARTITIONS, &batch).unwrap(), [ErrorCode::NONE; 6])
         });
     };
-    // With one core, the second directory has segments but no journal.
-    let options = |dirs| options(root.path(), dirs).cores(1);
+    // With one core, the second directory has segments but no journal. If timing led to direct placement, the check of the
+    // placed ranges would refuse the start first, with another message.
+    let options = |dirs| options(root.path(), dirs).cores(1).set("corelog.direct.placement", "never");
     let mut broker = options("ab").start();
     fill(&broker, "t");
     assert!(broker.stop().success());
@@ -253,9 +255,9 @@ fn assert_offline(broker: &Broker, offline: &[i32]) {
             client.assert_stored("t", partition, 0, &batch_of_size(900_000));
             continue;
         }
-        assert_eq!(client.fetch("t", partition, 0, 1).unwrap().error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert_eq!(client.fetch("t", partition, 0, 1).unwrap().error, ErrorCode::KAFKA_STORAGE_ERROR);
         let produced = client.produce("t", partition, Some(&batch_of_size(100))).unwrap();
-        assert_eq!(produced.error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert_eq!(produced.error, ErrorCode::KAFKA_STORAGE_ERROR);
     }
 
     // As in Kafka.
@@ -345,4 +347,25 @@ fn sole_replica_starts_empty_only_when_asked() {
     }
     fill(&broker, "new");
     assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("e", 3)]);
+}
+
+#[test]
+fn replacement_is_used_once_its_offline_replicas_are_deleted() {
+    let root = new_work_dir();
+    let mut broker = options(root.path(), "ab").start();
+    fill(&broker, "t");
+    broker.kill();
+    fs::remove_dir_all(root.path().join("b")).unwrap();
+    // The broker's own restart must listen on the same port.
+    broker.restart_at(broker.address());
+    fill(&broker, "new");
+    assert_eq!(root.path().join("b").read_dir().unwrap().count(), 0);
+
+    let request = DeleteTopicsRequest { topic_names: (&["t"]).into(), timeout_ms: 30_000, ..Default::default() };
+    let mut client = Client::connect(broker.address()).unwrap();
+    client.send(5, &request).unwrap();
+    wait_until("the broker is ready again", || broker.stdout().matches("ready ").count() == 2);
+    let count = |dir| (0..PARTITIONS).filter(|it| root.path().join(format!("{dir}/topics/new-{it}")).exists()).count();
+    wait_until("half of the replicas have moved", || (count("a"), count("b")) == (3, 3));
+    assert_eq!(counts(&placement(&broker, "new")), [("a", 3), ("b", 3)]);
 }
