@@ -1,15 +1,18 @@
 //! Admin HTTP server: `/metrics`, `/healthz`, `/readyz` and the web console.
 //!
-//! Runs axum on a single-threaded Tokio runtime in a dedicated thread, outside the data path.
+//! Runs axum on a single-threaded Tokio runtime in a dedicated thread, outside the data path. The servers of the
+//! REST services use the same accept loop, on threads of their own.
 
+pub(crate) mod access;
 mod connections;
-pub(crate) mod console;
+mod console;
+pub(crate) mod service;
+mod thread;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
@@ -17,15 +20,26 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use corelog_console::Console;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
-use tokio::task::AbortHandle;
 
+use self::connections::Limits;
+use self::thread::ServerThread;
 use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
 use crate::tls::TlsListener;
 
 /// Default listen address.
 pub const METRICS_ADDRESS: &str = "127.0.0.1:9644";
+
+const LIMITS: Limits = Limits {
+    connections_max: 32,
+    header_bytes_max: 8 << 10,
+    header_timeout: Duration::from_secs(5),
+    exchange_timeout: Duration::from_secs(15),
+    keep_alive: false,
+};
 
 const INDEX: &str = "Corelog: /metrics, /healthz, /readyz\n";
 
@@ -44,8 +58,7 @@ pub enum AdminError {
 #[derive(Debug)]
 pub struct AdminServer {
     address: SocketAddr,
-    accept_task: AbortHandle,
-    thread: Option<JoinHandle<()>>,
+    _thread: ServerThread,
 }
 
 impl AdminServer {
@@ -76,31 +89,23 @@ impl AdminServer {
             .thread_name("console")
             .max_blocking_threads(console::THREADS_MAX)
             .build()?;
-        let task = {
-            let _context = runtime.enter();
-            let listener = tokio::net::TcpListener::from_std(listener.into_nonblocking()?)?;
-            runtime.spawn(connections::accept_loop(listener, router(collector, console)?, tls))
-        };
-        let accept_task = task.abort_handle();
-        let thread = thread::Builder::new().name("admin".to_owned()).spawn(move || {
-            drop(runtime.block_on(task));
-            // A console page may be waiting for the stopped broker.
-            runtime.shutdown_background();
+        let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
+            let router = TowerToHyperService::new(router(collector, console)?);
+            let handle = move |request| {
+                let response = router.call(request);
+                async move {
+                    let Ok(response) = response.await;
+                    response
+                }
+            };
+            Ok(connections::accept_loop(listener, LIMITS, tls, handle))
         })?;
-        Ok(Self { address, accept_task, thread: Some(thread) })
+        Ok(Self { address, _thread: thread })
     }
 
     /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
-    }
-}
-
-impl Drop for AdminServer {
-    fn drop(&mut self) {
-        self.accept_task.abort();
-        // The panic hook has already reported any panic.
-        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 

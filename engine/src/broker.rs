@@ -12,6 +12,7 @@ use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -22,6 +23,8 @@ use corelog_base::io::Action;
 use corelog_base::limits::BATCH_BYTES_MAX;
 use corelog_base::metrics::MetricsSnapshot;
 use corelog_base::types::{Now, SHARDS_MAX};
+use corelog_console::Console;
+use corelog_http::{Access, Service};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, RecoveryEvent, StartOptions, StartReport};
@@ -31,7 +34,8 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use self::replacement::ReplacementWatch;
-use crate::admin::{AdminError, AdminServer, console};
+use crate::admin::service::ServiceServer;
+use crate::admin::{AdminError, AdminServer, access};
 use crate::config::host_name;
 use crate::log::log;
 use crate::metrics::{MetricsCollector, Phase};
@@ -50,7 +54,7 @@ use crate::runtime::{clock, limits, random};
 use crate::sasl::{Sasl, SaslError};
 use crate::stats::CredentialStats;
 use crate::systemd;
-use crate::tls::{TlsError, TlsService};
+use crate::tls::{TlsError, TlsListener, TlsService};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -75,6 +79,8 @@ pub struct BrokerOptions {
     pub is_metrics_port_optional: bool,
     /// Whether the web console is served at the metrics address.
     pub console: bool,
+    /// The REST services, each with its address.
+    pub services: Vec<(Endpoint, Arc<dyn Service>)>,
     /// The requested I/O backend.
     pub io_backend: BackendChoice,
 }
@@ -92,6 +98,8 @@ pub struct Ready {
     pub metrics: Option<SocketAddr>,
     /// The URL of the web console.
     pub console: Option<String>,
+    /// The name and URL of each REST service.
+    pub services: Vec<(&'static str, String)>,
     /// Number of shards.
     pub cores: u32,
     /// The I/O backend in use: epoll if any shard has fallen back to it.
@@ -123,6 +131,9 @@ pub enum BrokerError {
     /// The metrics server could not be started.
     #[error(transparent)]
     Metrics(AdminError),
+    /// A REST service could not be started.
+    #[error("cannot serve the {0}: {1}")]
+    Service(&'static str, String),
     /// A listen address could not be resolved.
     #[error("cannot listen on {0}: {1}")]
     Address(Endpoint, io::Error),
@@ -198,7 +209,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let has_clients = is_broker || options.config.controller_listener().is_some();
     let sasl = if has_clients { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
     let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
-    let console = options.console.then(|| console::configure(&options.config, &bound, &advertised, &tls));
+    let select_access = || access::select(&options.config, &bound, &advertised, &tls);
+    let servers = start_services(&options.services, &tls, select_access)?;
+    let console = options.console.then(|| Console::new(options.config.node_id, select_access().0));
     let metrics = start_metrics(&options, reactors, &tls, console)?;
     let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
     let console = match &metrics {
@@ -298,7 +311,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         systemd::report(Phase::Serving);
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        let summary = Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery };
+        let services = servers.iter().map(|server| (server.name, server.url.clone())).collect();
+        let summary =
+            Ready { address, peer_address, listeners, metrics, console, services, cores, io_backend, report, recovery };
         log_ready(options.config.node_id, &summary);
         ready(&summary);
     };
@@ -423,7 +438,7 @@ fn start_metrics(
     options: &BrokerOptions,
     cores: u32,
     tls: &TlsService,
-    console: Option<corelog_console::Console>,
+    console: Option<Console>,
 ) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
     let Some(endpoint) = &options.metrics else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
@@ -443,6 +458,28 @@ fn start_metrics(
     let listener = listener.map_err(|error| BrokerError::Metrics(error.into()))?;
     let server = AdminServer::serve(listener, collector.clone(), tls, console).map_err(BrokerError::Metrics)?;
     Ok(Some((collector, server)))
+}
+
+/// Starts the servers of the REST services. They use the TLS of the admin listener, or else that of their Kafka listener.
+fn start_services(
+    services: &[(Endpoint, Arc<dyn Service>)],
+    tls: &TlsService,
+    select_access: impl Fn() -> (Access, Option<TlsListener>),
+) -> Result<Vec<ServiceServer>, BrokerError> {
+    let mut servers = Vec::new();
+    for (endpoint, service) in services {
+        let failed = |reason: &dyn ToString| BrokerError::Service(service.info().name, reason.to_string());
+        let (access, listener_tls) = select_access();
+        if let Access::Refused(reason) = &access {
+            return Err(failed(reason));
+        }
+
+        let tls = tls.find(|role| *role == TlsRole::Admin).cloned().or(listener_tls);
+        let listener = Listener::bind(resolve(endpoint)?).map_err(|error| failed(&error))?;
+        let server = ServiceServer::start(listener, Arc::clone(service), access, tls);
+        servers.push(server.map_err(|error| failed(&error))?);
+    }
+    Ok(servers)
 }
 
 /// Chooses the number of shards, and warns if memory limits it or it exceeds the allowed cores.

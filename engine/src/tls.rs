@@ -50,7 +50,7 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
-    /// Returns the settings with which the web console connects to this listener. The first call reads the trust store.
+    /// Returns the settings with which the console and the REST services connect to this listener. The first call reads the trust store.
     pub(crate) fn anonymous_client(&self) -> Result<ClientTls, String> {
         let client = self.anonymous_client.get_or_init(|| ClientTls::anonymous(&self.values, &self.server));
         client.clone().map_err(|error| error.to_string())

@@ -64,7 +64,9 @@ const CRATES: &[(&str, &[&str])] = &[
             "tests/harness",
         ],
     ),
-    ("engine/console", &["wire", "wire/tls", "wire/client"]),
+    ("engine/http", &["wire", "wire/tls", "wire/client"]),
+    ("engine/console", &["wire", "wire/client", "engine/http"]),
+    ("engine/gateway", &["wire", "wire/client", "engine/http"]),
     (
         "engine",
         &[
@@ -77,6 +79,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "replication/control",
             "engine/shard",
             "engine/console",
+            "engine/http",
             "tests/harness",
         ],
     ),
@@ -96,6 +99,8 @@ const CRATES: &[(&str, &[&str])] = &[
             "replication/control",
             "engine/shard",
             "engine/tiering",
+            "engine/http",
+            "engine/gateway",
             "engine",
             "perf",
             "tests/harness",

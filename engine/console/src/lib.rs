@@ -6,7 +6,6 @@
 //! - Text from the cluster or the URL reaches a page only through an escaping template.
 //! - The rows, bytes and time of a page are bounded. A broker that does not respond causes a warning, not an error.
 
-mod access;
 mod charts;
 mod format;
 mod groups;
@@ -18,15 +17,14 @@ mod topics;
 
 use std::time::Instant;
 
+use corelog_http::{Access, CHALLENGE, Gate, Transport};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
-pub use access::{Access, Listener, TlsSource, Transport};
 pub use charts::{Core, SAMPLE_INTERVAL, Sample};
 
-use access::Gate;
 use charts::History;
 use page::{Layout, PageError, Query};
-use session::Session;
+use session::{PAGE_TIMEOUT, Session};
 
 /// The paths of the pages. All are in one directory and link to each other relatively, so a proxy may add a prefix.
 pub const PAGES: [&str; 6] = ["/", "/topics", "/topic", "/records", "/groups", "/group"];
@@ -48,7 +46,7 @@ pub struct Console {
 impl Console {
     /// Creates the console of the node `node_id`.
     pub fn new(node_id: i32, access: Access) -> Self {
-        Self { node_id, gate: Gate::new(access), history: History::default() }
+        Self { node_id, gate: Gate::new(access, Session::client_config()), history: History::default() }
     }
 
     /// Adds a sample to the charts. Call every [`SAMPLE_INTERVAL`].
@@ -61,7 +59,9 @@ impl Console {
     pub fn respond(&self, request: &Request<()>, transport: Transport, received: Instant) -> Response<String> {
         let query = Query::parse(request.uri());
         let mut layout = Layout::new(self.node_id, &query);
-        let body = self.gate.admit(request.headers(), transport, received).and_then(|mut session| {
+        let admitted = self.gate.admit(request.headers(), transport, received + PAGE_TIMEOUT);
+        let body = admitted.map_err(|denial| PageError::new(denial.status, denial.message)).and_then(|kafka| {
+            let mut session = Session::new(kafka);
             let body = match query.path() {
                 "/topics" => topics::list(&mut session, &query),
                 "/topic" => topics::describe(&mut session, &query),
@@ -70,9 +70,8 @@ impl Console {
                 "/group" => groups::describe(&mut session, &query),
                 _ => overview::show(&mut session, &query, self.node_id, &self.history),
             };
-            let Session { user, warnings, .. } = session;
-            layout.user = user;
-            layout.warnings = warnings;
+            layout.user = session.kafka.user;
+            layout.warnings = session.warnings;
             body
         });
         html(layout.finish(body))
@@ -87,7 +86,7 @@ impl Console {
 fn html((status, body): (StatusCode, String)) -> Response<String> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    let challenge = (header::WWW_AUTHENTICATE, "Basic realm=\"Corelog\", charset=\"UTF-8\"");
+    let challenge = (header::WWW_AUTHENTICATE, CHALLENGE);
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),

@@ -1,24 +1,21 @@
 //! The record browser. It reads one partition with plain Fetch requests, and neither joins a group nor commits.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use corelog_client::call::{Call, Target};
+use corelog_client::call::Target;
 use corelog_client::consumer::Fetched;
-use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use corelog_client::fetch::PartitionFetch;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
-use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::{Record, batches};
 
 use crate::format::{self, Excerpt};
 use crate::page::{Markup, PageError, PageResult, Pager, Query};
-use crate::session::{RESPONSE_BYTES_MAX, Session, lookup};
+use crate::session::{BATCH_BYTES_MAX, Session, lookup};
 
-/// The last Fetch version that identifies topics by name.
-const FETCH_VERSION: i16 = 12;
 /// Size of a fetch. The first batch may exceed it (KIP-74).
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCHES_MAX: usize = 50;
@@ -89,35 +86,15 @@ impl Source<'_> {
     }
 
     fn fetch(&self, session: &mut Session, from: i64) -> Option<Result<Fetched, ErrorCode>> {
-        let topic = self.topic.to_owned();
-        let partition = self.partition;
-        let isolation_level = self.is_read_committed.into();
-        let call = Call::new(ApiKey::Fetch, move |header| {
-            let partitions = [FetchPartition {
-                partition,
-                fetch_offset: from,
-                partition_max_bytes: FETCH_BYTES,
-                ..Default::default()
-            }];
-            let topics = [FetchTopic { topic: &topic, partitions: (&partitions).into(), ..Default::default() }];
-            let topics = (&topics).into();
-            encode_request(
-                header,
-                &FetchRequest { max_bytes: FETCH_BYTES, isolation_level, topics, ..Default::default() },
-            )
-        });
-        session.call(Call { version_max: FETCH_VERSION, ..call.to(Target::Broker(self.leader)) }, |raw| {
-            let response: FetchResponse<'_> = raw.decode()?;
-            Ok(match response.responses.iter().flat_map(|topic| topic.partitions).next() {
-                Some(data) if data.error_code.is_none() => {
-                    Ok(Fetched::new(self.topic.into(), from, &raw.frame, &data, self.is_read_committed))
-                }
-                Some(data) => Err(data.error_code),
-                // A throttled fetch has no partitions.
-                None if response.error_code.is_none() => Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED),
-                None => Err(response.error_code),
-            })
-        })
+        let fetch = PartitionFetch {
+            topic: self.topic.into(),
+            partition: self.partition,
+            offset: from,
+            bytes_max: FETCH_BYTES,
+            wait: Duration::ZERO,
+            is_read_committed: self.is_read_committed,
+        };
+        session.call(fetch.call().to(Target::Broker(self.leader)), |response| fetch.decode(response))
     }
 
     /// Reads one page from offset `next` on. Returns its rows and the offset of the following page.
@@ -133,7 +110,7 @@ impl Source<'_> {
                 None if rows.is_empty() => return Ok((rows, next.saturating_add(1))),
                 Some(Err(_)) | None => break,
             };
-            fetched.decompressed_bytes_max = RESPONSE_BYTES_MAX;
+            fetched.decompressed_bytes_max = BATCH_BYTES_MAX;
             let visited = fetched.records(|record| {
                 rows.push(Row::new(record, view));
                 match rows.len() == view.records || session.check_deadline() {
@@ -169,7 +146,7 @@ struct RecordsPage<'a> {
 }
 
 pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
-    if !session.may_show_records {
+    if !session.may_show_records() {
         return Err(PageError::forbidden(
             "The broker has no authentication, so records are shown only on loopback. Open the console on the \
              broker's machine or through an SSH tunnel, or configure SASL.",

@@ -2,16 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use corelog_client::address::Address;
 use corelog_client::admin::{self, ClusterDescription, TopicDescription};
 use corelog_client::call::{Call, CallError, Target};
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::connection::Response;
-use corelog_client::driver::{Driver, Unreachable};
-use corelog_client::security::Security;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::list_offsets::{
@@ -27,10 +23,10 @@ use crate::page::PageError;
 /// By this id, the broker knows that the address of a SASL connection is not that of its user.
 const CLIENT_ID: &str = "corelog-console";
 /// Limit on a whole page. The admin server closes a connection after 15 s.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit on a response, and on a decompressed batch.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Limit on a decompressed batch.
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 const WARNINGS_MAX: usize = 8;
 
 /// A value for each partition, by topic name and partition index.
@@ -43,37 +39,29 @@ pub(crate) fn lookup<T: Copy>(values: &ByPartition<T>, topic: &str, partition: i
 
 /// A connected client, and the visitor for whom it acts.
 pub(crate) struct Session {
-    driver: Driver,
-    deadline: Instant,
+    pub(crate) kafka: corelog_http::Session,
     /// Brokers that failed to respond, and that get no further requests.
     failed: BTreeSet<i32>,
-    /// `None` for an anonymous visitor.
-    pub(crate) user: Option<String>,
-    /// Whether the console's own rules allow records. The ACLs apply in addition.
-    pub(crate) may_show_records: bool,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Session {
-    /// Connects to the local broker, which advertises `address`, at `socket`.
-    pub(crate) fn connect(
-        address: Address,
-        socket: SocketAddr,
-        security: Security,
-        received: Instant,
-    ) -> Result<Self, Unreachable> {
-        let mut driver = Driver::new(ClientConfig {
+    /// Returns the settings of the console's clients.
+    pub(crate) fn client_config() -> ClientConfig {
+        ClientConfig {
             client_id: CLIENT_ID.to_owned(),
             request_timeout: REQUEST_TIMEOUT,
-            security,
-            ..ClientConfig::new(vec![address.clone()])
-        });
-        driver.resolve_as(address, socket);
-        driver.client_mut().0.limit_responses(RESPONSE_BYTES_MAX);
-        let deadline = received + PAGE_TIMEOUT;
-        driver.connect(deadline.saturating_duration_since(Instant::now()))?;
-        let (failed, warnings) = Default::default();
-        Ok(Self { driver, deadline, failed, user: None, may_show_records: false, warnings })
+            ..ClientConfig::new(Vec::new())
+        }
+    }
+
+    pub(crate) fn new(kafka: corelog_http::Session) -> Self {
+        Self { kafka, failed: BTreeSet::new(), warnings: Vec::new() }
+    }
+
+    /// Returns whether the console's own rules allow records. The ACLs apply in addition.
+    pub(crate) fn may_show_records(&self) -> bool {
+        self.kafka.is_local || self.kafka.user.is_some()
     }
 
     pub(crate) fn warn(&mut self, warning: impl Display) {
@@ -85,7 +73,7 @@ impl Session {
 
     /// Returns whether the page's time is over, and warns if so.
     pub(crate) fn check_deadline(&mut self) -> bool {
-        let is_over = Instant::now() >= self.deadline;
+        let is_over = Instant::now() >= self.kafka.deadline;
         if is_over {
             self.warn("This page is incomplete because it reached its time limit.");
         }
@@ -94,7 +82,7 @@ impl Session {
 
     /// Returns the ids of the unfenced brokers.
     pub(crate) fn brokers(&self) -> Vec<i32> {
-        self.driver.client().metadata().brokers().map(|(id, _)| id).collect()
+        self.kafka.driver.client().metadata().brokers().map(|(id, _)| id).collect()
     }
 
     /// Runs calls concurrently. Returns a result for each, or `None` if it failed.
@@ -104,8 +92,8 @@ impl Session {
         mut decode: impl FnMut(&Response) -> Result<T, DecodeError>,
     ) -> Vec<Option<T>> {
         let is_over = self.check_deadline();
-        let timeout = self.deadline.saturating_duration_since(Instant::now()).min(REQUEST_TIMEOUT);
-        let (client, now) = self.driver.client_mut();
+        let timeout = self.kafka.time_left().min(REQUEST_TIMEOUT);
+        let (client, now) = self.kafka.driver.client_mut();
         let start = |call: Call| {
             let broker = if let Target::Broker(id) = call.target { Some(id) } else { None };
             let is_skipped = is_over || broker.is_some_and(|id| self.failed.contains(&id));
@@ -115,7 +103,7 @@ impl Session {
         let finish = |call: Option<(Option<i32>, _)>| {
             let (broker, id) = call?;
             // The client would reconnect until the timeout.
-            let outcome = self.driver.until(Duration::MAX, |client| match client.take_response(id) {
+            let outcome = self.kafka.driver.until(Duration::MAX, |client| match client.take_response(id) {
                 Some(Err(CallError::TimedOut(api, _))) => Some(Err(format!("{api} timed out"))),
                 Some(result) => Some(result.map_err(|error| error.to_string())),
                 None => connection_failure(client, broker?).map(Err),

@@ -1,19 +1,21 @@
-//! Accept loop of the admin server. Unlike `axum::serve`, it bounds connection count, header size and time.
+//! Accept loop of the HTTP servers. Unlike `axum::serve`, it bounds connection count, header size and time.
 //!
-//! Each connection carries one request. At the limit, a new connection evicts an idle or slow one, so that health checks
-//! still get through.
+//! At the limit, a new connection evicts an idle or slow one, so that health checks and new clients still get through.
 
+use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use axum::Router;
+use axum::body::Body;
 use axum::http::header::CACHE_CONTROL;
-use corelog_console::Transport;
+use axum::http::{HeaderValue, Request, Response};
+use corelog_http::Transport;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -23,23 +25,60 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::tls::TlsListener;
 
-const CONNECTIONS_MAX: usize = 32;
-const HEADER_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit on the whole exchange, from accept to the last response byte.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the client to close its side after the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a client that is reading its response cannot be evicted.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The other end of a connection. Requests carry it as an extension.
+/// The limits of a server.
 #[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) connections_max: usize,
+    /// At least 8 KiB.
+    pub(super) header_bytes_max: usize,
+    /// Limit on the wait for the next request's head.
+    pub(super) header_timeout: Duration,
+    /// Limit on a connection, from the handshake to the last response byte. With `keep_alive`, it is extended as long as
+    /// requests arrive or complete.
+    pub(super) exchange_timeout: Duration,
+    /// Whether a connection may carry several requests.
+    pub(super) keep_alive: bool,
+}
+
+/// The other end of a connection. Requests carry it as an extension.
+#[derive(Clone)]
 pub(super) struct Client {
     pub(super) address: SocketAddr,
     pub(super) transport: Transport,
+    state: watch::Sender<State>,
+}
+
+impl Client {
+    /// Waits for input from the client. Meanwhile, the connection may be evicted.
+    pub(super) async fn while_reading<T>(&self, input: impl Future<Output = T>) -> T {
+        self.state.send_replace(State::Reading(Instant::now()));
+        let result = input.await;
+        self.state.send_replace(State::Handling);
+        result
+    }
+}
+
+/// Produces the response to a request.
+pub(super) trait Handler: Clone + Send + Sync + 'static {
+    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send + 'static;
+}
+
+impl<H, F> Handler for H
+where
+    H: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<Body>> + Send + 'static,
+{
+    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send + 'static {
+        self(request)
+    }
 }
 
 /// Connection states with their start times, in eviction order.
@@ -51,7 +90,12 @@ enum State {
     Handling,
 }
 
-pub(super) async fn accept_loop(listener: TcpListener, router: Router, tls: Option<TlsListener>) {
+pub(super) async fn accept_loop(
+    listener: TcpListener,
+    limits: Limits,
+    tls: Option<TlsListener>,
+    handler: impl Handler,
+) {
     let mut connections: Vec<(JoinHandle<()>, watch::Receiver<State>)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
@@ -60,21 +104,21 @@ pub(super) async fn accept_loop(listener: TcpListener, router: Router, tls: Opti
             Ok((stream, _)) => stream,
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
             Err(error) => {
-                tracing::warn!("admin server cannot accept connections, retrying: {error}");
+                tracing::warn!("an HTTP server cannot accept connections, retrying: {error}");
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
         let now = Instant::now();
         connections.retain(|(task, _)| !task.is_finished());
-        if connections.len() == CONNECTIONS_MAX {
+        if connections.len() == limits.connections_max {
             let Some(index) = select_victim(connections.iter().map(|(_, state)| *state.borrow()), now) else {
                 continue;
             };
             connections.swap_remove(index).0.abort();
         }
         let (state_tx, state_rx) = watch::channel(State::Reading(now));
-        connections.push((tokio::spawn(serve(stream, router.clone(), tls.clone(), state_tx)), state_rx));
+        connections.push((tokio::spawn(serve(stream, limits, tls.clone(), handler.clone(), state_tx)), state_rx));
     }
 }
 
@@ -88,19 +132,28 @@ fn select_victim(states: impl IntoIterator<Item = State>, now: Instant) -> Optio
     }
 }
 
-async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, state: watch::Sender<State>) {
+async fn serve(
+    mut stream: TcpStream,
+    limits: Limits,
+    tls: Option<TlsListener>,
+    handler: impl Handler,
+    state: watch::Sender<State>,
+) {
     let Ok(address) = stream.peer_addr() else { return };
     let Ok(local) = stream.local_addr() else { return };
 
     // A sidecar proxy forwards remote clients from a loopback address to a public one.
     let is_loopback = [address, local].iter().all(|end| end.ip().to_canonical().is_loopback());
-    let client = Client { address, transport: Transport { is_loopback, is_encrypted: tls.is_some() } };
+    let transport = Transport { is_loopback, is_encrypted: tls.is_some() };
+    let client = Client { address, transport, state: state.clone() };
+    // Otherwise the end of a response could wait for the acknowledgement of its start.
+    let _ = stream.set_nodelay(true);
 
     match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
-        None => exchange(&mut stream, client, router, &state).await,
-        Some(acceptor) => match timeout(HEADER_TIMEOUT, acceptor.accept(&mut stream)).await {
-            Ok(Ok(stream)) => exchange(stream, client, router, &state).await,
-            Ok(Err(error)) => tracing::debug!("TLS handshake on the admin listener failed: {error}"),
+        None => exchange(&mut stream, client, limits, handler).await,
+        Some(acceptor) => match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(&mut stream)).await {
+            Ok(Ok(stream)) => exchange(stream, client, limits, handler).await,
+            Ok(Err(error)) => tracing::debug!("TLS handshake on an HTTP listener failed: {error}"),
             Err(_) => {}
         },
     }
@@ -109,36 +162,36 @@ async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, 
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    client: Client,
-    router: Router,
-    state: &watch::Sender<State>,
-) {
-    let router = TowerToHyperService::new(router);
-    let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(client);
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, limits: Limits, handler: impl Handler) {
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(client.clone());
+        let state = client.state.clone();
         state.send_replace(State::Handling);
-        let response = router.call(request);
-        let state = state.clone();
+        let handler = handler.clone();
         async move {
-            response.await.map(|mut response| {
-                state.send_replace(State::Responding(Instant::now()));
-                response.headers_mut().insert(CACHE_CONTROL, axum::http::HeaderValue::from_static("no-store"));
-                response
-            })
+            let mut response = handler.handle(request).await;
+            state.send_replace(State::Responding(Instant::now()));
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            Ok::<_, Infallible>(response)
         }
     });
     let exchange = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(HEADER_BYTES_MAX)
+        .header_read_timeout(limits.header_timeout)
+        .max_buf_size(limits.header_bytes_max)
         .max_headers(HEADERS_MAX)
-        .keep_alive(false)
+        .keep_alive(limits.keep_alive)
         .half_close(true)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), service);
-    let _ = timeout(EXCHANGE_TIMEOUT, exchange).await;
+
+    let mut exchange = pin!(exchange);
+    let mut progress = client.state.subscribe();
+    while timeout(limits.exchange_timeout, &mut exchange).await.is_err() {
+        if !limits.keep_alive || !progress.borrow_and_update().has_changed() {
+            break;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Connects the web console to the node: its listeners, its metrics and the admin server's routes.
+//! Connects the web console to the node: its metrics and the admin server's routes.
 //!
 //! Pages are built on blocking threads. Their number is bounded, so that health checks and scrapes still get through.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,67 +10,18 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use corelog_base::config::{BrokerConfig, TlsRole};
 use corelog_base::metrics::Histogram;
-use corelog_base::types::ListenerId;
-use corelog_console::{Access, Console, Core, Listener, PAGES, SAMPLE_INTERVAL, STYLE_SHEET, Sample, TlsSource};
+use corelog_console::{Console, Core, PAGES, SAMPLE_INTERVAL, STYLE_SHEET, Sample};
 use corelog_wire::api_key::ApiKey;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::connections::Client;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scraper};
-use crate::tls::TlsService;
 
 /// Pages that are built at the same time.
 pub(super) const THREADS_MAX: usize = 4;
 /// Pages that are being built or wait for a thread.
 const PAGES_MAX: usize = 16;
-
-/// Creates the console of a node. `bound` and `advertised` have an entry for each client listener that it serves.
-///
-/// If any listener authenticates clients, visitors must log in, even if another listener is open.
-pub(crate) fn configure(
-    config: &BrokerConfig,
-    bound: &[SocketAddr],
-    advertised: &[(String, u16)],
-    tls: &TlsService,
-) -> Console {
-    let tls_settings = config.tls_listeners();
-    let sasl = config.sasl_listeners().expect("the configuration is valid");
-    let client_auth = |index: usize| {
-        let settings = tls_settings.iter().find(|it| it.role == TlsRole::Client(ListenerId(index as u8)));
-        settings.and_then(|it| it.values.get("ssl.client.auth")).map_or("none", String::as_str)
-    };
-    let listener = |index: usize| {
-        let mut socket = bound[index];
-        if socket.ip().is_unspecified() {
-            socket.set_ip(if socket.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
-        }
-        let tls = tls.find(|role| *role == TlsRole::Client(ListenerId(index as u8))).cloned();
-        let tls = tls.map(|tls| Box::new(move || tls.current().anonymous_client()) as TlsSource);
-        Listener { advertised: advertised[index].clone(), socket, tls }
-    };
-    // The other nodes are most likely to be reachable on the inter-broker listener.
-    let inter_broker =
-        config.explicit("inter.broker.listener.name").or(config.explicit("security.inter.broker.protocol"));
-    let inter_broker = inter_broker.unwrap_or("PLAINTEXT".into());
-    let mut order: Vec<_> = (0..bound.len()).collect();
-    order.sort_by_key(|index| !config.listeners.get(ListenerId(*index as u8)).name.eq_ignore_ascii_case(&inter_broker));
-    let logins = order.iter().filter(|index| client_auth(**index) != "required").filter_map(|index| {
-        Some((listener(*index), sasl[*index].as_ref()?.mechanisms.iter().map(|(mechanism, _)| *mechanism).collect()))
-    });
-    let logins: Vec<_> = logins.collect();
-    let access = match order.first() {
-        None => Access::Refused("This node is a dedicated controller. Open the console of a broker."),
-        Some(_) if !logins.is_empty() => Access::Sasl(logins),
-        Some(_) if order.iter().any(|index| client_auth(*index) != "none") => Access::Refused(
-            "The broker authenticates clients with certificates, which the console cannot present on your behalf. \
-             Add a SASL listener to use the console.",
-        ),
-        Some(first) => Access::Anonymous { listener: listener(*first), has_acls: config.authorizer.is_enabled },
-    };
-    Console::new(config.node_id, access)
-}
 
 #[derive(Clone)]
 struct Pages {

@@ -1,5 +1,7 @@
 //! `corelog start`: runs a broker until it receives a shutdown signal.
 
+mod services;
+
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use self::services::ServiceOptions;
 use super::check;
 use crate::exit::{CORRUPT, Failure, HELP};
 use crate::{log, size};
@@ -85,6 +88,8 @@ pub(crate) struct Start {
     /// Exit when the parent process, which has this id, does
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<u32>,
+    #[command(flatten)]
+    services: ServiceOptions,
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
@@ -244,7 +249,8 @@ impl Metrics {
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn print_ready_line(ready: &Ready, summary: &str) {
-    let Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery } = ready;
+    let Ready { address, peer_address, listeners, metrics, console, services, cores, io_backend, report, recovery } =
+        ready;
     let recovery_summary = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
@@ -254,13 +260,14 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
     let console = console.as_ref().map(|url| format!("; console at {url}")).unwrap_or_default();
+    let services: String = services.iter().map(|(name, url)| format!("; {name} at {url}")).collect();
     let listeners: Vec<_> = listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let listeners = if listeners.len() > 1 { format!("; listeners {}", listeners.join(",")) } else { String::new() };
     let peers = peer_address.map(|address| format!("; peer listener {address}")).unwrap_or_default();
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{peers}{metrics}{console}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{peers}{metrics}{console}{services}; stop with Ctrl-C"
     );
 }
 
@@ -393,6 +400,7 @@ impl Start {
             metrics,
             is_metrics_port_optional,
             console: !self.no_console,
+            services: self.services.create(),
             io_backend: self.io_backend,
         };
         let cpus = sched_getaffinity(Pid::from_raw(0)).ok();

@@ -254,13 +254,18 @@ pub struct TopicDescription {
 
 /// Builds a Metadata request for the given topics, or for all topics.
 pub fn describe_topics(names: Option<Vec<String>>) -> Call {
+    describe_or_create_topics(names, false)
+}
+
+/// Like [`describe_topics`]. With `may_create`, the broker creates missing topics if `auto.create.topics.enable` is set.
+pub fn describe_or_create_topics(names: Option<Vec<String>>, may_create: bool) -> Call {
     Call::new(ApiKey::Metadata, move |header| {
         let topics: Option<Vec<_>> = names.as_ref().map(|names| {
             names.iter().map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }).collect()
         });
         let request = MetadataRequest {
             topics: topics.as_ref().map(Array::from),
-            allow_auto_topic_creation: false,
+            allow_auto_topic_creation: may_create,
             ..Default::default()
         };
         encode_request(header, &request)

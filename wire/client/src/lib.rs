@@ -17,6 +17,7 @@ pub mod cluster_admin;
 pub mod connection;
 pub mod consumer;
 pub mod driver;
+pub mod fetch;
 pub mod group_member;
 pub mod groups;
 pub mod limits;

@@ -229,8 +229,8 @@ impl Authenticator {
     }
 }
 
-/// The client id of the web console, whose sessions are [proxied](Session::is_proxied).
-const CONSOLE_CLIENT_ID: &str = "corelog-console";
+/// The client ids of the web console and the REST services, whose sessions are [proxied](Session::is_proxied).
+const PROXY_CLIENT_IDS: [&str; 3] = ["corelog-console", "corelog-gateway", "corelog-registry"];
 
 /// Returns the deadline of an authentication that starts now.
 fn timeout(cx: &Context<'_>) -> Instant {
@@ -259,7 +259,7 @@ impl Transition<'_, '_> {
                 (Phase::Handshake(count + 1), Progress::Respond(self.pieces(response)))
             }
             (Phase::Handshake(_) | Phase::Authenticated, ApiKey::SaslHandshake) => {
-                self.client.session.is_proxied |= request_cx.client_id == Some(CONSOLE_CLIENT_ID);
+                self.client.session.is_proxied |= request_cx.client_id.is_some_and(|id| PROXY_CLIENT_IDS.contains(&id));
                 self.handshake(to, request_cx.decode::<SaslHandshakeRequest<'_>>()?.mechanism)
             }
             (_, ApiKey::SaslHandshake) => {

@@ -35,13 +35,14 @@ const MUTATED_CRATES: [&str; 8] = [
 ];
 
 /// The other workspace members that the simulator needs.
-const OTHER_CRATES: [&str; 9] = [
+const OTHER_CRATES: [&str; 10] = [
     "wire",
     "wire/testing",
     "wire/tls",
     "wire/client",
     "engine",
     "engine/console",
+    "engine/http",
     "tests",
     "tests/disk",
     "tests/harness",

@@ -1,15 +1,16 @@
-//! Admission of visitors: the Host check, HTTP credentials (RFC 7617, RFC 6750) and the SASL login.
+//! Admission of HTTP clients: the Host check, HTTP credentials (RFC 7617, RFC 6750) and the SASL login.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_client::address::Address;
+use corelog_client::client::ClientConfig;
 use corelog_client::connection::ConnectionError;
-use corelog_client::driver::Unreachable;
+use corelog_client::driver::Driver;
 use corelog_client::security::Security;
 use corelog_client::security::sasl::{Credential, Sasl, entropy};
 use corelog_tls::ClientTls;
@@ -17,9 +18,10 @@ use corelog_wire::sasl::{Mechanism, SecretBytes};
 use http::uri::Authority;
 use http::{HeaderMap, StatusCode, header};
 
-use crate::page::PageError;
-use crate::session::Session;
-
+/// The WWW-Authenticate header of a response with status 401.
+pub const CHALLENGE: &str = "Basic realm=\"Corelog\", charset=\"UTF-8\"";
+/// Limit on a response from a broker.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Limit on the users whose last login method is remembered.
 const REMEMBERED_MAX: usize = 1_024;
 /// Headers that reveal a proxy, besides those that start with one of [`PROXY_HEADER_PREFIXES`].
@@ -45,23 +47,23 @@ impl fmt::Debug for Listener {
     }
 }
 
-/// The way in which the console connects to the broker.
+/// The way in which HTTP clients are connected to the broker.
 #[derive(Debug)]
 pub enum Access {
-    /// No listener authenticates clients. Visitors are `User:ANONYMOUS`.
+    /// No listener authenticates clients. Users are `User:ANONYMOUS`.
     Anonymous {
         /// The listener to use.
         listener: Listener,
-        /// Whether ACLs apply. They can then only tell clients apart by address, so visitors must be local.
+        /// Whether ACLs apply. They can then only tell clients apart by address, so users must be local.
         has_acls: bool,
     },
-    /// Visitors log in on one of these listeners, with one of its mechanisms. They are tried in order.
+    /// Users log in on one of these listeners, with one of its mechanisms. They are tried in order.
     Sasl(Vec<(Listener, Vec<Mechanism>)>),
-    /// The console cannot act for a visitor, for the given reason.
+    /// Nobody can be admitted, for the given reason.
     Refused(&'static str),
 }
 
-/// Properties of a visitor's connection.
+/// Properties of an HTTP connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Transport {
     /// Whether both ends have loopback addresses.
@@ -117,45 +119,118 @@ impl Login {
     }
 }
 
-/// Applies the access rules. It keeps no credentials: every page logs in again.
+/// The reason that a request is not admitted.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub struct Denial {
+    /// 401, 403 or 503.
+    pub status: StatusCode,
+    /// One or more sentences for the user.
+    pub message: String,
+}
+
+impl Denial {
+    fn forbidden(message: &str) -> Self {
+        Self { status: StatusCode::FORBIDDEN, message: message.to_owned() }
+    }
+
+    fn unavailable(message: impl fmt::Display) -> Self {
+        Self { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_string() }
+    }
+
+    fn unauthorized() -> Self {
+        let message = "Log in with your Kafka user name and password. For OAuth, leave the user name empty and enter \
+                       the token as the password.";
+        Self { status: StatusCode::UNAUTHORIZED, message: message.to_owned() }
+    }
+}
+
+/// A connected Kafka client, and the user for whom it acts.
+#[derive(Debug)]
+pub struct Session {
+    /// The client. Responses above 16 MiB fail.
+    pub driver: Driver,
+    /// The name given at login, or `None` for an anonymous user.
+    pub user: Option<String>,
+    /// Whether the user is anonymous and on this machine.
+    pub is_local: bool,
+    /// The time by which the request must be answered.
+    pub deadline: Instant,
+    pub(crate) is_reusable: bool,
+}
+
+impl Session {
+    /// Creates the session of an anonymous user who may be anywhere.
+    pub fn new(driver: Driver, deadline: Instant) -> Self {
+        Self { driver, user: None, is_local: false, deadline, is_reusable: true }
+    }
+
+    /// Returns the time until the deadline.
+    pub fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Keeps the client from serving another request.
+    pub fn discard(&mut self) {
+        self.is_reusable = false;
+    }
+}
+
+/// Applies the access rules. It keeps no credentials.
+#[derive(Debug)]
+pub struct Gate {
     access: Access,
+    config: ClientConfig,
+    /// Whether an anonymous user on loopback may use any host name, and then counts as remote.
+    pub(crate) allows_any_host: bool,
     /// By user, the index of the listener and mechanism that last succeeded. Trying it first avoids failed logins.
     remembered: Mutex<HashMap<String, usize>>,
 }
 
 impl Gate {
-    pub(crate) fn new(access: Access) -> Self {
-        Self { access, remembered: Mutex::default() }
+    /// Creates a gate whose clients have `config`, apart from its addresses and security settings.
+    pub fn new(access: Access, config: ClientConfig) -> Self {
+        Self { access, config, allows_any_host: false, remembered: Mutex::default() }
     }
 
-    /// Connects to the broker on behalf of a visitor.
-    pub(crate) fn admit(
-        &self,
-        headers: &HeaderMap,
-        transport: Transport,
-        received: Instant,
-    ) -> Result<Session, PageError> {
+    pub(crate) fn needs_login(&self) -> bool {
+        matches!(self.access, Access::Sasl(_))
+    }
+
+    /// Applies the rules that need no broker. Returns [`Session::is_local`].
+    pub(crate) fn check(&self, headers: &HeaderMap, transport: Transport) -> Result<bool, Denial> {
         match &self.access {
-            Access::Refused(reason) => Err(PageError::forbidden(reason)),
-            Access::Anonymous { listener, has_acls } => {
-                let is_local = is_local(headers, transport)?;
+            Access::Refused(reason) => Err(Denial::forbidden(reason)),
+            Access::Anonymous { has_acls, .. } => {
+                let is_local = match is_local(headers, transport) {
+                    Err(_) if self.allows_any_host => false,
+                    result => result?,
+                };
                 if *has_acls && !is_local {
-                    return Err(PageError::forbidden(
-                        "The broker has ACLs but no authentication, so the console is available only on loopback.",
+                    return Err(Denial::forbidden(
+                        "The broker has ACLs but no authentication, so this is available only on loopback.",
                     ));
                 }
-                let mut session = connect(listener, None, received)?.map_err(PageError::unavailable)?;
-                session.may_show_records = is_local;
-                Ok(session)
+                Ok(is_local)
             }
-            // Without a challenge, the browser neither asks for a password nor sends one.
-            Access::Sasl(_) if !transport.is_loopback && !transport.is_encrypted => Err(PageError::forbidden(
-                "The console does not accept passwords over plain HTTP from other machines. Set \
+            // Without a challenge, a browser neither asks for a password nor sends one.
+            Access::Sasl(_) if !transport.is_loopback && !transport.is_encrypted => Err(Denial::forbidden(
+                "Passwords are not accepted over plain HTTP from other machines. Set \
                  corelog.admin.security.protocol=SSL, or connect through an SSH tunnel.",
             )),
-            Access::Sasl(listeners) => self.log_in(listeners, headers, received),
+            Access::Sasl(_) => Ok(false),
+        }
+    }
+
+    /// Connects to the broker on behalf of the user of a request. Blocks until at most `deadline`.
+    ///
+    /// # Errors
+    /// If the rules refuse the request, the credentials are wrong or the broker does not respond.
+    pub fn admit(&self, headers: &HeaderMap, transport: Transport, deadline: Instant) -> Result<Session, Denial> {
+        let is_local = self.check(headers, transport)?;
+        match &self.access {
+            Access::Refused(reason) => Err(Denial::forbidden(reason)),
+            Access::Anonymous { listener, .. } => Ok(Session { is_local, ..self.connect(listener, None, deadline)? }),
+            Access::Sasl(listeners) => self.log_in(listeners, headers, deadline),
         }
     }
 
@@ -163,79 +238,68 @@ impl Gate {
         &self,
         listeners: &[(Listener, Vec<Mechanism>)],
         headers: &HeaderMap,
-        received: Instant,
-    ) -> Result<Session, PageError> {
-        let mut error = PageError::new(
-            StatusCode::UNAUTHORIZED,
-            "Log in with your Kafka user name and password. For OAuth, leave the user name empty and enter the token \
-             as the password.",
-        );
+        deadline: Instant,
+    ) -> Result<Session, Denial> {
+        let mut error = Denial::unauthorized();
         let Some(login) = Login::parse(headers) else { return Err(error) };
+
         let remembered = || self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         let methods = listeners.iter().flat_map(|(listener, all)| all.iter().map(move |it| (listener, *it)));
         let mut methods: Vec<_> = methods.enumerate().collect();
         let last = remembered().get(login.user()).copied();
         methods.sort_by_key(|(index, _)| Some(*index) != last);
+
         for (index, (listener, mechanism)) in methods {
             let Some(credential) = login.credential(mechanism) else { continue };
-            let sasl = Sasl::new(credential, entropy().map_err(PageError::unavailable)?);
-            match connect(listener, Some(sasl), received)? {
-                Ok(mut session) => {
+            let sasl = Sasl::new(credential, entropy().map_err(Denial::unavailable)?);
+            match self.connect(listener, Some(sasl), deadline) {
+                Ok(session) => {
                     let mut remembered = remembered();
                     if remembered.len() == REMEMBERED_MAX {
                         remembered.clear();
                     }
                     remembered.insert(login.user().to_owned(), index);
-                    session.user = Some(login.user().to_owned());
-                    session.may_show_records = true;
-                    return Ok(session);
+                    return Ok(Session { user: Some(login.user().to_owned()), ..session });
                 }
-                Err(Refusal::Credentials) => {}
-                Err(other) => error = PageError::unavailable(other),
+                Err(denial) if denial.status == StatusCode::UNAUTHORIZED => {}
+                Err(other) => error = other,
             }
         }
         Err(error)
     }
-}
 
-/// The reason that a connection to this node failed.
-enum Refusal {
-    Credentials,
-    Other(Unreachable),
-}
+    fn connect(&self, listener: &Listener, sasl: Option<Sasl>, deadline: Instant) -> Result<Session, Denial> {
+        let tls = listener.tls.as_ref().map(|source| source()).transpose().map_err(Denial::unavailable)?;
+        let address = Address::new(&listener.advertised.0, listener.advertised.1);
+        let security = Security { tls, sasl };
+        let mut driver =
+            Driver::new(ClientConfig { bootstrap: vec![address.clone()], security, ..self.config.clone() });
+        driver.resolve_as(address, listener.socket);
+        driver.client_mut().0.limit_responses(RESPONSE_BYTES_MAX);
 
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Other(error) if !error.0.is_empty() => write!(f, "The console cannot connect: {error}."),
-            Self::Other(_) | Self::Credentials => f.write_str("The console's connection to the broker timed out."),
+        match driver.connect(deadline.saturating_duration_since(Instant::now())) {
+            Ok(()) => Ok(Session::new(driver, deadline)),
+            Err(error) if error.0.iter().any(|(_, it)| matches!(it, ConnectionError::Authentication(_))) => {
+                Err(Denial::unauthorized())
+            }
+            Err(error) if error.0.is_empty() => Err(Denial::unavailable("The connection to the broker timed out.")),
+            Err(error) => Err(Denial::unavailable(format!("Cannot connect: {error}."))),
         }
     }
 }
 
-fn connect(listener: &Listener, sasl: Option<Sasl>, received: Instant) -> Result<Result<Session, Refusal>, PageError> {
-    let tls = listener.tls.as_ref().map(|source| source()).transpose().map_err(PageError::unavailable)?;
-    let address = Address::new(&listener.advertised.0, listener.advertised.1);
-    Ok(Session::connect(address, listener.socket, Security { tls, sasl }, received).map_err(|error| {
-        match error.0.iter().any(|(_, it)| matches!(it, ConnectionError::Authentication(_))) {
-            true => Refusal::Credentials,
-            false => Refusal::Other(error),
-        }
-    }))
-}
-
-/// Returns whether an anonymous visitor is on this machine.
+/// Returns whether an anonymous user is on this machine.
 ///
 /// Fails for a loopback connection under another name: any web site can make its own name resolve to loopback (DNS
-/// rebinding), and could then read the pages.
-fn is_local(headers: &HeaderMap, transport: Transport) -> Result<bool, PageError> {
+/// rebinding), and could then read the responses.
+fn is_local(headers: &HeaderMap, transport: Transport) -> Result<bool, Denial> {
     let is_loopback = |host: &str| {
         host.eq_ignore_ascii_case("localhost")
             || host.trim_matches(['[', ']']).parse().is_ok_and(|it: IpAddr| it.is_loopback())
     };
     let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     if transport.is_loopback && !host.is_some_and(|it| is_loopback(it.host()) && !it.as_str().contains('@')) {
-        return Err(PageError::forbidden("The Host header must be localhost or a loopback address."));
+        return Err(Denial::forbidden("The Host header must be localhost or a loopback address."));
     }
     Ok(transport.is_loopback && !headers.keys().any(|name| is_proxy_header(name.as_str())))
 }
@@ -280,7 +344,7 @@ mod tests {
 
     #[test]
     fn passwords_are_requested_only_over_tls_or_loopback() {
-        let gate = Gate::new(Access::Sasl(Vec::new()));
+        let gate = Gate::new(Access::Sasl(Vec::new()), ClientConfig::new(Vec::new()));
         let status = |transport| gate.admit(&HeaderMap::new(), transport, Instant::now()).err().unwrap().status;
         assert_eq!(status(REMOTE), StatusCode::FORBIDDEN);
         assert_eq!(status(LOOPBACK), StatusCode::UNAUTHORIZED);

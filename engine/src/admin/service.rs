@@ -1,0 +1,206 @@
+//! The HTTP server of a REST service, such as the schema registry or the HTTP gateway.
+//!
+//! One thread serves the connections, and a bounded number of others run the service. All have a lower priority than the
+//! shards. Request and response bodies share one memory limit.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::http::{Method, Request, Response, StatusCode, header};
+use bytes::Bytes;
+use corelog_http::{Access, Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX, Service};
+use hyper::body::{Body as _, Incoming};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::connections::{self, Client, Limits};
+use super::thread::ServerThread;
+use crate::net::listener::Listener;
+use crate::runtime::limits::lower_thread_priority;
+use crate::tls::TlsListener;
+
+const LIMITS: Limits = Limits {
+    connections_max: 512,
+    // Bearer tokens can be long.
+    header_bytes_max: 64 << 10,
+    header_timeout: Duration::from_secs(60),
+    exchange_timeout: Duration::from_secs(60),
+    keep_alive: true,
+};
+/// Limit on the bodies that are being received, handled or sent.
+const BODY_MEMORY_BYTES: usize = 64 << 20;
+/// A response up to this size is not counted, so that errors can be sent at any time.
+const SMALL_RESPONSE_BYTES: usize = 16 << 10;
+/// Room for the recursion of parsers, whose depth is bounded.
+const STACK_BYTES: usize = 8 << 20;
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const BUSY: &str = "The server is busy. Try again shortly.";
+
+/// Handle to the running server. Dropping it closes all sockets.
+#[derive(Debug)]
+pub(crate) struct ServiceServer {
+    pub(crate) name: &'static str,
+    pub(crate) url: String,
+    _thread: ServerThread,
+}
+
+impl ServiceServer {
+    /// Starts serving, over HTTPS if `tls` is given.
+    pub(crate) fn start(
+        listener: Listener,
+        service: Arc<dyn Service>,
+        access: Access,
+        tls: Option<TlsListener>,
+    ) -> io::Result<Self> {
+        let info = service.info();
+        let address = listener.address();
+        let url = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
+        let is_public = !address.ip().to_canonical().is_loopback();
+        if is_public {
+            warn_about_exposure(info.name, address, &access, tls.is_some());
+        }
+
+        let handler = Arc::new(Handler {
+            dispatcher: Dispatcher::new(service, access, is_public),
+            memory: Arc::new(Semaphore::new(BODY_MEMORY_BYTES)),
+            workers: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        });
+        let name = info.client_id.trim_start_matches("corelog-");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .thread_name(name)
+            .thread_stack_size(STACK_BYTES)
+            .max_blocking_threads(REQUESTS_MAX)
+            .build()?;
+        runtime.spawn(close_idle_sessions(Arc::clone(&handler)));
+        // This runs on the server's thread, whose priority the workers inherit.
+        runtime.spawn(async { lower_thread_priority() });
+
+        let handle = move |request| Arc::clone(&handler).handle(request);
+        let thread = ServerThread::spawn(name, runtime, listener, |listener| {
+            Ok(connections::accept_loop(listener, LIMITS, tls, handle))
+        })?;
+        Ok(Self { name: info.name, url, _thread: thread })
+    }
+}
+
+fn warn_about_exposure(name: &str, address: SocketAddr, access: &Access, has_tls: bool) {
+    match access {
+        Access::Anonymous { has_acls: false, .. } => tracing::warn!(
+            "*** SECURITY: the {name} on {address} has NO AUTHENTICATION: anyone who can reach it can act as \
+             User:ANONYMOUS; see docs/security.md ***"
+        ),
+        Access::Anonymous { has_acls: true, .. } => {
+            tracing::warn!(
+                "the {name} on {address} refuses other machines, because there are ACLs but no SASL listener"
+            );
+        }
+        Access::Sasl(_) if !has_tls => tracing::warn!(
+            "the {name} on {address} refuses other machines, because it needs passwords but has no TLS; use a SASL_SSL \
+             listener or set corelog.admin.security.protocol=SSL"
+        ),
+        Access::Sasl(_) | Access::Refused(_) => {}
+    }
+}
+
+async fn close_idle_sessions(handler: Arc<Handler>) {
+    loop {
+        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        handler.dispatcher.close_idle_sessions();
+    }
+}
+
+/// A body, with its share of [`BODY_MEMORY_BYTES`].
+struct Counted {
+    bytes: Vec<u8>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+struct Handler {
+    dispatcher: Dispatcher,
+    /// One permit per byte.
+    memory: Arc<Semaphore>,
+    /// One permit per worker thread. A request that waits here, unlike one in Tokio's queue, ends with its connection.
+    workers: Arc<Semaphore>,
+}
+
+impl Handler {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let info = self.dispatcher.info();
+        let response = self.respond(request).await;
+        response.unwrap_or_else(|(status, message)| info.refuse(status, message).map(Body::from))
+    }
+
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, (StatusCode, String)> {
+        let (mut head, body) = request.into_parts();
+        let client: Client = head.extensions.remove().expect("the connection adds it");
+        let body = client.while_reading(self.read_body(body)).await?;
+        let request = Request::from_parts(head, body);
+        let is_read_only = request.method() == Method::GET;
+        let received = Instant::now();
+
+        let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, Arc::clone(&self.workers).acquire_owned()).await;
+        let Ok(Ok(worker)) = worker else { return Err(busy()) };
+        let handler = Arc::clone(&self);
+        let response = tokio::task::spawn_blocking(move || {
+            let response = handler.dispatcher.respond(&request, client.transport, received);
+            // The audit log has the address of the node instead.
+            if response.status() == StatusCode::UNAUTHORIZED && request.headers().contains_key(header::AUTHORIZATION) {
+                tracing::debug!("{} login from {} failed", handler.dispatcher.info().name, client.address);
+            }
+            drop(worker);
+            response
+        });
+        let response = response.await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+
+        let (head, bytes) = response.into_parts();
+        let memory = if bytes.len() > SMALL_RESPONSE_BYTES { self.reserve(bytes.len()) } else { None };
+        let body = match memory {
+            Some(memory) => Bytes::from_owner(Counted { bytes, _memory: memory }),
+            None if is_read_only && bytes.len() > SMALL_RESPONSE_BYTES => return Err(busy()),
+            // The result of a write is always sent, since the client could not safely repeat the request.
+            None => Bytes::from(bytes),
+        };
+        Ok(Response::from_parts(head, Body::from(body)))
+    }
+
+    fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.memory).try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    }
+
+    /// Reads a body. Memory is reserved as it arrives, so that a client cannot hold memory by announcing a length.
+    async fn read_body(&self, mut body: Incoming) -> Result<Bytes, (StatusCode, String)> {
+        let bytes_max = self.dispatcher.info().body_bytes_max;
+        let too_large = || (StatusCode::PAYLOAD_TOO_LARGE, format!("The request body exceeds {bytes_max} bytes."));
+        if body.size_hint().lower() > bytes_max as u64 {
+            return Err(too_large());
+        }
+
+        let mut bytes = Vec::new();
+        let mut memory = self.reserve(0).ok_or_else(busy)?;
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+            let frame = frame.map_err(|error| (StatusCode::BAD_REQUEST, format!("Cannot read the body: {error}.")))?;
+            let Some(data) = frame.data_ref() else { continue };
+            if bytes.len() + data.len() > bytes_max {
+                return Err(too_large());
+            }
+            memory.merge(self.reserve(data.len()).ok_or_else(busy)?);
+            bytes.extend_from_slice(data);
+        }
+        Ok(Bytes::from_owner(Counted { bytes, _memory: memory }))
+    }
+}
+
+fn busy() -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, BUSY.to_owned())
+}
