@@ -16,6 +16,7 @@ pub mod partitions;
 pub mod produce;
 pub mod queue;
 pub mod recovery;
+pub mod registry;
 pub mod topic;
 pub mod transactions;
 

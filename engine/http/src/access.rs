@@ -155,13 +155,15 @@ pub struct Session {
     pub is_local: bool,
     /// The time by which the request must be answered.
     pub deadline: Instant,
+    /// When the service last confirmed that the user may see what it has cached. It lasts from one request to the next.
+    pub authorized_at: Option<Instant>,
     pub(crate) is_reusable: bool,
 }
 
 impl Session {
     /// Creates the session of an anonymous user who may be anywhere.
     pub fn new(driver: Driver, deadline: Instant) -> Self {
-        Self { driver, user: None, is_local: false, deadline, is_reusable: true }
+        Self { driver, user: None, is_local: false, deadline, authorized_at: None, is_reusable: true }
     }
 
     /// Returns the time until the deadline.

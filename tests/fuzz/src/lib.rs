@@ -13,5 +13,6 @@ pub mod messages;
 mod node;
 pub mod requests;
 pub mod sasl;
+pub mod schemas;
 pub mod targets;
 pub mod tls;

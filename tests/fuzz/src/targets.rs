@@ -1,8 +1,9 @@
 //! Table of fuzz targets and their seeds.
 
+use corelog_schema::Format;
 use corelog_wire::compression::Compression;
 
-use crate::{client, config, disk_formats, messages, requests, sasl, tls};
+use crate::{client, config, disk_formats, messages, requests, sasl, schemas, tls};
 use corelog_wire_testing::entries;
 
 /// A fuzz target.
@@ -10,7 +11,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 28] = [
+const TARGETS: [(&str, TargetFn); 32] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -34,6 +35,10 @@ const TARGETS: [(&str, TargetFn); 28] = [
     ("requests", requests::play),
     ("sasl_bearer_token", sasl::bearer_token),
     ("sasl_connection", sasl::connection),
+    ("schema_avro", |input| schemas::schema(Format::Avro, input)),
+    ("schema_json", |input| schemas::schema(Format::Json, input)),
+    ("schema_protobuf", |input| schemas::schema(Format::Protobuf, input)),
+    ("schema_registry", schemas::registry),
     ("segment_index", disk_formats::segment_index),
     ("server_properties", config::server_properties),
     ("tls_certificate", tls::certificate),
@@ -61,6 +66,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = disk_formats::seeds();
     seeds.extend(sasl::seeds());
+    seeds.extend(schemas::seeds());
     for mode in 0..6_u8 {
         for api in 0..60_u8 {
             let script = vec![mode, 0, 0, 0, 0, 3, api, 1, 2, 3, 4, 5, 3, 0, 5, 2, 7, 7];

@@ -54,10 +54,18 @@ fn random_inputs() {
     }
 }
 
-/// Runs the SASL seeds with a few bytes replaced, inserted or removed.
 #[test]
 fn mutated_sasl_seeds() {
-    let seeds = corelog_fuzz::sasl::seeds();
+    run_mutated(&corelog_fuzz::sasl::seeds());
+}
+
+#[test]
+fn mutated_schema_seeds() {
+    run_mutated(&corelog_fuzz::schemas::seeds());
+}
+
+/// Runs seeds with a few bytes replaced, inserted or removed.
+fn run_mutated(seeds: &[(&str, String, Vec<u8>)]) {
     let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..by_tier(200, 2_000, 50_000) * env_number("CORELOG_SEEDS").unwrap_or(1) {
         let (target, name, mut input) = seeds[random.usize(..seeds.len())].clone();

@@ -82,6 +82,8 @@ enum Workload {
     Commits(workload::commits::Commits),
     /// Measure how fast a share group acquires and accepts records
     Queue(workload::queue::Queue),
+    /// Measure look-ups by id in a schema registry
+    Registry(workload::registry::Registry),
     /// Measure transaction throughput and commit latency
     Transactions(workload::transactions::Transactions),
     /// Measure how long producers are stalled by a broker restart
@@ -163,6 +165,7 @@ impl Workload {
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
             Self::Queue(workload) => workload.run(bench),
+            Self::Registry(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),

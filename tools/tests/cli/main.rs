@@ -22,6 +22,7 @@ mod monitoring;
 mod multi_node;
 mod outages;
 mod proxy;
+mod registry;
 mod startup;
 mod tls;
 mod transactions;

@@ -25,7 +25,11 @@ impl Budget {
         Self { steps: bytes.saturating_mul(64).saturating_add(1 << 20).min(64 << 20), depth: 0 }
     }
 
-    pub(crate) fn spend(&mut self, steps: usize) -> Result<()> {
+    /// Charges work that is done outside this crate too.
+    ///
+    /// # Errors
+    /// If the budget is used up.
+    pub fn spend(&mut self, steps: usize) -> Result<()> {
         let left = self.steps.checked_sub(steps);
         self.steps = left.unwrap_or(0);
         left.map(drop).ok_or(Error::TooComplex)

@@ -1,7 +1,7 @@
 //! Avro, Protobuf and JSON Schema: parsing, printing, compatibility, and conversion of records to and from JSON.
 //!
 //! Invariants:
-//! - Nothing here performs I/O. A schema can refer only to the dependencies that its caller passes, and to built-in files.
+//! - Nothing here performs I/O. A schema can refer only to the dependencies that its caller passes, and to `google/protobuf/*`.
 //! - Work is bounded by a [`Budget`] and nesting by fixed limits, so that no input can cause a hang or a stack overflow.
 //! - The printed form of a schema parses again, and prints the same.
 
@@ -16,6 +16,7 @@ mod protobuf;
 
 pub use budget::Budget;
 use json::Json;
+pub use protobuf::COMMON_DIRECTORIES;
 
 /// Limit on the text of one schema.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +26,7 @@ pub const STACK_BYTES: usize = 8 << 20;
 const REASONS_MAX: usize = 10;
 
 /// A schema language.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
     /// Apache Avro 1.12.
     Avro,
@@ -113,7 +114,7 @@ enum Parsed {
 
 impl Schema {
     /// Parses `text`. Each of the `dependencies` must come after those that it needs itself. A Protobuf schema may also be
-    /// a FileDescriptorProto in base64.
+    /// a FileDescriptorProto in base64. A dependency in one of [`COMMON_DIRECTORIES`] is used only if it is imported.
     ///
     /// # Errors
     /// If the schema is invalid, or too complex.
@@ -154,11 +155,22 @@ impl Schema {
     /// If the printed form would be too complex to parse.
     pub fn print(&self, normalize: bool) -> Result<String> {
         let text = match &self.0 {
-            Parsed::Avro(schema) => schema.print(normalize)?,
+            Parsed::Avro(schema) => schema.print(normalize, false)?,
             Parsed::Protobuf(schema) => schema.print(normalize)?,
             Parsed::Json(schema) => schema.print(normalize),
         };
         if text.len() > TEXT_BYTES_MAX { Err(Error::TooComplex) } else { Ok(text) }
+    }
+
+    /// Prints an Avro schema with the types of its dependencies inlined. Other formats are printed as usual.
+    ///
+    /// # Errors
+    /// If the printed form would be too complex to parse.
+    pub fn print_resolved(&self) -> Result<String> {
+        match &self.0 {
+            Parsed::Avro(schema) => schema.print(false, true),
+            Parsed::Protobuf(_) | Parsed::Json(_) => self.print(false),
+        }
     }
 
     /// Returns the FileDescriptorProto of a Protobuf schema in base64, or `None` for another format.
@@ -192,7 +204,7 @@ impl Schema {
     pub fn encode(&self, json: &[u8], message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
         let budget = &mut Budget::for_record(json.len());
         match (&self.0, message) {
-            (Parsed::Protobuf(schema), _) => schema.encode(json, message, out),
+            (Parsed::Protobuf(schema), _) => schema.check_complete().and_then(|()| schema.encode(json, message, out)),
             (_, Some(_)) => Err(invalid("only a Protobuf schema has messages")),
             (Parsed::Avro(schema), None) => avro::encode(schema, &Json::parse(json)?, budget, out),
             (Parsed::Json(schema), None) => {
@@ -211,7 +223,7 @@ impl Schema {
         let budget = &mut Budget::for_record(framed.payload.len());
         match &self.0 {
             Parsed::Avro(schema) => Ok(avro::decode(schema, framed.payload, budget)?.to_string()),
-            Parsed::Protobuf(schema) => schema.decode(framed, budget),
+            Parsed::Protobuf(schema) => schema.check_complete().and_then(|()| schema.decode(framed, budget)),
             Parsed::Json(_) => {
                 // Printing it anew could round its numbers. Line breaks can only be white space.
                 Json::parse(framed.payload)?;

@@ -3,11 +3,13 @@
 //! A descriptor from outside is printed and parsed as text, so that only the parser's output reaches the descriptor pool.
 
 mod compatibility;
+mod imports;
 mod printer;
 mod records;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 pub(crate) use compatibility::compare;
+pub use imports::COMMON_DIRECTORIES;
 use prost::Message;
 use prost_reflect::prost_types::DescriptorProto;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
@@ -16,8 +18,6 @@ use crate::{Budget, Dependency, Error, Result, invalid};
 
 /// The name of the schema itself in its pool.
 const FILE_NAME: &str = "default";
-/// Files that need no reference, besides `google/protobuf/*`. Each starts with a line `// PATH`.
-const BUILT_IN: &str = include_str!("protobuf/built_in.txt");
 /// Limit on nested brackets. The parser of option values has none.
 const NESTING_MAX: usize = 48;
 /// Limit on the reserved and extension ranges of one type, each of which is compared with every field.
@@ -28,21 +28,32 @@ const FILE_STEPS: usize = 2000;
 #[derive(Debug)]
 pub(crate) struct Schema {
     file: FileDescriptor,
+    /// An import of which only the names of the types are known.
+    placeholder: Option<String>,
 }
 
 impl Schema {
     pub(crate) fn parse(text: &str, dependencies: &[Dependency], budget: &mut Budget) -> Result<Self> {
+        let (common, others): (Vec<_>, Vec<_>) = dependencies.iter().partition(|it| imports::is_common(&it.name));
+        let mut compiler = Compiler { common, placeholder: None, budget };
+
         let mut pool = DescriptorPool::global();
-        for Dependency { name, text } in dependencies {
+        for Dependency { name, text } in others {
             // A reference may supply a file that is already present.
             if pool.get_file_by_name(name).is_none() {
-                add(&mut pool, name, text, budget).map_err(|error| error.at(format_args!("reference {name}")))?;
+                compiler.add(&mut pool, name, text).map_err(|error| error.at(format_args!("reference {name}")))?;
             }
         }
         if pool.get_file_by_name(FILE_NAME).is_some() {
             return Err(invalid(format!("a reference cannot be named {FILE_NAME}")));
         }
-        Ok(Self { file: add(&mut pool, FILE_NAME, text, budget)? })
+        Ok(Self { file: compiler.add(&mut pool, FILE_NAME, text)?, placeholder: compiler.placeholder })
+    }
+
+    /// Fails if the fields of an imported type are unknown, so that converting a record would drop them.
+    pub(crate) fn check_complete(&self) -> Result<()> {
+        let Some(path) = &self.placeholder else { return Ok(()) };
+        Err(invalid(format!("converting records needs the import {path}; register it with its path as the subject")))
     }
 
     pub(crate) fn print(&self, normalize: bool) -> Result<String> {
@@ -56,50 +67,77 @@ impl Schema {
     }
 }
 
-/// Adds a file in either form. Text always has characters that base64 lacks.
-fn add(pool: &mut DescriptorPool, name: &str, text: &str, budget: &mut Budget) -> Result<FileDescriptor> {
-    let Ok(descriptor) = BASE64_STANDARD.decode(text.trim()) else { return compile(pool, name, text, budget) };
+/// Compiles the files of one schema.
+struct Compiler<'a> {
+    /// The supplied common files that are not compiled yet. Of two with one name, the later counts.
+    common: Vec<&'a Dependency>,
+    /// The first import that was replaced by a placeholder.
+    placeholder: Option<String>,
+    budget: &'a mut Budget,
+}
 
-    // Custom options can be printed only once their definitions are known, which may be in this very file.
-    let mut draft = pool.clone();
-    compile(&mut draft, name, &printer::print(&decode_descriptor(pool, &descriptor)?, false), budget)?;
-    let text = printer::print(&decode_descriptor(&draft, &descriptor)?, false);
-    budget.spend(text.len())?;
-    compile(pool, name, &text, budget)
+impl Compiler<'_> {
+    /// Adds a file in either form. Text always has characters that base64 lacks.
+    fn add(&mut self, pool: &mut DescriptorPool, name: &str, text: &str) -> Result<FileDescriptor> {
+        let Ok(descriptor) = BASE64_STANDARD.decode(text.trim()) else { return self.compile(pool, name, text) };
+
+        // Custom options can be printed only once their definitions are known, which may be in this very file.
+        let mut draft = pool.clone();
+        let common = self.common.clone();
+        self.compile(&mut draft, name, &printer::print(&decode_descriptor(pool, &descriptor)?, false))?;
+        self.common = common;
+
+        let text = printer::print(&decode_descriptor(&draft, &descriptor)?, false);
+        self.budget.spend(text.len())?;
+        self.compile(pool, name, &text)
+    }
+
+    fn compile(&mut self, pool: &mut DescriptorPool, name: &str, text: &str) -> Result<FileDescriptor> {
+        self.budget.spend(FILE_STEPS)?;
+        check_nesting(text)?;
+        let mut file = protox_parse::parse(name, text).map_err(|error| {
+            let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start).min(text.len())];
+            invalid(format!("line {}: {error}", 1 + before.iter().filter(|byte| **byte == b'\n').count()))
+        })?;
+        file.source_code_info = None;
+        let has_many_ranges = file.enum_type.iter().any(|it| it.reserved_range.len() > RANGES_MAX);
+        if has_many_ranges || !file.message_type.iter().all(is_small) {
+            return Err(Error::TooComplex);
+        }
+        // Full names repeat the package and the enclosing types.
+        self.budget.spend(file.encoded_len() * file.package().len() / 64)?;
+
+        for import in &file.dependency {
+            if pool.get_file_by_name(import).is_none() {
+                self.budget.enter()?;
+                let result = self.add_common(pool, import);
+                self.budget.leave();
+                result?;
+            }
+        }
+        pool.add_file_descriptor_proto(file).map_err(invalid)?;
+        Ok(pool.get_file_by_name(name).expect("it was added"))
+    }
+
+    fn add_common(&mut self, pool: &mut DescriptorPool, path: &str) -> Result<FileDescriptor> {
+        // Removing the file ends a cycle of imports.
+        if let Some(Dependency { text, .. }) = self.common.extract_if(.., |it| it.name == path).last() {
+            return self.add(pool, path, text).map_err(|error| error.at(format_args!("import {path}")));
+        }
+
+        let Some(text) = imports::placeholder(path) else {
+            let advice =
+                if imports::is_common(path) { "; register that file with its path as the subject" } else { "" };
+            return Err(invalid(format!("the import {path} has no reference{advice}")));
+        };
+        self.placeholder.get_or_insert_with(|| path.to_owned());
+        self.compile(pool, path, &text)
+    }
 }
 
 fn decode_descriptor(pool: &DescriptorPool, bytes: &[u8]) -> Result<DynamicMessage> {
     let kind = pool.get_message_by_name("google.protobuf.FileDescriptorProto").expect("it is built in");
     DynamicMessage::decode(kind, bytes).map_err(|error| invalid(format!("invalid FileDescriptorProto: {error}")))
-}
-
-fn compile(pool: &mut DescriptorPool, name: &str, text: &str, budget: &mut Budget) -> Result<FileDescriptor> {
-    budget.spend(FILE_STEPS)?;
-    check_nesting(text)?;
-    let mut file = protox_parse::parse(name, text).map_err(|error| {
-        let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start).min(text.len())];
-        invalid(format!("line {}: {error}", 1 + before.iter().filter(|byte| **byte == b'\n').count()))
-    })?;
-    file.source_code_info = None;
-    if file.enum_type.iter().any(|it| it.reserved_range.len() > RANGES_MAX) || !file.message_type.iter().all(is_small) {
-        return Err(Error::TooComplex);
-    }
-    // Full names repeat the package and the enclosing types.
-    budget.spend(file.encoded_len() * file.package().len() / 64)?;
-
-    for import in &file.dependency {
-        if pool.get_file_by_name(import).is_none() {
-            let missing = || invalid(format!("the import {import} has no reference"));
-            compile(pool, import, &built_in(import).ok_or_else(missing)?, budget)?;
-        }
-    }
-    pool.add_file_descriptor_proto(file).map_err(invalid)?;
-    Ok(pool.get_file_by_name(name).expect("it was added"))
-}
-
-fn built_in(path: &str) -> Option<String> {
-    let body = BUILT_IN.split("// ").find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'))?;
-    Some(format!("syntax = \"proto3\";\n{body}"))
 }
 
 fn is_small(message: &DescriptorProto) -> bool {

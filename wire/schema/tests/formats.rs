@@ -3,20 +3,23 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use corelog_schema::framing::{Framed, prefix};
-use corelog_schema::{Budget, Error, Format, Schema, Validation};
+use corelog_schema::{Budget, Dependency, Error, Format, Schema, Validation};
 
 const AVRO: &str = r#"{"type":"record","name":"a.R",/* comment */"fields":[{"name":"n","type":"long"},
     {"name":"u","type":["int","string"]},{"name":"l","type":{"type":"array","items":"float"}},
     {"name":"next","type":["null","R"],"default":null}]}"#;
-const PROTOBUF: &str = r#"syntax = "proto3"; package p; import "google/type/money.proto"; import "confluent/meta.proto";
+const PROTOBUF: &str = r#"syntax = "proto3"; package p; import "google/protobuf/duration.proto";
+    import "google/protobuf/descriptor.proto";
     message M { map<string, int32> m = 3; message Inner { string s = 1; } reserved 9 to 11;
-      optional int32 n = 1 [(confluent.field_meta) = { doc: "d" params: { key: "k" value: "v" } }];
-      oneof o { Inner i = 2; google.type.Money money = 4; } }"#;
+      optional int32 n = 1 [(note) = { doc: "d" params: { key: "k" value: "v" } }];
+      oneof o { Inner i = 2; google.protobuf.Duration time = 4; } }
+    message Note { string doc = 1; map<string, string> params = 2; }
+    extend google.protobuf.FieldOptions { Note note = 5000; }"#;
 const JSON: &str = r##"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
     "n":{"type":"integer","minimum":0},"s":{"type":"string","pattern":"^\\d+$"},"next":{"$ref":"#"}}}"##;
 const SAMPLES: [(Format, &str, &str); 3] = [
     (Format::Avro, AVRO, r#"{"n":-2,"u":{"string":"x"},"l":[0.1],"next":{"n":1,"u":{"int":1},"l":[],"next":null}}"#),
-    (Format::Protobuf, PROTOBUF, r#"{"n":0,"m":{"a":1},"money":{"currency_code":"EUR","units":"5"}}"#),
+    (Format::Protobuf, PROTOBUF, r#"{"n":0,"m":{"a":1},"time":"5s"}"#),
     (Format::Json, JSON, r#"{"n":1,"next":{"n":2,"s":"42"}}"#),
 ];
 
@@ -55,10 +58,26 @@ fn message_indexes_of_all_clients_are_read() {
     assert_eq!(decode(b"\x08\x05"), r#"{"n":5}"#);
 }
 
+/// confluent-kafka 2.16.2 and @confluentinc/schemaregistry 1.10.1 send no reference for these imports.
 #[test]
-fn every_built_in_file_compiles() {
-    for path in include_str!("../src/protobuf/built_in.txt").lines().filter_map(|line| line.strip_prefix("// ")) {
-        parse(Format::Protobuf, &format!("import \"{path}\";")).unwrap();
+fn common_imports_need_no_reference_until_a_record_is_converted() {
+    let text = r#"syntax = "proto3"; import "google/type/latlng.proto"; import "confluent/type/decimal.proto";
+        message M { google.type.LatLng place = 1; confluent.type.Decimal amount = 2; }"#;
+    let schema = parse(Format::Protobuf, text).unwrap();
+    assert_eq!(parse(Format::Protobuf, &schema.descriptor().unwrap()).unwrap().print(false), schema.print(false));
+    assert!(encode(&schema, "{}").unwrap_err().to_string().contains("google/type/latlng.proto"));
+    let record = Framed::parse(b"\0\0\0\0\x01\0", None).unwrap();
+    assert!(schema.decode(&record).unwrap_err().to_string().contains("google/type/latlng.proto"));
+
+    let supplied = [
+        ("google/type/latlng.proto", "package google.type; message LatLng { optional int32 a = 1; }"),
+        ("confluent/type/decimal.proto", "package confluent.type; message Decimal {}"),
+        ("confluent/unused.proto", "message M {}"),
+    ];
+    let supplied = supplied.map(|(name, text)| Dependency { name: name.to_owned(), text: text.to_owned() });
+    for form in [text.to_owned(), schema.descriptor().unwrap()] {
+        let schema = Schema::parse(Format::Protobuf, &form, &supplied, Validation::Strict, &mut Budget::default());
+        assert!(encode(&schema.unwrap(), r#"{"place":{"a":1}}"#).unwrap().ends_with(b"\x0a\x02\x08\x01"));
     }
 }
 

@@ -8,6 +8,10 @@ use corelog_http::Service;
 
 #[derive(Debug, Args)]
 pub(super) struct ServiceOptions {
+    /// Address of the schema registry, usually with port 8081 [default: off]
+    #[cfg(feature = "registry")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
+    schema_registry: Option<Endpoint>,
     /// Address for producing and reading records over HTTP, usually with port 8082 [default: off]
     #[cfg(feature = "gateway")]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
@@ -19,6 +23,10 @@ impl ServiceOptions {
     pub(super) fn create(&self) -> Vec<(Endpoint, Arc<dyn Service>)> {
         #[allow(unused_mut, reason = "a build may have no service")]
         let mut services: Vec<(Endpoint, Arc<dyn Service>)> = Vec::new();
+        #[cfg(feature = "registry")]
+        if let Some(address) = &self.schema_registry {
+            services.push((address.clone(), Arc::new(corelog_registry::Registry::default())));
+        }
         #[cfg(feature = "gateway")]
         if let Some(address) = &self.http_gateway {
             services.push((address.clone(), Arc::new(corelog_gateway::Gateway::default())));

@@ -7,8 +7,8 @@ use crate::json::{DEPTH_MAX, Json, Object};
 use crate::{Budget, Error, Result};
 
 impl Schema {
-    pub(crate) fn print(&self, normalize: bool) -> Result<String> {
-        let is_printed = self.definitions.iter().map(|it| it.is_imported).collect();
+    pub(crate) fn print(&self, normalize: bool, with_imports: bool) -> Result<String> {
+        let is_printed = self.definitions.iter().map(|it| it.is_imported && !with_imports).collect();
         let mut printer = Printer { schema: self, is_printed, normalize, budget: Budget::default() };
         let json = printer.print(&self.root, "")?;
 

@@ -1,0 +1,137 @@
+//! Compatibility levels, and `/compatibility`.
+
+use corelog_schema::{Budget, Validation};
+use serde_json::{Value, json};
+
+use super::parse::parse;
+use super::register::Candidate;
+use super::{Plan, settings, subjects};
+use crate::definition::Document;
+use crate::error::{Code, Result};
+use crate::request::{Query, Selector};
+use crate::store::{Store, Version};
+use crate::subject::Subject;
+
+/// A compatibility level.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Level {
+    pub(super) name: &'static str,
+}
+
+impl Level {
+    pub(super) const DEFAULT: Self = Self { name: "BACKWARD" };
+    pub(super) const ALL: [Self; 7] = [
+        Self { name: "NONE" },
+        Self::DEFAULT,
+        Self { name: "BACKWARD_TRANSITIVE" },
+        Self { name: "FORWARD" },
+        Self { name: "FORWARD_TRANSITIVE" },
+        Self { name: "FULL" },
+        Self { name: "FULL_TRANSITIVE" },
+    ];
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|level| level.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether the new schema must read the data of an old one.
+    fn is_backward(self) -> bool {
+        self.name.starts_with("BACKWARD") || self.name.starts_with("FULL")
+    }
+
+    /// Returns whether an old schema must read the data of the new one.
+    fn is_forward(self) -> bool {
+        self.name.starts_with("FORWARD") || self.name.starts_with("FULL")
+    }
+
+    /// Returns whether all versions count, and not only the latest.
+    fn is_transitive(self) -> bool {
+        self.name.ends_with("TRANSITIVE")
+    }
+}
+
+/// Returns the reasons why `candidate` cannot be the next version of `subject`.
+pub(super) fn check(
+    store: &Store,
+    subject: &Subject,
+    candidate: &Candidate,
+    budget: &mut Budget,
+) -> Result<Vec<String>> {
+    // Versions count only if they agree with the candidate in this property of their metadata.
+    let group = settings::effective(store, subject, "compatibilityGroup").and_then(Value::as_str);
+    let is_in_group = |version: &&Version| {
+        group.is_none_or(|key| version.schema.definition.property(key) == candidate.definition.property(key))
+    };
+
+    let count = if settings::level(store, subject).is_transitive() { usize::MAX } else { 1 };
+    for version in store.versions(subject, false).rev().filter(is_in_group).take(count) {
+        let reasons = compare(store, subject, candidate, version, budget)?;
+        if !reasons.is_empty() {
+            return Ok(reasons);
+        }
+    }
+    Ok(Vec::new())
+}
+
+fn compare(
+    store: &Store,
+    subject: &Subject,
+    candidate: &Candidate,
+    version: &Version,
+    budget: &mut Budget,
+) -> Result<Vec<String>> {
+    let level = settings::level(store, subject);
+    if !level.is_backward() && !level.is_forward() {
+        return Ok(Vec::new());
+    }
+
+    let number = version.number;
+    let old = parse(store, &subject.context, &version.schema.definition, Validation::Lenient, budget)
+        .map_err(|error| error.code.with(format_args!("Cannot compare with version {number}. {}", error.message)))?;
+
+    let mut reasons = Vec::new();
+    if level.is_backward() {
+        for reason in candidate.schema.incompatibilities(&old, budget)? {
+            reasons.push(format!("the new schema (reader) cannot read version {number} (writer): {reason}"));
+        }
+    }
+    if level.is_forward() {
+        for reason in old.incompatibilities(&candidate.schema, budget)? {
+            reasons.push(format!("version {number} (reader) cannot read the new schema (writer): {reason}"));
+        }
+    }
+    Ok(reasons)
+}
+
+/// Checks a schema against one version, or like a registration.
+pub(super) fn test(
+    store: &Store,
+    query: &Query,
+    subject: &Subject,
+    selector: Option<Selector>,
+    document: &Document,
+) -> Result<Plan> {
+    let version = match selector {
+        // The first version of a subject is compatible.
+        Some(Selector::Latest) => store.versions(subject, false).next_back(),
+        Some(selector) => Some(
+            subjects::select(store, subject, selector, false)
+                .map_err(|error| Code::VersionNotFound.with(error.message))?,
+        ),
+        None => None,
+    };
+
+    let budget = &mut Budget::default();
+    let mut candidate = Candidate::new(store, query, subject, document, Validation::Strict, budget)?;
+    candidate.inherit(store, subject)?;
+    let reasons = match version {
+        Some(version) => compare(store, subject, &candidate, version, budget)?,
+        None => check(store, subject, &candidate, budget)?,
+    };
+
+    let mut response = json!({"is_compatible": reasons.is_empty()});
+    if query.flag("verbose") {
+        response["messages"] = json!(reasons);
+    }
+    Ok(Plan::read(&response))
+}
