@@ -11,9 +11,10 @@ use std::sync::{Mutex, PoisonError};
 pub(crate) use compatibility::compare;
 use percent_encoding::percent_decode_str;
 use regex::{Regex, RegexBuilder};
+use url::Url;
 pub(crate) use validation::validate;
 
-use crate::json::Json;
+use crate::json::{Json, Object};
 use crate::{Budget, Dependency, Result, invalid};
 
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
@@ -25,37 +26,86 @@ const SCHEMA_MAPS: &str = "$defs definitions dependencies dependentSchemas patte
 const NUMERIC: &str = "maxContains maxItems maxLength maxProperties maximum minContains minItems minLength \
                        minProperties minimum multipleOf";
 const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
+/// The base of relative names. Nothing is ever loaded from a URL.
+const BASE_URL: &str = "https://registry.invalid/";
 static ANY: Json = Json::Bool(true);
 
 #[derive(Debug)]
 pub(crate) struct Schema {
-    /// The dependencies with their names, and then the schema itself.
-    documents: Vec<(String, Json)>,
-    /// The document and JSON pointer of each `$id`, and of each anchor as `DOCUMENT#NAME`.
-    identifiers: HashMap<String, (usize, String)>,
+    /// The dependencies, and then the schema itself.
+    documents: Vec<Json>,
+    resources: Vec<Resource>,
+    /// The resource of each absolute URL, and of each dependency's name.
+    by_name: HashMap<String, usize>,
+    /// The resource that an object starts, by the object's address.
+    by_address: HashMap<usize, usize>,
+    /// The resource of the schema itself.
+    root: usize,
     patterns: Mutex<HashMap<String, Regex>>,
+}
+
+/// A document, or a subschema with an `$id`.
+#[derive(Debug)]
+struct Resource {
+    /// The base of the references in it.
+    url: Url,
+    document: usize,
+    /// JSON pointers from the start of the document.
+    pointer: String,
+    anchors: HashMap<String, String>,
 }
 
 /// A subschema.
 #[derive(Clone, Copy)]
 struct Node<'a> {
     schema: &'a Schema,
-    document: usize,
+    resource: usize,
     json: &'a Json,
+}
+
+/// The state of indexing the documents.
+struct Indexer<'a> {
+    /// The `$schema` of the current document.
+    draft: String,
+    /// Each with its resource.
+    references: Vec<(usize, String)>,
+    budget: &'a mut Budget,
+}
+
+/// Objects are boxed, so the address stays the same when a document moves.
+fn address(object: &Object) -> usize {
+    std::ptr::from_ref(object).addr()
+}
+
+/// Returns whether a `$schema` is 2019-09 or later, where the keywords beside a `$ref` apply.
+fn is_recent(draft: &str) -> bool {
+    draft.contains("/draft/20")
 }
 
 impl Schema {
     pub(crate) fn parse(text: &str, dependencies: &[Dependency], budget: &mut Budget) -> Result<Self> {
-        let mut schema = Self { documents: Vec::new(), identifiers: HashMap::new(), patterns: Mutex::default() };
-        let mut references = Vec::new();
+        let mut schema = Self {
+            documents: Vec::new(),
+            resources: Vec::new(),
+            by_name: HashMap::new(),
+            by_address: HashMap::new(),
+            root: 0,
+            patterns: Mutex::default(),
+        };
+        let mut indexer = Indexer { draft: String::new(), references: Vec::new(), budget };
+        let base = Url::parse(BASE_URL).expect("it is a URL");
+
         for (name, text) in dependencies.iter().map(|it| (&*it.name, &*it.text)).chain([("", text)]) {
             let json = Json::parse(text.as_bytes())?;
-            schema.index(&json, String::new(), &mut references, budget)?;
-            schema.identifiers.insert(name.to_owned(), (schema.documents.len(), String::new()));
-            schema.documents.push((name.to_owned(), json));
+            json.get("$schema").and_then(Json::as_str).unwrap_or_default().clone_into(&mut indexer.draft);
+
+            schema.root = schema.add_resource(base.join(name).unwrap_or_else(|_| base.clone()), String::new());
+            schema.by_name.insert(name.to_owned(), schema.root);
+            schema.index(&json, String::new(), schema.root, &mut indexer)?;
+            schema.documents.push(json);
         }
-        for (document, reference) in references {
-            Node { document, ..schema.root() }.resolve(&reference, budget)?;
+        for (resource, reference) in indexer.references {
+            Node { resource, ..schema.root() }.resolve(&reference, indexer.budget)?;
         }
         Ok(schema)
     }
@@ -69,25 +119,61 @@ impl Schema {
     }
 
     fn root(&self) -> Node<'_> {
-        let document = self.documents.len() - 1;
-        Node { schema: self, document, json: &self.documents[document].1 }
+        Node { schema: self, resource: self.root, json: &ANY }.with(&self.documents[self.documents.len() - 1])
     }
 
-    /// Checks a subschema of the next document, and collects its identifiers and references.
-    fn index(
-        &mut self,
-        json: &Json,
-        pointer: String,
-        references: &mut Vec<(usize, String)>,
-        budget: &mut Budget,
-    ) -> Result<()> {
+    /// Adds a resource of the next document.
+    fn add_resource(&mut self, mut url: Url, pointer: String) -> usize {
+        url.set_fragment(None);
+        self.by_name.insert(url.to_string(), self.resources.len());
+        self.resources.push(Resource { url, document: self.documents.len(), pointer, anchors: HashMap::new() });
+        self.resources.len() - 1
+    }
+
+    /// Returns the subschema at a JSON pointer from the start of the document that has `resource`.
+    fn at(&self, resource: usize, pointer: &str, budget: &mut Budget) -> Result<Option<Node<'_>>> {
         budget.spend(pointer.len())?;
-        let document = self.documents.len();
+        let root = Node { schema: self, resource, json: &ANY }.with(&self.documents[self.resources[resource].document]);
+        Ok(pointer.split('/').skip(1).try_fold(root, |node, step| {
+            let item = || node.json.as_array()?.get(step.parse::<usize>().ok()?);
+            node.json.get(&step.replace("~1", "/").replace("~0", "~")).or_else(item).map(|json| node.with(json))
+        }))
+    }
+
+    fn anchor(&self, resource: usize, name: &str, budget: &mut Budget) -> Result<Option<Node<'_>>> {
+        budget.spend(1 + name.len())?;
+        self.resources[resource].anchors.get(name).map_or(Ok(None), |pointer| self.at(resource, pointer, budget))
+    }
+
+    /// Checks a subschema of the next document, and collects its resources, anchors and references.
+    fn index(&mut self, json: &Json, pointer: String, mut resource: usize, indexer: &mut Indexer<'_>) -> Result<()> {
+        indexer.budget.spend(pointer.len())?;
         let members = match json {
             Json::Bool(_) => return Ok(()),
             Json::Object(members) => members,
             _ => return Err(invalid(format!("#{pointer}: {} is not a schema", json.summary()))),
         };
+
+        let is_ignored = members.contains_key("$ref") && !is_recent(&indexer.draft) && !pointer.is_empty();
+        let keyword = if indexer.draft.contains("draft-04") { "id" } else { "$id" };
+        let id = json.get(keyword).and_then(Json::as_str).filter(|_| !is_ignored).unwrap_or_default();
+        let (url, fragment) = id.split_once('#').unwrap_or((id, ""));
+        if !url.is_empty() {
+            let base = &self.resources[resource].url;
+            indexer.budget.spend(64 + base.as_str().len())?;
+            if let Ok(url) = base.join(url) {
+                resource = self.add_resource(url, pointer.clone());
+            }
+        }
+        if self.resources[resource].pointer == pointer {
+            self.by_address.insert(address(members), resource);
+        }
+
+        let anchors = ["$anchor", "$dynamicAnchor"].into_iter().filter_map(|keyword| json.get(keyword)?.as_str());
+        for anchor in anchors.chain([fragment]).filter(|anchor| !anchor.is_empty()) {
+            self.resources[resource].anchors.insert(anchor.to_owned(), pointer.clone());
+        }
+
         for (keyword, value) in members.iter() {
             let is_in = |list: &str| list.split(' ').any(|it| it == keyword);
             if !has_valid_shape(keyword, value) || (is_in(NUMERIC) && value.as_f64().is_none()) {
@@ -95,15 +181,8 @@ impl Schema {
             }
             let mut children = Vec::new();
             match (keyword.as_str(), value) {
-                ("$id" | "id", Json::String(id)) if !id.starts_with('#') => {
-                    self.identifiers.insert(id.trim_end_matches('#').to_owned(), (document, pointer.clone()));
-                }
-                ("$id" | "id" | "$anchor" | "$dynamicAnchor", Json::String(anchor)) => {
-                    let name = format!("{document}#{}", anchor.trim_start_matches('#'));
-                    self.identifiers.insert(name, (document, pointer.clone()));
-                }
                 (_, Json::String(target)) if REFERENCES.contains(&keyword.as_str()) => {
-                    references.push((document, target.clone()));
+                    indexer.references.push((resource, target.clone()));
                 }
                 (_, Json::Array(items)) if is_in(APPLICATORS) => {
                     children.extend(items.iter().enumerate().map(|(index, item)| (format!("/{index}"), item)));
@@ -119,7 +198,7 @@ impl Schema {
                 _ => {}
             }
             for (step, child) in children {
-                self.index(child, format!("{pointer}/{keyword}{step}"), references, budget)?;
+                self.index(child, format!("{pointer}/{keyword}{step}"), resource, indexer)?;
             }
         }
         Ok(())
@@ -175,7 +254,8 @@ fn with_ascii_classes(pattern: &str) -> String {
 
 impl<'a> Node<'a> {
     fn with(self, json: &'a Json) -> Self {
-        Self { json, ..self }
+        let own = json.as_object().and_then(|object| self.schema.by_address.get(&address(object)));
+        Self { json, resource: own.copied().unwrap_or(self.resource), ..self }
     }
 
     fn get(self, keyword: &str) -> Option<Self> {
@@ -238,38 +318,39 @@ impl<'a> Node<'a> {
     /// Returns the target of a reference, and whether the keywords beside it apply, as they do from draft 2019-09 on.
     fn referenced(self, budget: &mut Budget) -> Result<Option<(Self, bool)>> {
         let Some(reference) = REFERENCES.iter().find_map(|it| self.json.get(it)?.as_str()) else { return Ok(None) };
-        let draft = self.schema.documents[self.document].1.get("$schema").and_then(Json::as_str);
-        Ok(Some((self.resolve(reference, budget)?, draft.is_some_and(|it| it.contains("/draft/20")))))
+        let document = &self.schema.documents[self.schema.resources[self.resource].document];
+        let draft = document.get("$schema").and_then(Json::as_str);
+        Ok(Some((self.resolve(reference, budget)?, draft.is_some_and(is_recent))))
     }
 
     fn resolve(self, reference: &str, budget: &mut Budget) -> Result<Self> {
         budget.spend(reference.len())?;
-        let Schema { documents, identifiers, .. } = self.schema;
+        let Schema { resources, by_name, .. } = self.schema;
         let missing = || invalid(format!("the $ref {reference} is neither in the schema nor among its references"));
         let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
 
-        let own_id = documents[self.document].1.get("$id").and_then(Json::as_str).unwrap_or_default();
-        let absolute = format!("{}/{url}", own_id.rsplit_once('/').unwrap_or_default().0);
-        let own = (self.document, String::new());
-        let found = if url.is_empty() { Some(&own) } else { identifiers.get(url).or(identifiers.get(&absolute)) };
-        let (document, mut pointer) = match found {
-            Some(found) => found.clone(),
-            None if url.contains("://json-schema.org/") => return Ok(self.with(&ANY)),
-            None => return Err(missing()),
-        };
+        let mut resource = self.resource;
+        if !url.is_empty() {
+            let base = &resources[resource].url;
+            budget.spend(64 + base.as_str().len())?;
 
+            // Registries also match the name of a reference literally.
+            let absolute = base.join(url).ok().and_then(|absolute| by_name.get(absolute.as_str()));
+            resource = match absolute.or_else(|| by_name.get(url)) {
+                Some(found) => *found,
+                None if url.contains("://json-schema.org/") => return Ok(self.with(&ANY)),
+                None => return Err(missing()),
+            };
+        }
+
+        // An `$id` at the start of a document takes over from the document's name.
+        let start = self.schema.at(resource, &resources[resource].pointer, budget)?.ok_or_else(missing)?;
         let fragment = percent_decode_str(fragment).decode_utf8_lossy();
-        if fragment.is_empty() || fragment.starts_with('/') {
-            pointer += &fragment;
+        let target = if fragment.is_empty() || fragment.starts_with('/') {
+            self.schema.at(resource, &format!("{}{fragment}", resources[resource].pointer), budget)?
         } else {
-            pointer.clone_from(&identifiers.get(&format!("{document}#{fragment}")).ok_or_else(missing)?.1);
-        }
-        budget.spend(pointer.len() + absolute.len())?;
-        let mut json = &documents[document].1;
-        for step in pointer.split('/').skip(1) {
-            let item = || json.as_array()?.get(step.parse::<usize>().ok()?);
-            json = json.get(&step.replace("~1", "/").replace("~0", "~")).or_else(item).ok_or_else(missing)?;
-        }
-        Ok(Self { schema: self.schema, document, json })
+            self.schema.anchor(start.resource, &fragment, budget)?
+        };
+        target.ok_or_else(missing)
     }
 }

@@ -104,6 +104,55 @@ fn changes_are_accepted_or_refused_with_their_place() {
     }
 }
 
+/// Each schema accepts the first document and refuses the second. Python's jsonschema 4.26 agrees.
+#[test]
+fn json_schema_keywords_that_depend_on_their_surroundings() {
+    let cases = [
+        (r#""$id":"http://a/x/r","$ref":"../y/n","$defs":{"n":{"$id":"/y/n","type":"null"}}"#, "null", "1"),
+        (r##""items":{"$id":"inner","$ref":"#/$defs/n","$defs":{"n":{"const":1}}},"$defs":{"n":false}"##, "[1]", "[2]"),
+        (r#""anyOf":[{"properties":{"a":{"const":1}}},{}],"unevaluatedProperties":false"#, r#"{"a":1}"#, r#"{"a":2}"#),
+        (r#""prefixItems":[{}],"contains":{"const":1},"unevaluatedItems":false"#, "[0,1]", "[0,1,2]"),
+        (
+            r##""$id":"http://a/r","$dynamicAnchor":"n","maxItems":1,"$ref":"list",
+                "$defs":{"l":{"$id":"list","$dynamicAnchor":"n","items":{"$dynamicRef":"#n"}}}"##,
+            "[[1]]",
+            "[[1,2]]",
+        ),
+    ];
+    for (keywords, valid, invalid) in cases {
+        let text = format!(r#"{{"$schema":"https://json-schema.org/draft/2020-12/schema",{keywords}}}"#);
+        let schema = parse(Format::Json, &text).unwrap();
+        assert_eq!([valid, invalid].map(|json| encode(&schema, json).is_ok()), [true, false], "{keywords}");
+    }
+}
+
+#[test]
+fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
+    let cases = [
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "3", "4", true),
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "\"b\"", "\"c\"", false),
+        (r#"{"enum":["a",1],"type":"string","title":"old"}"#, "old", "new", true),
+        (r#"{"properties":{"a":{"minimum":1}},"patternProperties":{"a":{"maximum":3}}}"#, "3", "4", true),
+        (r##"{"not":{"$ref":"#/definitions/a"},"definitions":{"a":{"const":1}}}"##, "1", "2", false),
+        (r#"{"properties":{"a":{"maximum":3}},"unevaluatedProperties":false}"#, "3", "4", true),
+        (r#"{"properties":{"a":{}},"unevaluatedProperties":false}"#, r#""a":{}"#, "", false),
+        (r#"{"patternProperties":{"a":{}},"additionalProperties":false}"#, "{}", r#"{},"b":{"const":1}"#, false),
+    ];
+    for (text, from, to, is_compatible) in cases {
+        let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
+        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap();
+        assert_eq!(reasons.is_empty(), is_compatible, "{text}, {to}: {reasons:?}");
+    }
+}
+
+/// As in Confluent 8.4. Draft 2020-12 would apply the keyword beside the reference, and has no array of items.
+#[test]
+fn the_default_json_schema_draft_is_7() {
+    let text = r##"{"items":[{"$ref":"#/definitions/n","maximum":0}],"definitions":{"n":{"type":"number"}}}"##;
+    let schema = parse(Format::Json, text).unwrap();
+    assert_eq!(["[1]", "[null]"].map(|json| encode(&schema, json).is_ok()), [true, false]);
+}
+
 #[test]
 fn nothing_is_loaded_and_empty_items_are_bounded() {
     assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());

@@ -2,7 +2,7 @@
 //!
 //! There are two concessions, as in other registries: `oneOf` counts as `anyOf`, and a property with a default may become required.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::validation::{is_multiple, passes};
 use super::{ANY, Node, Schema, TYPES};
@@ -29,6 +29,16 @@ const EXACT: [(&str, &str); 16] = [
     ("const", ""),
 ];
 
+/// Keywords of the writer that change the meaning of one of [`EXACT`], and so must be the same in the reader.
+const CONTEXT: [(&str, &str); 3] = [
+    ("contains", "minContains"),
+    ("unevaluatedItems", "$ref additionalItems allOf anyOf contains else if items oneOf prefixItems then"),
+    (
+        "unevaluatedProperties",
+        "$ref additionalProperties allOf anyOf dependentSchemas else if oneOf patternProperties then",
+    ),
+];
+
 /// The first problem: the path below the current place, and the reason.
 type Verdict = Option<(String, String)>;
 
@@ -39,6 +49,56 @@ pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> 
 
 fn refuse(reason: impl ToString) -> Result<Verdict> {
     Ok(Some((String::new(), reason.to_string())))
+}
+
+/// Returns whether two values are equal, and so are the targets of all references in them.
+fn is_identical(reader: Node<'_>, writer: Node<'_>, budget: &mut Budget) -> Result<bool> {
+    let mut followed = HashSet::new();
+    let mut pending = vec![(reader, writer)];
+    while let Some((read, written)) = pending.pop() {
+        match (read.json, written.json) {
+            (Json::Array(ours), Json::Array(theirs)) if ours.len() == theirs.len() => {
+                budget.spend(ours.len())?;
+                pending.extend(ours.iter().zip(theirs).map(|(ours, theirs)| (read.with(ours), written.with(theirs))));
+            }
+            (Json::Object(ours), Json::Object(theirs)) if ours.len() == theirs.len() => {
+                for (key, value) in ours.iter() {
+                    budget.spend(4 + key.len() / 16)?;
+                    let Some(other) = written.get(key) else { return Ok(false) };
+                    pending.push((read.with(value), other));
+                }
+
+                // Data, such as a default, may look like a reference without resolving.
+                if let (Ok(Some((ours, _))), Ok(Some((theirs, _)))) =
+                    (read.referenced(budget), written.referenced(budget))
+                    && followed.insert([ours.json, theirs.json].map(std::ptr::from_ref))
+                {
+                    pending.push((ours, theirs));
+                }
+            }
+            (Json::Array(_) | Json::Object(_), _) => return Ok(false),
+            (ours, theirs) => {
+                budget.spend(ours.size())?;
+                if ours != theirs {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a keyword is absent from both schemas or identical in them.
+fn agree_on(keyword: &str, reader: Node<'_>, writer: Node<'_>, budget: &mut Budget) -> Result<bool> {
+    let pair = if keyword == "$ref" {
+        [reader.referenced(budget)?, writer.referenced(budget)?].map(|target| Some(target?.0))
+    } else {
+        [reader.get(keyword), writer.get(keyword)]
+    };
+    match pair {
+        [Some(read), Some(written)] => is_identical(read, written, budget),
+        [read, written] => Ok(read.is_none() && written.is_none()),
+    }
 }
 
 /// Returns from the function if there is a problem.
@@ -81,7 +141,12 @@ impl Comparison<'_> {
         self.known.insert(key, None);
 
         self.budget.enter()?;
-        let verdict = self.split_writer(reader, writer, kind)?;
+        let mut verdict = self.split_writer(reader, writer, kind)?;
+
+        // The rules are conservative, and would refuse some parts that have not changed.
+        if verdict.is_some() && is_identical(reader, writer, self.budget)? {
+            verdict = None;
+        }
         self.budget.leave();
         self.budget.spend(64 + verdict.as_ref().map_or(0, |(path, reason)| path.len() + reason.len()))?;
         self.known.insert(key, verdict.clone());
@@ -101,7 +166,7 @@ impl Comparison<'_> {
             writer.json.get("const").map(std::slice::from_ref).or(writer.json.get("enum").and_then(Json::as_array));
         if let Some(values) = values {
             for value in values {
-                if !passes(reader, value, self.budget)? {
+                if !passes(reader, value, self.budget)? && passes(writer, value, self.budget)? {
                     return refuse(format!("the reader does not accept the writer's value {}", value.summary()));
                 }
             }
@@ -142,19 +207,19 @@ impl Comparison<'_> {
             require!(self.one_type(reader.with(part), writer, kind));
         }
         for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| reader.get(it).is_some()) {
-            let mut is_covered = false;
-            for branch in reader.list(keyword) {
-                is_covered = is_covered || self.one_type(reader.with(branch), writer, kind)?.is_none();
-            }
-            if !is_covered {
+            if !self.is_covered(reader, keyword, writer, kind)? {
                 return refuse(format!("no branch of the reader's \"{keyword}\" accepts all of the writer's {kind}"));
             }
         }
         for (keyword, _) in EXACT.iter().filter(|(_, applies_to)| applies_to.is_empty() || *applies_to == kind) {
-            let Some(value) = reader.json.get(keyword) else { continue };
-            self.budget.spend(value.size())?;
-            if writer.json.get(keyword) != Some(value) {
-                return refuse(format!("the reader adds or changes \"{keyword}\""));
+            if reader.get(keyword).is_none() {
+                continue;
+            }
+            let context = CONTEXT.iter().filter(|(it, _)| it == keyword).flat_map(|(_, others)| others.split(' '));
+            for other in [*keyword].into_iter().chain(context) {
+                if !agree_on(other, reader, writer, self.budget)? {
+                    return refuse(format!("the reader adds or changes \"{other}\""));
+                }
             }
         }
 
@@ -165,6 +230,27 @@ impl Comparison<'_> {
             "object" => self.objects(reader, writer),
             _ => Ok(None),
         }
+    }
+
+    /// Returns whether one branch of the reader's union accepts the writer, or one accepts each branch of the writer's.
+    fn is_covered(&mut self, reader: Node<'_>, keyword: &str, writer: Node<'_>, kind: &'static str) -> Result<bool> {
+        let mut has_branch_for = |written: Node<'_>| {
+            for branch in reader.list(keyword) {
+                if self.one_type(reader.with(branch), written, kind)?.is_none() {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        if has_branch_for(writer)? {
+            return Ok(true);
+        }
+        for branch in writer.list(keyword) {
+            if !has_branch_for(writer.with(branch))? {
+                return Ok(false);
+            }
+        }
+        Ok(writer.get(keyword).is_some())
     }
 
     fn arrays(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
@@ -188,11 +274,22 @@ impl Comparison<'_> {
         }
         for (name, _) in reader.members("properties").chain(writer.members("properties")) {
             self.budget.spend(name.len())?;
-            let written = writer.property(name, self.budget)?[0];
-            for read in reader.property(name, self.budget)? {
-                match self.child(name, read, written)? {
+            let written = writer.property(name, self.budget)?;
+            for mut read in reader.property(name, self.budget)? {
+                if std::ptr::eq(read.json, &ANY) {
+                    read = reader.or_any("unevaluatedProperties");
+                }
+
+                // All of the writer's schemas hold, so it suffices to cover one.
+                let mut verdict = self.child(name, read, written[0])?;
+                for other in &written[1..] {
+                    if self.child(name, read, *other)?.is_none() {
+                        verdict = None;
+                    }
+                }
+                match verdict {
                     None => {}
-                    Some((path, _)) if std::ptr::eq(written.json, &ANY) => {
+                    Some((path, _)) if std::ptr::eq(written[0].json, &ANY) => {
                         let reason = "the reader adds this property, but the writer allows any value for it because \
                                       it lacks \"additionalProperties\": false";
                         return Ok(Some((path, reason.to_owned())));
@@ -201,13 +298,24 @@ impl Comparison<'_> {
                 }
             }
         }
-        for (pattern, _) in reader.members("patternProperties").chain(writer.members("patternProperties")) {
-            let [read, written] = [reader, writer].map(|node| {
-                node.get("patternProperties")
-                    .and_then(|all| all.get(pattern))
-                    .unwrap_or(node.or_any("additionalProperties"))
-            });
-            require!(self.child(pattern, read, written));
+
+        // Patterns may overlap in any way, unless they are the same.
+        let [read_patterns, written_patterns] = [reader, writer].map(|node| node.or_any("patternProperties"));
+        for (pattern, read) in reader.members("patternProperties") {
+            let read = reader.with(read);
+            if let Some(written) = written_patterns.get(pattern) {
+                require!(self.child(pattern, read, written));
+                continue;
+            }
+            require!(self.child(pattern, read, writer.or_any("additionalProperties")));
+            for (_, written) in writer.members("patternProperties") {
+                require!(self.child(pattern, read, writer.with(written)));
+            }
+        }
+        for (pattern, written) in writer.members("patternProperties") {
+            if read_patterns.get(pattern).is_none() {
+                require!(self.child(pattern, reader.or_any("additionalProperties"), writer.with(written)));
+            }
         }
         self.child("additionalProperties", reader.or_any("additionalProperties"), writer.or_any("additionalProperties"))
     }

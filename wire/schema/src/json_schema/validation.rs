@@ -2,47 +2,30 @@
 
 use std::collections::HashSet;
 
-use super::{Node, Schema};
+use super::{ANY, Node, Schema};
 use crate::json::{Json, Object};
 use crate::{Budget, Error, Result, invalid};
 
 pub(crate) fn validate(schema: &Schema, value: &Json, budget: &mut Budget) -> Result<()> {
-    check(schema.root(), value, budget)
-}
-
-pub(super) fn check(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<()> {
-    budget.enter()?;
-    let result = check_keywords(node, value, budget);
-    budget.leave();
-    result
+    Validator { budget, scope: Vec::new(), evaluated: Vec::new() }.check(schema.root(), value)
 }
 
 pub(super) fn passes(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<bool> {
-    match check(node, value, budget) {
-        Ok(()) => Ok(true),
-        Err(Error::Invalid(_)) => Ok(false),
-        Err(Error::TooComplex) => Err(Error::TooComplex),
-    }
+    Validator { budget, scope: Vec::new(), evaluated: Vec::new() }.passes(node, value)
 }
 
 fn require(holds: bool, keyword: &str, value: &Json) -> Result<()> {
     if holds { Ok(()) } else { Err(invalid(format!("{} violates \"{keyword}\"", value.summary()))) }
 }
 
-fn check_keywords(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<()> {
-    if *node.json == Json::Bool(false) {
-        return Err(invalid("no value is allowed here"));
-    }
-    if let Some((target, has_siblings)) = node.referenced(budget)? {
-        check(target, value, budget)?;
-        if !has_siblings {
-            return Ok(());
-        }
-    }
-    if let Some(keyword) = ["unevaluatedItems", "unevaluatedProperties"].iter().find(|it| node.get(it).is_some()) {
-        return Err(invalid(format!("records cannot be validated against \"{keyword}\"")));
-    }
+/// Tolerates the rounding of decimal fractions.
+pub(super) fn is_multiple(number: f64, divisor: f64) -> bool {
+    let quotient = number / divisor;
+    (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
+}
 
+/// Checks the keywords that have no subschemas, apart from those of arrays and objects.
+fn check_assertions(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<()> {
     let (kind, size) = match value {
         Json::Null => ("null", None),
         Json::Bool(_) => ("boolean", None),
@@ -71,7 +54,7 @@ fn check_keywords(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<(
     }
 
     match value {
-        Json::Null | Json::Bool(_) => {}
+        Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => {}
         Json::Number(number) => {
             let number = number.as_f64().unwrap_or_default();
             require((number, true) <= node.bound("maximum", "exclusiveMaximum", 1.0), "maximum", value)?;
@@ -83,84 +66,189 @@ fn check_keywords(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<(
                 require(node.schema.is_match(pattern, text, budget)?, "pattern", value)?;
             }
         }
-        Json::Array(items) => check_array(node, value, items, budget)?,
-        Json::Object(members) => check_object(node, value, members, budget)?,
-    }
-    check_combinations(node, value, budget)
-}
-
-/// Tolerates the rounding of decimal fractions.
-pub(super) fn is_multiple(number: f64, divisor: f64) -> bool {
-    let quotient = number / divisor;
-    (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
-}
-
-fn check_array(node: Node<'_>, value: &Json, items: &[Json], budget: &mut Budget) -> Result<()> {
-    let (first, others) = node.items();
-    for (index, item) in items.iter().enumerate() {
-        let schema = first.get(index).map_or(others, |json| node.with(json));
-        check(schema, item, budget).map_err(|error| error.at(format_args!("item {index}")))?;
-    }
-    if node.json.get("uniqueItems") == Some(&Json::Bool(true)) {
-        budget.spend(16 * value.size())?;
-        let mut sorted = items.to_vec();
-        sorted.iter_mut().for_each(Json::sort);
-        require(sorted.iter().map(Json::to_string).collect::<HashSet<_>>().len() == items.len(), "uniqueItems", value)?;
-    }
-    if let Some(schema) = node.get("contains") {
-        let mut count = 0.0;
-        for item in items {
-            count += f64::from(passes(schema, item, budget)?);
-        }
-        let range = node.number("minContains").unwrap_or(1.0)..=node.number("maxContains").unwrap_or(f64::INFINITY);
-        require(range.contains(&count), "contains", value)?;
     }
     Ok(())
 }
 
-fn check_object(node: Node<'_>, value: &Json, members: &Object, budget: &mut Budget) -> Result<()> {
-    let mut required = vec![node.list("required")];
-    for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
-        for (name, dependency) in node.members(keyword) {
-            budget.spend(1 + name.len())?;
-            match dependency {
-                _ if !members.contains_key(name) => {}
-                Json::Array(names) => required.push(names),
-                schema => check(node.with(schema), value, budget)?,
+struct Validator<'a> {
+    budget: &'a mut Budget,
+    /// The resource of each subschema that is being checked, the outermost first.
+    scope: Vec<usize>,
+    /// The indexes of the current value's items or members that have passed a subschema.
+    evaluated: Vec<usize>,
+}
+
+impl Validator<'_> {
+    /// Applies a subschema to the current value.
+    fn check(&mut self, node: Node<'_>, value: &Json) -> Result<()> {
+        self.budget.enter()?;
+        self.scope.push(node.resource);
+        let start = self.evaluated.len();
+
+        let result = self.check_keywords(node, value, start);
+        if result.is_err() {
+            self.evaluated.truncate(start);
+        }
+
+        self.scope.pop();
+        self.budget.leave();
+        result
+    }
+
+    fn passes(&mut self, node: Node<'_>, value: &Json) -> Result<bool> {
+        match self.check(node, value) {
+            Ok(()) => Ok(true),
+            Err(Error::Invalid(_)) => Ok(false),
+            Err(Error::TooComplex) => Err(Error::TooComplex),
+        }
+    }
+
+    /// Applies a subschema to the item or member `index`. An absent keyword evaluates nothing.
+    fn check_child(&mut self, node: Node<'_>, index: usize, child: &Json) -> Result<()> {
+        let start = self.evaluated.len();
+        self.check(node, child)?;
+        self.evaluated.truncate(start);
+        if !std::ptr::eq(node.json, &ANY) {
+            self.evaluated.push(index);
+        }
+        Ok(())
+    }
+
+    /// `start` is the length of [`Self::evaluated`] before this subschema.
+    fn check_keywords(&mut self, node: Node<'_>, value: &Json, start: usize) -> Result<()> {
+        if *node.json == Json::Bool(false) {
+            return Err(invalid("no value is allowed here"));
+        }
+        if let Some((target, has_siblings)) = node.referenced(self.budget)? {
+            let target = self.dynamic_target(node, target)?;
+            self.check(target, value)?;
+            if !has_siblings {
+                return Ok(());
             }
         }
-    }
-    for name in required.into_iter().flatten().filter_map(Json::as_str) {
-        budget.spend(1 + name.len())?;
-        if !members.contains_key(name) {
-            return Err(invalid(format!("the property {name} is missing")));
-        }
-    }
-    for (name, member) in members {
-        budget.spend(name.len())?;
-        check(node.or_any("propertyNames"), &name.as_str().into(), budget)?;
-        for schema in node.property(name, budget)? {
-            check(schema, member, budget).map_err(|error| error.at(name))?;
-        }
-    }
-    Ok(())
-}
+        check_assertions(node, value, self.budget)?;
+        self.check_combinations(node, value)?;
 
-fn check_combinations(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<()> {
-    node.list("allOf").iter().try_for_each(|part| check(node.with(part), value, budget))?;
-    for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| node.get(it).is_some()) {
-        let mut count = 0;
-        for branch in node.list(keyword) {
-            count += usize::from(passes(node.with(branch), value, budget)?);
+        let (keyword, children): (_, Vec<_>) = match value {
+            Json::Array(items) => {
+                self.check_array(node, value, items)?;
+                ("unevaluatedItems", items.iter().collect())
+            }
+            Json::Object(members) => {
+                self.check_object(node, value, members)?;
+                ("unevaluatedProperties", members.values().collect())
+            }
+            Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => return Ok(()),
+        };
+        let Some(schema) = node.get(keyword) else { return Ok(()) };
+
+        self.budget.spend(self.evaluated.len() - start)?;
+        let evaluated: HashSet<_> = self.evaluated.iter().skip(start).copied().collect();
+        for (index, child) in children.into_iter().enumerate().filter(|(index, _)| !evaluated.contains(index)) {
+            self.check_child(schema, index, child).map_err(|error| error.at(keyword))?;
         }
-        require(count == 1 || (count > 1 && keyword == "anyOf"), keyword, value)?;
+        Ok(())
     }
-    if let Some(excluded) = node.get("not") {
-        require(!passes(excluded, value, budget)?, "not", value)?;
+
+    /// A dynamic reference to a dynamic anchor goes to the outermost resource in scope that has the same anchor.
+    fn dynamic_target<'a>(&mut self, node: Node<'a>, target: Node<'a>) -> Result<Node<'a>> {
+        let dynamic = node.json.get("$dynamicRef").and_then(Json::as_str).and_then(|it| it.split_once('#'));
+        let (keyword, anchor) = match dynamic {
+            Some((_, name)) => ("$dynamicAnchor", Json::from(name)),
+            None if node.get("$recursiveRef").is_some() => ("$recursiveAnchor", Json::Bool(true)),
+            None => return Ok(target),
+        };
+        let has_anchor = |candidate: &Node<'_>| candidate.json.get(keyword) == Some(&anchor);
+        if !has_anchor(&target) {
+            return Ok(target);
+        }
+
+        self.budget.spend(self.scope.len())?;
+        for resource in &self.scope {
+            let candidate = match anchor.as_str() {
+                Some(name) => node.schema.anchor(*resource, name, self.budget)?,
+                None => node.schema.at(*resource, &node.schema.resources[*resource].pointer, self.budget)?,
+            };
+            if let Some(candidate) = candidate.filter(has_anchor) {
+                return Ok(candidate);
+            }
+        }
+        Ok(target)
     }
-    if let Some(condition) = node.get("if") {
-        let branch = if passes(condition, value, budget)? { "then" } else { "else" };
-        check(node.or_any(branch), value, budget)?;
+
+    fn check_array(&mut self, node: Node<'_>, value: &Json, items: &[Json]) -> Result<()> {
+        let (first, others) = node.items();
+        for (index, item) in items.iter().enumerate() {
+            let schema = first.get(index).map_or(others, |json| node.with(json));
+            self.check_child(schema, index, item).map_err(|error| error.at(format_args!("item {index}")))?;
+        }
+
+        if node.json.get("uniqueItems") == Some(&Json::Bool(true)) {
+            self.budget.spend(16 * value.size())?;
+            let mut sorted = items.to_vec();
+            sorted.iter_mut().for_each(Json::sort);
+            let distinct: HashSet<_> = sorted.iter().map(Json::to_string).collect();
+            require(distinct.len() == items.len(), "uniqueItems", value)?;
+        }
+
+        let Some(schema) = node.get("contains") else { return Ok(()) };
+        let mut count = 0.0;
+        for (index, item) in items.iter().enumerate() {
+            match self.check_child(schema, index, item) {
+                Ok(()) => count += 1.0,
+                Err(Error::Invalid(_)) => {}
+                Err(Error::TooComplex) => return Err(Error::TooComplex),
+            }
+        }
+        let range = node.number("minContains").unwrap_or(1.0)..=node.number("maxContains").unwrap_or(f64::INFINITY);
+        require(range.contains(&count), "contains", value)
     }
-    Ok(())
+
+    fn check_object(&mut self, node: Node<'_>, value: &Json, members: &Object) -> Result<()> {
+        let mut required = vec![node.list("required")];
+        for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
+            for (name, dependency) in node.members(keyword) {
+                self.budget.spend(1 + name.len())?;
+                match dependency {
+                    _ if !members.contains_key(name) => {}
+                    Json::Array(names) => required.push(names),
+                    schema => self.check(node.with(schema), value)?,
+                }
+            }
+        }
+        for name in required.into_iter().flatten().filter_map(Json::as_str) {
+            self.budget.spend(1 + name.len())?;
+            if !members.contains_key(name) {
+                return Err(invalid(format!("the property {name} is missing")));
+            }
+        }
+
+        for (index, (name, member)) in members.iter().enumerate() {
+            self.budget.spend(name.len())?;
+            self.check(node.or_any("propertyNames"), &name.as_str().into())?;
+            for schema in node.property(name, self.budget)? {
+                self.check_child(schema, index, member).map_err(|error| error.at(name))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_combinations(&mut self, node: Node<'_>, value: &Json) -> Result<()> {
+        node.list("allOf").iter().try_for_each(|part| self.check(node.with(part), value))?;
+        for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| node.get(it).is_some()) {
+            let mut count = 0;
+            for branch in node.list(keyword) {
+                count += usize::from(self.passes(node.with(branch), value)?);
+            }
+            require(count == 1 || (count > 1 && keyword == "anyOf"), keyword, value)?;
+        }
+        if let Some(excluded) = node.get("not") {
+            require(!self.passes(excluded, value)?, "not", value)?;
+        }
+        if let Some(condition) = node.get("if") {
+            let branch = if self.passes(condition, value)? { "then" } else { "else" };
+            self.check(node.or_any(branch), value)?;
+        }
+        Ok(())
+    }
 }
