@@ -25,9 +25,10 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::connections::Limits;
-use self::thread::ServerThread;
+use self::thread::{STACK_BYTES, ServerThread};
 use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
+use crate::runtime::limits::lower_thread_priority;
 use crate::tls::TlsListener;
 
 /// Default listen address.
@@ -87,6 +88,8 @@ impl AdminServer {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name("console")
+            .thread_stack_size(STACK_BYTES)
+            .on_thread_start(lower_thread_priority)
             .max_blocking_threads(console::THREADS_MAX)
             .build()?;
         let thread = ServerThread::spawn("admin", runtime, listener, |listener| {

@@ -23,7 +23,7 @@ use corelog_base::io::Action;
 use corelog_base::limits::BATCH_BYTES_MAX;
 use corelog_base::metrics::MetricsSnapshot;
 use corelog_base::types::{Now, SHARDS_MAX};
-use corelog_console::Console;
+use corelog_console::{Console, SchemaSource};
 use corelog_http::{Access, Service};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_shard::node::Machine;
@@ -79,6 +79,8 @@ pub struct BrokerOptions {
     pub is_metrics_port_optional: bool,
     /// Whether the web console is served at the metrics address.
     pub console: bool,
+    /// The schema registry that the console shows.
+    pub console_schemas: Option<Arc<dyn SchemaSource>>,
     /// The REST services, each with its address.
     pub services: Vec<(Endpoint, Arc<dyn Service>)>,
     /// The requested I/O backend.
@@ -211,7 +213,8 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
     let select_access = || access::select(&options.config, &bound, &advertised, &tls);
     let servers = start_services(&options.services, &tls, select_access)?;
-    let console = options.console.then(|| Console::new(options.config.node_id, select_access().0));
+    let schemas = options.console_schemas.clone();
+    let console = options.console.then(|| Console::new(options.config.node_id, select_access().0, schemas));
     let metrics = start_metrics(&options, reactors, &tls, console)?;
     let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
     let console = match &metrics {

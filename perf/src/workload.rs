@@ -9,6 +9,7 @@ pub mod connections;
 pub mod consume;
 pub mod failover;
 pub mod fill;
+pub mod gateway;
 pub mod generator;
 pub mod groups;
 pub mod options;
@@ -20,7 +21,7 @@ pub mod topic;
 pub mod transactions;
 
 use std::sync::atomic::AtomicBool;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
@@ -66,6 +67,11 @@ impl Bench<'_> {
     pub fn measure(&mut self, workers: Vec<WorkerSpec>, timing: &RunConfig) -> Result<Measurement> {
         worker_pool::run(workers, timing, self.stop, self.progress)
     }
+}
+
+/// Creates an HTTP client that ignores the proxy settings of the environment.
+fn http_agent(timeout: Duration) -> ureq::Agent {
+    ureq::Agent::config_builder().timeout_global(Some(timeout)).proxy(None).build().into()
 }
 
 /// Prepares the topic, runs `work` and cleans up.

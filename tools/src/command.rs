@@ -14,6 +14,8 @@ pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod produce;
 pub(crate) mod restore;
+#[cfg(feature = "registry")]
+pub(crate) mod schema;
 pub(crate) mod start;
 pub(crate) mod topic;
 pub(crate) mod txn;

@@ -38,15 +38,28 @@ pub(crate) struct Connect {
 }
 
 /// The contents of `--command-config`.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct CommandConfig {
     pub(crate) security: Security,
+    #[cfg(feature = "registry")]
+    properties: corelog_client::security::Properties,
+}
+
+impl std::fmt::Debug for CommandConfig {
+    /// Omits the properties, which contain secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("CommandConfig").field(&self.security).finish_non_exhaustive()
+    }
 }
 
 impl CommandConfig {
     pub(crate) fn load(path: &str) -> Result<Self, String> {
         let properties = read_properties(path.as_ref()).map_err(|error| error.to_string())?;
-        Ok(Self { security: Security::from_properties(&properties).map_err(|error| error.to_string())? })
+        Ok(Self {
+            security: Security::from_properties(&properties).map_err(|error| error.to_string())?,
+            #[cfg(feature = "registry")]
+            properties,
+        })
     }
 }
 
@@ -61,6 +74,12 @@ impl Connect {
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// Returns the contents of `--command-config`.
+    #[cfg(feature = "registry")]
+    pub(crate) fn properties(&self) -> corelog_client::security::Properties {
+        self.command_config.as_ref().map(|file| file.properties.clone()).unwrap_or_default()
     }
 
     /// Builds the client configuration.

@@ -115,8 +115,9 @@ fn number(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(number.to_string().as_bytes());
 }
 
-/// Converts a record to JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
-pub(crate) fn json_of(topic: &str, partition: i32, record: &Record<'_>) -> Value {
+/// Converts a record to a line of JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
+/// `decoded` may have JSON that replaces the key and the value.
+pub(crate) fn json_line(topic: &str, partition: i32, record: &Record<'_>, decoded: [Option<String>; 2]) -> String {
     let headers: Vec<Value> = record
         .headers
         .map(|(key, value)| {
@@ -132,9 +133,18 @@ pub(crate) fn json_of(topic: &str, partition: i32, record: &Record<'_>) -> Value
         "timestamp": record.timestamp,
         "headers": headers,
     });
-    put_bytes(&mut line, "key", record.key);
-    put_bytes(&mut line, "value", record.value);
-    line
+
+    // Decoded JSON is added as text, because a `Value` would sort its fields and round its numbers.
+    let mut decoded_fields = String::new();
+    for ((name, bytes), json) in [("key", record.key), ("value", record.value)].into_iter().zip(decoded) {
+        match json {
+            Some(json) => decoded_fields += &format!(",\"{name}\":{json}"),
+            None => put_bytes(&mut line, name, bytes),
+        }
+    }
+    let mut text = line.to_string();
+    text.insert_str(text.len() - 1, &decoded_fields);
+    text + "\n"
 }
 
 fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
@@ -189,7 +199,7 @@ mod tests {
         let record = batch.records(batch.payload()).next().unwrap().unwrap();
         let mut out = Vec::new();
         match format {
-            "json" => out = json_of("t", 3, &record).to_string().into_bytes(),
+            "json" => out = json_line("t", 3, &record, [None, None]).into_bytes(),
             format => Format::parse(format).unwrap().write("t", 3, &record, &mut out),
         }
         String::from_utf8(out).unwrap()

@@ -11,6 +11,8 @@ mod interrupt;
 mod log;
 mod offset_spec;
 mod output;
+#[cfg_attr(not(feature = "registry"), path = "no_schemas.rs")]
+mod schemas;
 mod size;
 mod stall;
 
@@ -69,6 +71,9 @@ enum Command {
     User(command::user::User),
     /// Add, list and remove ACLs
     Acl(Box<command::acl::Acl>),
+    /// List, show, register, check and delete the schemas of a schema registry
+    #[cfg(feature = "registry")]
+    Schema(command::schema::Schema),
     /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
@@ -76,9 +81,9 @@ enum Command {
     /// Rebuild tiered topics from their object store
     Restore(command::restore::Restore),
     /// Produce lines of text to a topic
-    Produce(command::produce::Produce),
+    Produce(Box<command::produce::Produce>),
     /// Print the records of a topic
-    Consume(command::consume::Consume),
+    Consume(Box<command::consume::Consume>),
     /// Benchmark a Kafka-compatible broker
     Bench(Box<command::bench::Bench>),
     /// Generate a shell completion script
@@ -102,6 +107,8 @@ impl Command {
             Self::Txn(txn) => txn.run(),
             Self::User(user) => user.run(),
             Self::Acl(acl) => acl.run(),
+            #[cfg(feature = "registry")]
+            Self::Schema(schema) => schema.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Migrate(migrate) => migrate.run(),
             Self::Restore(restore) => restore.run(),

@@ -82,6 +82,52 @@ impl Excerpt {
         let part = if shown < all.len() { format!("first {} of ", count(shown)) } else { String::new() };
         Self { text, note: format!("{kind}{part}{} B", count(all.len())) }
     }
+
+    /// Adds to the note.
+    pub(crate) fn with_note(self, note: &str) -> Self {
+        let note = if self.note.is_empty() { note.to_owned() } else { format!("{note}; {}", self.note) };
+        Self { note, ..self }
+    }
+}
+
+/// Lays JSON out over several lines, until the result has `bytes_max` bytes. The rest stays as it is.
+pub(crate) fn indent_json(json: &str, bytes_max: usize) -> String {
+    let mut text = String::new();
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    let line_break = |depth: usize| format!("\n{}", "  ".repeat(depth));
+
+    let mut characters = json.chars();
+    while text.len() < bytes_max
+        && let Some(character) = characters.next()
+    {
+        match character {
+            _ if is_in_string => text.push(character),
+            '{' | '[' if characters.as_str().starts_with(['}', ']']) => {
+                text.push(character);
+                text.extend(characters.next());
+            }
+            '{' | '[' => {
+                depth += 1;
+                text += &format!("{character}{}", line_break(depth));
+            }
+            '}' | ']' => {
+                depth = depth.saturating_sub(1);
+                text += &format!("{}{character}", line_break(depth));
+            }
+            ',' => text += &format!(",{}", line_break(depth)),
+            ':' => text += ": ",
+            _ if character.is_whitespace() => {}
+            _ => text.push(character),
+        }
+
+        if character == '"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    text + characters.as_str()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -101,6 +147,13 @@ fn dump(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_is_indented_up_to_the_limit() {
+        let json = r#"{"a\",{": [1, {}],"b":1.50}"#;
+        assert_eq!(indent_json(json, 100), "{\n  \"a\\\",{\": [\n    1,\n    {}\n  ],\n  \"b\": 1.50\n}");
+        assert!(indent_json(&"[".repeat(10_000), 100).len() < 10_200);
+    }
 
     #[test]
     fn formats_numbers_and_times() {

@@ -12,22 +12,25 @@ mod groups;
 mod overview;
 mod page;
 mod records;
+mod schemas;
 mod session;
 mod topics;
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use corelog_http::{Access, CHALLENGE, Gate, Transport};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
 pub use charts::{Core, SAMPLE_INTERVAL, Sample};
+pub use schemas::{DecodedField, RecordDecoder, SchemaError, SchemaSource, SchemaVersion};
 
 use charts::History;
 use page::{Layout, PageError, Query};
 use session::{PAGE_TIMEOUT, Session};
 
 /// The paths of the pages. All are in one directory and link to each other relatively, so a proxy may add a prefix.
-pub const PAGES: [&str; 6] = ["/", "/topics", "/topic", "/records", "/groups", "/group"];
+pub const PAGES: [&str; 8] = ["/", "/topics", "/topic", "/records", "/groups", "/group", "/subjects", "/subject"];
 
 /// The path and text of the style sheet, which needs no login.
 pub const STYLE_SHEET: (&str, &str) = ("/console.css", include_str!("../templates/console.css"));
@@ -41,12 +44,13 @@ pub struct Console {
     node_id: i32,
     gate: Gate,
     history: History,
+    schemas: Option<Arc<dyn SchemaSource>>,
 }
 
 impl Console {
-    /// Creates the console of the node `node_id`.
-    pub fn new(node_id: i32, access: Access) -> Self {
-        Self { node_id, gate: Gate::new(access, Session::client_config()), history: History::default() }
+    /// Creates the console of the node `node_id`. With `schemas`, it shows subjects and decodes records.
+    pub fn new(node_id: i32, access: Access, schemas: Option<Arc<dyn SchemaSource>>) -> Self {
+        Self { node_id, gate: Gate::new(access, Session::client_config()), history: History::default(), schemas }
     }
 
     /// Adds a sample to the charts. Call every [`SAMPLE_INTERVAL`].
@@ -58,16 +62,20 @@ impl Console {
     /// time of DNS lookups.
     pub fn respond(&self, request: &Request<()>, transport: Transport, received: Instant) -> Response<String> {
         let query = Query::parse(request.uri());
+        let schemas = self.schemas.as_deref();
         let mut layout = Layout::new(self.node_id, &query);
+        layout.has_schemas = schemas.is_some();
         let admitted = self.gate.admit(request.headers(), transport, received + PAGE_TIMEOUT);
         let body = admitted.map_err(|denial| PageError::new(denial.status, denial.message)).and_then(|kafka| {
             let mut session = Session::new(kafka);
             let body = match query.path() {
                 "/topics" => topics::list(&mut session, &query),
                 "/topic" => topics::describe(&mut session, &query),
-                "/records" => records::browse(&mut session, &query),
+                "/records" => records::browse(&mut session, &query, schemas),
                 "/groups" => groups::list(&mut session, &query),
                 "/group" => groups::describe(&mut session, &query),
+                "/subjects" => schemas::list(&mut session, &query, schemas),
+                "/subject" => schemas::describe(&mut session, &query, schemas),
                 _ => overview::show(&mut session, &query, self.node_id, &self.history),
             };
             layout.user = session.kafka.user;

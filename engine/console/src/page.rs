@@ -160,6 +160,7 @@ pub(crate) struct Layout<'a> {
     node_id: i32,
     query: &'a Query,
     section: &'static str,
+    pub(crate) has_schemas: bool,
     pub(crate) user: Option<String>,
     pub(crate) warnings: Vec<String>,
     body: Markup,
@@ -170,9 +171,18 @@ impl<'a> Layout<'a> {
         let section = match query.path() {
             "/topics" | "/topic" | "/records" => "Topics",
             "/groups" | "/group" => "Groups",
+            "/subjects" | "/subject" => "Schemas",
             _ => "Overview",
         };
-        Self { node_id, query, section, user: None, warnings: Vec::new(), body: Markup(String::new()) }
+        Self {
+            node_id,
+            query,
+            section,
+            has_schemas: false,
+            user: None,
+            warnings: Vec::new(),
+            body: Markup(String::new()),
+        }
     }
 
     /// Returns the status and the complete document.

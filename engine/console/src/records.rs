@@ -11,16 +11,21 @@ use corelog_client::fetch::PartitionFetch;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{Record, batches};
+use http::StatusCode;
 
 use crate::format::{self, Excerpt};
 use crate::page::{Markup, PageError, PageResult, Pager, Query};
+use crate::schemas::{DecodedField, RecordDecoder, SchemaSource};
 use crate::session::{BATCH_BYTES_MAX, Session, lookup};
 
 /// Size of a fetch. The first batch may exceed it (KIP-74).
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCHES_MAX: usize = 50;
+/// Larger keys and values are shown as they are.
+const DECODED_BYTES_MAX: usize = 256 << 10;
 
 /// Limits on the contents of a page.
+#[derive(Clone, Copy)]
 struct View {
     records: usize,
     /// Bytes of a key or value.
@@ -48,15 +53,57 @@ struct Row {
     headers_omitted: usize,
 }
 
+/// Formats the keys and values of a page.
+struct Formatter<'a> {
+    view: View,
+    /// Removed once the registry has failed.
+    decoder: Option<Box<dyn RecordDecoder + 'a>>,
+}
+
+impl Formatter<'_> {
+    fn field(&mut self, session: &mut Session, record: &Record<'_>, is_key: bool) -> Field {
+        let bytes_max = self.view.field_bytes;
+        let is_single = self.view.records == 1;
+        let contents = if is_key { record.key } else { record.value };
+        let raw = || Excerpt::new(contents, bytes_max, is_single);
+
+        let decoded = match &mut self.decoder {
+            Some(decoder) if contents.is_some_and(|it| it.len() <= DECODED_BYTES_MAX) => {
+                decoder.decode(&mut session.kafka, record, is_key)
+            }
+            Some(_) | None => Ok(None),
+        };
+        Field(match decoded {
+            Ok(None) => raw(),
+            Ok(Some(DecodedField { json, schema })) => {
+                let json = if is_single { format::indent_json(&json, bytes_max) } else { json };
+                Excerpt::new(Some(json.as_bytes()), bytes_max, false).with_note(&schema)
+            }
+            // Many binary keys and values start like a schema id by chance.
+            Err(error) if error.status == StatusCode::NOT_FOUND => raw(),
+            Err(error) if error.status == StatusCode::UNPROCESSABLE_ENTITY => {
+                raw().with_note(&format!("not decoded: {:.200}", error.message))
+            }
+            Err(error) => {
+                session.warn(format!("Records are not decoded: {}.", error.message));
+                self.decoder = None;
+                raw()
+            }
+        })
+    }
+}
+
 impl Row {
-    fn new(record: &Record<'_>, view: &View) -> Self {
-        let field = |contents| Field(Excerpt::new(contents, view.field_bytes, view.records == 1));
+    fn new(session: &mut Session, record: &Record<'_>, formatter: &mut Formatter<'_>) -> Self {
+        let key = formatter.field(session, record, true);
+        let value = formatter.field(session, record, false);
+        let view = &formatter.view;
         let header = |contents| Field(Excerpt::new(contents, view.header_bytes, false));
         Self {
             offset: record.offset,
             timestamp: format::timestamp(record.timestamp),
-            key: field(record.key),
-            value: field(record.value),
+            key,
+            value,
             headers: record.headers.take(view.headers).map(|(key, value)| (header(Some(key)), header(value))).collect(),
             headers_omitted: record.headers.len().saturating_sub(view.headers),
         }
@@ -69,6 +116,8 @@ struct Source<'a> {
     partition: i32,
     leader: i32,
     is_read_committed: bool,
+    /// Whether the visitor has turned decoding off.
+    is_raw: bool,
 }
 
 impl Source<'_> {
@@ -77,6 +126,7 @@ impl Source<'_> {
         let mut url = form_urlencoded::Serializer::new(String::new());
         url.append_pair("topic", self.topic).append_pair("partition", &self.partition.to_string());
         url.extend_pairs(self.is_read_committed.then_some(("committed", "on")));
+        url.extend_pairs(self.is_raw.then_some(("raw", "on")));
         format!("?{}", url.append_pair(parameter, &offset.to_string()).finish())
     }
 
@@ -98,7 +148,12 @@ impl Source<'_> {
     }
 
     /// Reads one page from offset `next` on. Returns its rows and the offset of the following page.
-    fn read(&self, session: &mut Session, mut next: i64, view: &View) -> Result<(Vec<Row>, i64), PageError> {
+    fn read(
+        &self,
+        session: &mut Session,
+        mut next: i64,
+        formatter: &mut Formatter<'_>,
+    ) -> Result<(Vec<Row>, i64), PageError> {
         let mut rows = Vec::new();
         for _ in 0..FETCHES_MAX {
             let mut fetched = match self.fetch(session, next) {
@@ -112,8 +167,8 @@ impl Source<'_> {
             };
             fetched.decompressed_bytes_max = BATCH_BYTES_MAX;
             let visited = fetched.records(|record| {
-                rows.push(Row::new(record, view));
-                match rows.len() == view.records || session.check_deadline() {
+                rows.push(Row::new(session, record, formatter));
+                match rows.len() == formatter.view.records || session.check_deadline() {
                     true => ControlFlow::Break(record.offset.saturating_add(1)),
                     false => ControlFlow::Continue(()),
                 }
@@ -141,11 +196,12 @@ struct RecordsPage<'a> {
     source: Source<'a>,
     partition_count: usize,
     is_single: bool,
+    has_schemas: bool,
     rows: Vec<Row>,
     pager: Markup,
 }
 
-pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
+pub(crate) fn browse(session: &mut Session, query: &Query, schemas: Option<&dyn SchemaSource>) -> PageResult {
     if !session.may_show_records() {
         return Err(PageError::forbidden(
             "The broker has no authentication, so records are shown only on loopback. Open the console on the \
@@ -160,11 +216,12 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     let time = query.has("time").then(|| format::parse_timestamp(query.text("time")).ok_or_else(invalid_time));
     let topic = session.topic(name)?;
     let Some(described) = topic.partitions.iter().find(|it| it.index == partition) else {
-        return Err(PageError::new(http::StatusCode::NOT_FOUND, format!("Topic {name} has no partition {partition}.")));
+        return Err(PageError::new(StatusCode::NOT_FOUND, format!("Topic {name} has no partition {partition}.")));
     };
     let leader =
         described.leader.ok_or_else(|| PageError::unavailable(format!("Partition {partition} is offline.")))?;
-    let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed") };
+    let source =
+        Source { topic: name, partition, leader, is_read_committed: query.has("committed"), is_raw: query.has("raw") };
     let start = source.offset_at(session, EARLIEST_TIMESTAMP)?;
     let end = source.offset_at(session, LATEST_TIMESTAMP)?;
     let view = if single.is_some() { SINGLE } else { LIST };
@@ -175,7 +232,8 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
         (None, None) => newest,
     };
     let from = from.min(end).max(start);
-    let (rows, next) = source.read(session, from, &view)?;
+    let decoder = if source.is_raw { None } else { schemas.map(SchemaSource::decoder) };
+    let (rows, next) = source.read(session, from, &mut Formatter { view, decoder })?;
     let parameter = if single.is_some() { "record" } else { "offset" };
     let link = |label, is_enabled: bool, to: i64| (label, is_enabled.then(|| source.link(parameter, &to.max(start))));
     let links = [
@@ -187,5 +245,13 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     let summary = format!("Start offset {}, end offset {}", format::count(start), format::count(end));
     let partition_count = topic.partitions.len();
     let pager = Markup::of(&Pager { summary, links });
-    Ok(Markup::of(&RecordsPage { query, source, partition_count, is_single: single.is_some(), rows, pager }))
+    Ok(Markup::of(&RecordsPage {
+        query,
+        source,
+        partition_count,
+        is_single: single.is_some(),
+        has_schemas: schemas.is_some(),
+        rows,
+        pager,
+    }))
 }

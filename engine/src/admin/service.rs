@@ -18,7 +18,7 @@ use hyper::body::{Body as _, Incoming};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::connections::{self, Client, Limits};
-use super::thread::ServerThread;
+use super::thread::{STACK_BYTES, ServerThread};
 use crate::net::listener::Listener;
 use crate::runtime::limits::lower_thread_priority;
 use crate::tls::TlsListener;
@@ -35,8 +35,6 @@ const LIMITS: Limits = Limits {
 const BODY_MEMORY_BYTES: usize = 64 << 20;
 /// A response up to this size is not counted, so that errors can be sent at any time.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
-/// Room for the recursion of parsers, whose depth is bounded.
-const STACK_BYTES: usize = 8 << 20;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY: &str = "The server is busy. Try again shortly.";
 

@@ -9,6 +9,9 @@ use tokio::task::AbortHandle;
 
 use crate::net::listener::Listener;
 
+/// The stack of a worker thread. It has room for the recursion of the schema parsers, whose depth is bounded.
+pub(super) const STACK_BYTES: usize = 8 << 20;
+
 /// A thread that runs an accept loop. Dropping it closes all sockets and joins the thread.
 #[derive(Debug)]
 pub(super) struct ServerThread {

@@ -1,10 +1,11 @@
 //! `corelog dev`.
 
 use std::io::{BufRead, BufReader};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use corelog_tests::harness::broker::{binary, new_work_dir};
+use corelog_tests::harness::broker::{binary, http_get, new_work_dir};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, poll, wait_until};
@@ -17,6 +18,7 @@ struct Dev {
     supervisor: Child,
     bootstrap: String,
     nodes: Vec<i32>,
+    ready_line: String,
 }
 
 impl Dev {
@@ -27,12 +29,13 @@ impl Dev {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut dev = Self { supervisor, bootstrap: String::new(), nodes: Vec::new() };
+        let mut dev = Self { supervisor, bootstrap: String::new(), nodes: Vec::new(), ready_line: String::new() };
         let line = BufReader::new(dev.supervisor.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let words: Vec<_> = line.split([' ', ';']).collect();
         assert_eq!((words[0], words[2]), ("ready", "processes"));
         dev.bootstrap = words[1].to_owned();
         dev.nodes = words[3].split(',').map(|id| id.parse().unwrap()).collect();
+        dev.ready_line = line;
         dev
     }
 
@@ -63,6 +66,17 @@ fn nodes_keep_their_data_and_end_with_the_supervisor() {
     client.create_topic("t", 1, 3);
     let expected = values("v", 10);
     client.produce("t", 0, &expected);
+    for (label, port, path, body) in [
+        ("schema registries at ", 8081, "/schemas/types", "PROTOBUF"),
+        ("HTTP gateways at ", 8082, "/brokers", "brokers"),
+    ] {
+        let urls = dev.ready_line.split("; ").find_map(|part| part.strip_prefix(label)).unwrap();
+        let addresses: Vec<SocketAddr> = urls.split(' ').map(|url| url["http://".len()..].parse().unwrap()).collect();
+        assert_eq!(addresses.len(), 3);
+        assert!(addresses.iter().all(|address| http_get(*address, path).unwrap().contains(body)));
+        // Another program may have the usual port on all addresses.
+        assert!(addresses[0].port() == port || TcpListener::bind((addresses[0].ip(), port)).is_err());
+    }
     kill(Pid::from_raw(dev.supervisor.id() as i32), Signal::SIGTERM).unwrap();
     assert!(poll(WAIT_MAX, || dev.supervisor.try_wait().unwrap()).unwrap().success());
     assert_eq!(dev.running_nodes(), 0);

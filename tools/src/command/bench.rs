@@ -84,6 +84,8 @@ enum Workload {
     Queue(workload::queue::Queue),
     /// Measure transaction throughput and commit latency
     Transactions(workload::transactions::Transactions),
+    /// Measure how many records the HTTP gateway produces
+    Gateway(workload::gateway::Gateway),
     /// Measure how long producers are stalled by a broker restart
     Recovery(workload::recovery::Recovery),
     /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
@@ -164,6 +166,7 @@ impl Workload {
             Self::Commits(workload) => workload.run(bench),
             Self::Queue(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
+            Self::Gateway(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),

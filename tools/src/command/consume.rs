@@ -11,10 +11,11 @@ mod queue_order;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::format::{FORMAT_HELP, Format, json_of};
+use crate::format::{FORMAT_HELP, Format, json_line};
 use crate::interrupt::{INTERRUPTED, on_interrupt};
 use crate::offset_spec::{OffsetSpec, now_ms};
 use crate::output::{Output, OutputError, notice};
+use crate::schemas::DecodeOptions;
 use crate::stall::{StallAction, StallMonitor};
 use clap::{Args, ValueEnum};
 use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
@@ -25,7 +26,6 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::Record;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -46,6 +46,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
        corelog consume orders --from end --format '%T %k: %s\\n'\n  \
        corelog consume orders --from @2026-01-31T12:00 --exit\n  \
        corelog consume orders --partition 0 --from 41 --count 1 --json\n  \
+       corelog consume orders --decode\n  \
        corelog consume orders --group billing\n  \
        corelog consume jobs --queue workers\n  \
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
@@ -102,6 +103,22 @@ pub(crate) struct Consume {
     isolation: Isolation,
     #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    schemas: DecodeOptions,
+}
+
+/// A record, or a whole batch, that cannot be printed. All earlier ones can.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Fault {
+    offset: i64,
+    message: String,
+}
+
+impl From<RecordsError> for Fault {
+    fn from(error: RecordsError) -> Self {
+        Self { offset: error.offset, message: error.to_string() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -114,7 +131,8 @@ enum Isolation {
 }
 
 impl Consume {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        self.schemas.prepare(&self.connect)?;
         if self.count == Some(0) {
             return Ok(());
         }
@@ -366,14 +384,19 @@ impl Consume {
         .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
     }
 
-    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) {
-        match self.json {
-            true => {
-                // Writing to memory cannot fail.
-                let _ = writeln!(text, "{}", json_of(&fetched.topic, fetched.partition, record));
-            }
-            false => self.format.write(&fetched.topic, fetched.partition, record, text),
+    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) -> Result<(), Fault> {
+        let offset = record.offset;
+        let fault = |reason| Fault { offset, message: format!("the record at offset {offset}: {reason}") };
+        let [key, value] = self.schemas.decode(record).map_err(fault)?;
+
+        if self.json {
+            text.extend(json_line(&fetched.topic, fetched.partition, record, [key, value]).as_bytes());
+        } else {
+            let key = key.as_ref().map(String::as_bytes).or(record.key);
+            let value = value.as_ref().map(String::as_bytes).or(record.value);
+            self.format.write(&fetched.topic, fetched.partition, &Record { key, value, ..*record }, text);
         }
+        Ok(())
     }
 
     /// Formats up to `remaining` records below offset `end` into `text` and returns the next offset.
@@ -386,19 +409,18 @@ impl Consume {
         remaining: &mut u64,
         text: &mut Vec<u8>,
         mut after_record: impl FnMut(&mut Vec<u8>, i64),
-    ) -> Result<i64, RecordsError> {
+    ) -> Result<i64, Fault> {
         let flow = fetched.records(|record| {
             if *remaining == 0 || record.offset >= end {
-                return ControlFlow::Break(record.offset);
+                return ControlFlow::Break(Ok(record.offset));
             }
             *remaining -= 1;
-            self.format_record(fetched, record, text);
+            if let Err(fault) = self.format_record(fetched, record, text) {
+                return ControlFlow::Break(Err(fault));
+            }
             after_record(text, record.offset + 1);
             ControlFlow::Continue(())
         })?;
-        Ok(match flow {
-            ControlFlow::Break(offset) => offset,
-            ControlFlow::Continue(()) => fetched.next,
-        })
+        flow.break_value().unwrap_or(Ok(fetched.next))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -23,13 +24,24 @@ use crate::{log, size};
 /// Distance from a node's client port to its peer port.
 const PEER_PORT_OFFSET: u16 = 100;
 const REPLICATION_FACTOR_MAX: u16 = 3;
+/// The option and usual port of each REST service in this build.
+const SERVICES: &[(&str, u16)] = &[
+    #[cfg(feature = "registry")]
+    ("--schema-registry", 8081),
+    #[cfg(feature = "gateway")]
+    ("--http-gateway", 8082),
+];
+/// The start of the parts of a node's ready line that have a URL, each with its plural.
+const URL_LABELS: [(&str, &str); 3] =
+    [("console at ", "consoles"), ("schema registry at ", "schema registries"), ("HTTP gateway at ", "HTTP gateways")];
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. New topics have up to\n\
      three replicas by default. Once all nodes accept clients, a line that starts with `ready` and lists the\n\
-     bootstrap servers and web consoles is printed to standard output. To try a fail-over, kill one of the\n\
-     listed processes.\n\n\
+     bootstrap servers, web consoles, schema registries and HTTP gateways is printed to standard output. Node 1\n\
+     has the last two on ports 8081 and 8082 if these are free. To try a fail-over, kill one of the listed\n\
+     processes.\n\n\
      Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n\n{HELP}"
 ))]
 pub(crate) struct Dev {
@@ -51,7 +63,7 @@ pub(crate) struct Dev {
 }
 
 enum Notice {
-    /// A node printed its ready line, with this console URL.
+    /// A node printed this ready line.
     Ready(u16, String),
     /// A node closed its output.
     Exited(u16),
@@ -81,6 +93,13 @@ impl Dev {
         (1..=self.nodes).map(|node| self.address(node, offset)).collect::<Vec<_>>().join(",")
     }
 
+    /// Returns the usual port for node 1, unless it is taken, and otherwise port 0.
+    fn service_address(&self, node: u16, usual_port: u16) -> Endpoint {
+        let host = self.listen.host.clone();
+        let is_usual = node == 1 && TcpListener::bind((host.as_str(), usual_port)).is_ok();
+        Endpoint { host, port: if is_usual { usual_port } else { 0 } }
+    }
+
     /// Starts a node and the threads that read its output.
     fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
         // The nodes share a terminal, on which their info lines would hide the ready line.
@@ -97,6 +116,7 @@ impl Dev {
                 format!("--exit-with-parent={}", std::process::id()),
                 format!("--set=default.replication.factor={}", self.nodes.min(REPLICATION_FACTOR_MAX)),
             ])
+            .args(SERVICES.iter().map(|(option, port)| format!("{option}={}", self.service_address(node, *port))))
             .args(self.set.iter().map(|(key, value)| format!("--set={key}={value}")))
             .args(log_filter.map(|filter| format!("--log={filter}")))
             .env_remove(PEER_SECRET_VARIABLE)
@@ -112,9 +132,7 @@ impl Dev {
         // Sending fails only after the supervisor has returned.
         thread::Builder::new().spawn(move || {
             if let Some(line) = BufReader::new(stdout).lines().next() {
-                let line = line.unwrap_or_default();
-                let console = line.split("; ").find_map(|part| part.strip_prefix("console at "));
-                let _ = on_ready.send(Notice::Ready(node, console.unwrap_or_default().to_owned()));
+                let _ = on_ready.send(Notice::Ready(node, line.unwrap_or_default()));
             }
         })?;
         thread::Builder::new().spawn(move || {
@@ -131,14 +149,14 @@ impl Dev {
         let mut starting = self.nodes;
         let mut stopping_since = None::<Instant>;
         let mut result = Ok(());
-        let mut consoles = BTreeMap::new();
+        let mut ready_lines = BTreeMap::new();
         while !nodes.is_empty() {
             match notices.recv().expect("the caller holds a sender") {
-                Notice::Ready(node, console) => {
-                    consoles.insert(node, console);
+                Notice::Ready(node, line) => {
+                    ready_lines.insert(node, line);
                     starting -= 1;
                     if starting == 0 {
-                        self.print_ready_line(&nodes, &consoles);
+                        self.print_ready_line(&nodes, &ready_lines);
                     }
                     continue;
                 }
@@ -166,17 +184,23 @@ impl Dev {
         result
     }
 
-    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, consoles: &BTreeMap<u16, String>) {
+    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, ready_lines: &BTreeMap<u16, String>) {
         let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
         let servers = self.addresses(0);
         let processes = processes.join(",");
         let data = self.data_dir.display();
-        let consoles = consoles.values().cloned().collect::<Vec<_>>().join(" ");
+
+        let mut urls = String::new();
+        for (label, plural) in URL_LABELS {
+            let parts = ready_lines.values().flat_map(|line| line.split("; "));
+            let found: Vec<_> = parts.filter_map(|part| part.strip_prefix(label)).collect();
+            if !found.is_empty() {
+                urls += &format!("; {plural} at {}", found.join(" "));
+            }
+        }
+
         // A closed stdout must not stop the cluster.
-        let _ = writeln!(
-            io::stdout(),
-            "ready {servers} processes {processes}; data in {data}; consoles at {consoles}; stop with Ctrl-C"
-        );
+        let _ = writeln!(io::stdout(), "ready {servers} processes {processes}; data in {data}{urls}; stop with Ctrl-C");
     }
 }
 

@@ -11,6 +11,7 @@ use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
 use crate::offset_spec::now_ms;
 use crate::output::{Progress, count, notice, show};
+use crate::schemas::EncodeOptions;
 use crate::size;
 use clap::Args;
 use corelog_client::driver::{Driver, Waker};
@@ -47,6 +48,7 @@ const LINE_BYTES_MAX: usize = 128 << 20;
      Examples:\n  \
        echo hello | corelog produce greetings\n  \
        corelog produce orders --file orders.txt --key-separator : --compression zstd\n  \
+       corelog produce orders --file orders.jsonl --value-schema orders-value\n  \
        corelog produce orders --header source=shop --header version=2 --partition 0\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Produce {
@@ -83,6 +85,8 @@ pub(crate) struct Produce {
     json: bool,
     #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    schemas: EncodeOptions,
 }
 
 /// A non-empty key separator.
@@ -133,6 +137,8 @@ enum InputError {
     LineTooLong(String),
     #[error("line {line} does not contain the key separator {separator:?}")]
     MissingSeparator { line: u64, separator: String },
+    #[error("line {line}: {reason}")]
+    Schema { line: u64, reason: String },
     #[error("interrupted before the end of {0}")]
     Interrupted(PathBuf),
 }
@@ -266,7 +272,8 @@ fn read_lines(
 }
 
 impl Produce {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        self.schemas.prepare(&self.connect)?;
         let source: (Box<dyn Read + Send>, String) = match &self.file {
             Some(path) if path != Path::new("-") => {
                 let file = File::open(path);
@@ -326,7 +333,10 @@ impl Produce {
                     for line in block.strip_suffix(b"\n").unwrap_or(&block).split(|byte| *byte == b'\n') {
                         number += 1;
                         let (key, value) = self.split(line, number)?;
-                        let record = NewRecord { timestamp, key, value, headers: &headers };
+                        let encoded = self.schemas.encode([key, value]);
+                        let [key, value] = encoded.map_err(|reason| InputError::Schema { line: number, reason })?;
+                        let record =
+                            NewRecord { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers };
                         match self.expected_offset {
                             Some(first) => self.submit_conditional(session, &record, number, first),
                             None => self.submit(session, &record, number),

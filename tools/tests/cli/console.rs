@@ -6,6 +6,7 @@ mod browser;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_client::group_member::{GroupConfig, GroupProtocol};
@@ -19,20 +20,21 @@ use corelog_wire::record_batch::NewRecord;
 use crate::cluster::{Cluster, fill};
 
 /// Markup that would run a script, in both element and attribute context.
-const ATTACK: &str = "\"'><img src=x onerror=alert(1)><script>alert(1)</script>";
-const ATTACK_ESCAPED: &str = "&#34;&#39;&#62;&#60;img src=x onerror=alert(1)&#62;&#60;script&#62;";
+pub(crate) const ATTACK: &str = "\"'><img src=x onerror=alert(1)><script>alert(1)</script>";
+pub(crate) const ATTACK_ESCAPED: &str = "&#34;&#39;&#62;&#60;img src=x onerror=alert(1)&#62;&#60;script&#62;";
+pub(crate) const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 #[derive(Debug)]
-struct Page {
-    status: u16,
+pub(crate) struct Page {
+    pub(crate) status: u16,
     /// In lower case.
-    head: String,
-    body: String,
+    pub(crate) head: String,
+    pub(crate) body: String,
 }
 
 impl Page {
     /// Returns the text of each row of a table, with `|` between the cells.
-    fn rows(&self, id: &str) -> Vec<String> {
+    pub(crate) fn rows(&self, id: &str) -> Vec<String> {
         let table = self.body.split_once(&format!("<table id=\"{id}\">")).unwrap_or_else(|| panic!("{self:?}")).1;
         let table = table.split("</table>").next().unwrap().rsplit("</thead>").next().unwrap();
         let text = |cell: &str| {
@@ -43,13 +45,13 @@ impl Page {
         table.split("<tr>").skip(1).map(row).collect()
     }
 
-    fn column(&self, id: &str, index: usize) -> Vec<String> {
+    pub(crate) fn column(&self, id: &str, index: usize) -> Vec<String> {
         self.rows(id).iter().map(|row| row.split('|').nth(index).unwrap_or_default().to_owned()).collect()
     }
 }
 
 /// Sends a request. `headers` are complete lines, and replace the default Host header if they have one.
-fn exchange(address: SocketAddr, request: &str, headers: &str, body: &str) -> Page {
+pub(crate) fn exchange(address: SocketAddr, request: &str, headers: &str, body: &str) -> Page {
     let mut stream = BufReader::new(TcpStream::connect(address).unwrap());
     stream.get_ref().set_read_timeout(Some(WAIT_MAX)).unwrap();
     let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
@@ -64,21 +66,25 @@ fn exchange(address: SocketAddr, request: &str, headers: &str, body: &str) -> Pa
 }
 
 /// Requests a page, again if a slow machine has made it incomplete.
-fn get_with(broker: &Broker, path: &str, headers: &str) -> Page {
+pub(crate) fn get_with(broker: &Broker, path: &str, headers: &str) -> Page {
     let is_complete = |page: &Page| !["timed out", "time limit"].iter().any(|text| page.body.contains(text));
     let get = || Some(exchange(broker.metrics(), &format!("GET {path}"), headers, "")).filter(is_complete);
     corelog_harness::poll(WAIT_MAX, get).expect("the page stays incomplete")
 }
 
-fn get(broker: &Broker, path: &str) -> Page {
+pub(crate) fn get(broker: &Broker, path: &str) -> Page {
     get_with(broker, path, "")
+}
+
+pub(crate) fn basic(credentials: &str) -> String {
+    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(credentials))
 }
 
 fn options() -> Options {
     Nodes::small().metrics().set("group.initial.rebalance.delay.ms", "0").set("offsets.topic.num.partitions", "3")
 }
 
-fn run(bootstrap: &str, line: &str) -> String {
+pub(crate) fn run(bootstrap: &str, line: &str) -> String {
     let output = Cluster { bootstrap: bootstrap.to_owned(), broker: None }.run(&line.split(' ').collect::<Vec<_>>());
     assert_eq!(output.status, 0, "{line}: {}", output.err);
     output.out
@@ -90,7 +96,7 @@ fn connect(bootstrap: &str, producer: ProducerConfig) -> Driver {
 }
 
 /// Writes each record to partition 0 in a batch of its own.
-fn produce(bootstrap: &str, topic: &str, compression: Compression, records: &[NewRecord<'_>]) {
+pub(crate) fn produce(bootstrap: &str, topic: &str, compression: Compression, records: &[NewRecord<'_>]) {
     let mut driver = connect(bootstrap, ProducerConfig { compression, ..ProducerConfig::default() });
     driver.client_mut().0.track_topic(topic);
     driver.until(WAIT_MAX, |client| client.metadata().leader(topic, 0)).unwrap();
@@ -101,7 +107,7 @@ fn produce(bootstrap: &str, topic: &str, compression: Compression, records: &[Ne
     }
 }
 
-fn record(timestamp: i64, value: &[u8]) -> NewRecord<'_> {
+pub(crate) fn record(timestamp: i64, value: &[u8]) -> NewRecord<'_> {
     NewRecord { timestamp, key: None, value: Some(value), headers: &[] }
 }
 

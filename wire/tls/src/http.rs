@@ -1,4 +1,4 @@
-//! A small blocking client for the URLs of an OAuth provider.
+//! A small blocking client for the URLs of an OAuth provider or a schema registry.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
+use ureq::http::Request;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
@@ -57,6 +58,17 @@ impl Client {
         let request = self.agent.post(&self.url).config().max_redirects(0).build();
         let request = request.header("Authorization", authorization);
         body(request.send_form(form.iter().map(|(key, value)| (key, value))))
+    }
+
+    /// Sends a request to a URL with the same scheme. Returns the status and the body, and follows no redirects.
+    ///
+    /// # Errors
+    /// If the exchange fails or exceeds `timeout`, or the body exceeds `bytes_max`.
+    pub fn send(&self, request: Request<&[u8]>, timeout: Duration, bytes_max: u64) -> Result<(u16, Vec<u8>), String> {
+        let config = self.agent.configure_request(request).http_status_as_error(false).max_redirects(0);
+        let mut response = self.agent.run(config.timeout_global(Some(timeout)).build()).map_err(|it| it.to_string())?;
+        let body = response.body_mut().with_config().limit(bytes_max).read_to_vec().map_err(|it| it.to_string())?;
+        Ok((response.status().as_u16(), body))
     }
 }
 

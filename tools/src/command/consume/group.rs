@@ -3,6 +3,7 @@
 //! An offset is committed only after its record was written to stdout. Heartbeats continue while stdout is blocked. On
 //! exit the member commits, then leaves the group unless it is static.
 
+use super::Fault;
 use super::printer::{CHUNK_BYTES, Chunk, PrintedOffset, Printer};
 use super::{Consume, POLL_TIMEOUT};
 use crate::exit::Failure;
@@ -10,7 +11,7 @@ use crate::interrupt::on_interrupt;
 use crate::offset_spec::{OffsetSpec, now_ms};
 use crate::output::{OutputError, notice};
 use crate::stall::{StallAction, StallMonitor};
-use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
+use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupError, GroupEvent};
@@ -163,7 +164,7 @@ impl Consume {
     }
 
     /// Queues fetched records in chunks, so that a partly printed fetch can be partly committed.
-    fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsError> {
+    fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), Fault> {
         let Fetched { topic, partition, leader_epoch, .. } = fetched;
         let chunk = |text, next| {
             let topic = topic.clone();

@@ -2,6 +2,7 @@
 //!
 //! A record is accepted only after it was written to stdout. On exit, the records that were not are released.
 
+use super::Fault;
 use super::printer::{Chunk, PrintedOffset, Printer};
 use super::queue_end::QueueEnd;
 use super::{Consume, POLL_TIMEOUT};
@@ -103,17 +104,20 @@ impl Consume {
         }
     }
 
-    /// Formats up to `remaining` records. The chunk ends before a corrupt batch, which is returned as a failure.
+    /// Formats up to `remaining` records. The chunk ends before a fault, which is returned as a failure.
     fn format_acquired(&self, acquired: &Acquired, remaining: &mut u64) -> (Chunk, Result<(), Failure>) {
         let mut text = Vec::new();
         let fetched = &acquired.fetched;
         let flow = acquired.records(|record| {
-            let Some(left) = remaining.checked_sub(1) else { return ControlFlow::Break(record.offset) };
+            let Some(left) = remaining.checked_sub(1) else { return ControlFlow::Break(Ok(record.offset)) };
             *remaining = left;
-            self.format_record(fetched, record, &mut text);
-            ControlFlow::Continue(())
+            match self.format_record(fetched, record, &mut text) {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(fault) => ControlFlow::Break(Err(fault)),
+            }
         });
-        let next = flow.as_ref().map_or_else(|fault| fault.offset, |flow| flow.break_value().unwrap_or(i64::MAX));
+        let flow = flow.map_err(Fault::from).and_then(|flow| flow.break_value().unwrap_or(Ok(i64::MAX)));
+        let next = flow.as_ref().map_or_else(|fault| fault.offset, |next| *next);
         let offset =
             PrintedOffset { topic: fetched.topic.clone(), partition: fetched.partition, next, leader_epoch: -1 };
         let location = format!("partition {} of topic {}", fetched.partition, self.topic);

@@ -1,6 +1,6 @@
 //! The console's access rules with each kind of listener.
 
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rcgen::{PublicKeyData, SigningKey};
 use serde_json::{Value, json};
 
@@ -8,11 +8,6 @@ use super::*;
 use crate::tls::Certificates;
 
 const PATHS: [&str; 6] = ["/", "/topics", "/topic?name=open", "/records?topic=open", "/groups", "/group?id=open"];
-const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-
-fn basic(credentials: &str) -> String {
-    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(credentials))
-}
 
 fn statuses(broker: &Broker, headers: &str) -> [u16; 6] {
     PATHS.map(|path| get_with(broker, path, headers).status)

@@ -1,0 +1,116 @@
+//! Conversion of keys and values between JSON and their schemas' encodings.
+
+use std::collections::HashMap;
+
+use corelog_schema::framing::{self, Framed, KEY_HEADER, SchemaId, VALUE_HEADER};
+use corelog_schema::{Format, Schema};
+
+use crate::{Client, Error, Result};
+
+/// The part of a record that is converted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The key.
+    Key,
+    /// The value.
+    Value,
+}
+
+impl Part {
+    /// Returns `key` or `value`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
+    /// Returns the name of the header that may hold this part's schema id.
+    pub fn header(self) -> &'static [u8] {
+        match self {
+            Self::Key => KEY_HEADER,
+            Self::Value => VALUE_HEADER,
+        }
+    }
+}
+
+/// Encodes JSON with one schema.
+#[derive(Debug)]
+pub struct Encoder {
+    id: i32,
+    schema: Schema,
+    message: Option<String>,
+}
+
+impl Encoder {
+    /// Loads a version of a subject, by default the latest. `message` selects a Protobuf message other than the first.
+    ///
+    /// # Errors
+    /// If the schema cannot be loaded.
+    pub fn new(client: &mut Client<'_>, subject: &str, version: Option<i32>, message: Option<String>) -> Result<Self> {
+        let version = client.version(subject, version)?;
+        Ok(Self { id: version.id, schema: client.compile(subject, &version.definition)?, message })
+    }
+
+    /// Returns a key or value that starts with its schema id.
+    ///
+    /// # Errors
+    /// If the JSON does not match the schema.
+    pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>> {
+        let mut encoded = framing::prefix(self.id);
+        self.schema.encode(json, self.message.as_deref(), &mut encoded)?;
+        Ok(encoded)
+    }
+}
+
+/// A key or value as JSON.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decoded {
+    /// On one line.
+    pub json: String,
+    /// The language of its schema.
+    pub format: Format,
+    /// The id or GUID of its schema.
+    pub id: String,
+}
+
+/// Decodes keys and values, and remembers their schemas.
+#[derive(Debug)]
+pub struct Decoder {
+    /// Includes the schemas that are unknown or unusable.
+    schemas: HashMap<SchemaId, Result<Schema>>,
+    schemas_max: usize,
+}
+
+impl Decoder {
+    /// Creates a decoder that remembers up to `schemas_max` schemas.
+    pub fn new(schemas_max: usize) -> Self {
+        Self { schemas: HashMap::new(), schemas_max }
+    }
+
+    /// Decodes `contents`. `header` is the record's last [`Part::header`]. Returns `None` if neither has a schema id.
+    ///
+    /// # Errors
+    /// If the schema cannot be loaded, or the contents do not match it.
+    pub fn decode(&mut self, client: &mut Client<'_>, contents: &[u8], header: Option<&[u8]>) -> Result<Option<Decoded>> {
+        let Some(framed) = Framed::parse(contents, header) else { return Ok(None) };
+
+        if !self.schemas.contains_key(&framed.id) {
+            let schema = match client.definition(framed.id).and_then(|definition| client.compile("", &definition)) {
+                schema @ (Ok(_) | Err(Error::Schema(_) | Error::Rejected { status: 404, .. })) => schema,
+                Err(transient) => return Err(transient),
+            };
+            if self.schemas.len() >= self.schemas_max {
+                self.schemas.clear();
+            }
+            self.schemas.insert(framed.id, schema);
+        }
+
+        let schema = self.schemas[&framed.id].as_ref().map_err(Error::clone)?;
+        let id = match framed.id {
+            SchemaId::Id(id) => id.to_string(),
+            SchemaId::Guid(guid) => guid.to_string(),
+        };
+        Ok(Some(Decoded { json: schema.decode(&framed)?, format: schema.format(), id }))
+    }
+}
