@@ -39,13 +39,14 @@ install_pipeline() {
     done
 }
 
-# Creates the Python environment unless requirements.txt is unchanged.
+# install_venv [SOURCE TARGET]: creates the Python environment unless requirements.txt is unchanged.
 install_venv() {
-    cmp -s "$clients/requirements.txt" "$venv/requirements.txt" && return
+    local source=${1:-$clients} venv=${2:-$venv}
+    cmp -s "$source/requirements.txt" "$venv/requirements.txt" && return
     rm -rf "$venv"
     python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: -r "$clients/requirements.txt"
-    cp "$clients/requirements.txt" "$venv/requirements.txt"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: -r "$source/requirements.txt"
+    cp "$source/requirements.txt" "$venv/requirements.txt"
 }
 
 # Sets `go` to a Go command that is recent enough for go/go.mod. Debian 12's Go 1.19 cannot switch toolchains by itself,
@@ -64,19 +65,21 @@ find_go() {
     chmod -R +x "${go%/bin/go}"/{pkg/tool,bin}
 }
 
+# install_go [SOURCE TARGET]
 install_go() {
-    local go
+    local go source=${1:-$clients/go} go_client=${2:-$go_client}
     find_go
-    (cd "$clients/go" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -o "$go_client" .)
+    (cd "$source" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -o "$go_client" .)
 }
 
-# Copies the JavaScript client, and installs its packages unless the lock file is unchanged.
+# install_node [SOURCE TARGET]: copies the JavaScript client, and installs its packages unless the lock file is unchanged.
 install_node() {
+    local source=${1:-$clients/node} node_client=${2:-$node_client}
     mkdir -p "$node_client"
-    cp "$clients"/node/*.js "$node_client/"
-    cmp -s "$clients/node/package-lock.json" "$node_client/package-lock.json" && return
-    cp "$clients/node/package.json" "$node_client/"
-    cp "$clients/node/package-lock.json" "$node_client/"
+    cp "$source"/*.js "$node_client/"
+    cmp -s "$source/package-lock.json" "$node_client/package-lock.json" && return
+    cp "$source/package.json" "$node_client/"
+    cp "$source/package-lock.json" "$node_client/"
     (cd "$node_client" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) ||
         { rm -f "$node_client/package-lock.json"; return 1; }
 }

@@ -63,8 +63,11 @@ class Process:
             child.wait()
 
 
-def start_cluster(system, directory, settings=""):
-    """Starts three nodes of `system`, corelog or kafka, with further `settings` lines. Returns them and the bootstrap servers."""
+def start_cluster(system, directory, settings="", arguments=([], [], [])):
+    """Starts three nodes of `system`, corelog or kafka, with further `settings` lines and a list of `arguments` for each.
+
+    Returns them and the bootstrap servers.
+    """
     clients, peers = ([f"127.0.0.1:{free_port()}" for _ in range(3)] for _ in range(2))
     nodes = []
     for node, (client, peer) in enumerate(zip(clients, peers), 1):
@@ -94,7 +97,7 @@ group.initial.rebalance.delay.ms=500
             command = [Path(os.environ["CORELOG_BIN"]).resolve(), "start", "--config", config, "--cores", "1", "--memory", "256M"]
             command += ["--metrics", "off", "--log", "info,glommio=error"]
             command += ["--set", "corelog.journal.file.bytes=8388608"]
-        nodes.append(Process(directory, f"node-{node}", command))
+        nodes.append(Process(directory, f"node-{node}", command + arguments[node - 1]))
         nodes[-1].start()
     return nodes, ",".join(clients)
 

@@ -91,6 +91,7 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
             check_command(runner, &format!("engines-{engine}"), &format!("tests/clients/pipelines.sh {engine}"))?;
         }
         check_command(runner, "consumer-protocol", "tests/clients/consumer_protocol.sh")?;
+        check_command(runner, "schemas", "tests/clients/schemas.sh")?;
         check_command(runner, "tiering", "tests/clients/tiering.sh")?;
         check_command(runner, "migration-3.9", "tests/clients/migration.sh 3.9")?;
     }
