@@ -24,6 +24,7 @@ mod multi_node;
 mod outages;
 mod proxy;
 mod schemas;
+mod registry;
 mod startup;
 mod tls;
 mod transactions;
