@@ -45,7 +45,7 @@ impl Registry {
         let pid = self.run.process()?;
         let timing = self.run.timing()?;
         self.run.pin_thread()?;
-        let agent: ureq::Agent = ureq::Agent::config_builder().timeout_global(Some(TIMEOUT)).proxy(None).build().into();
+        let agent = super::http_agent(TIMEOUT);
 
         // Any change makes the registry create its topic.
         let url = format!("{}/config/{CONTEXT}", self.url.trim_end_matches('/'));

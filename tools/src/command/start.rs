@@ -392,6 +392,7 @@ impl Start {
             Some(Metrics::Off) => None,
             Some(Metrics::At(endpoint)) => Some(endpoint),
         };
+        let services = self.services.create();
         let options = BrokerOptions {
             config,
             accept_loss: self.accept_loss,
@@ -400,7 +401,8 @@ impl Start {
             metrics,
             is_metrics_port_optional,
             console: !self.no_console,
-            services: self.services.create(),
+            console_schemas: services.console_schemas,
+            services: services.servers,
             io_backend: self.io_backend,
         };
         let cpus = sched_getaffinity(Pid::from_raw(0)).ok();

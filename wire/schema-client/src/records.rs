@@ -92,7 +92,12 @@ impl Decoder {
     ///
     /// # Errors
     /// If the schema cannot be loaded, or the contents do not match it.
-    pub fn decode(&mut self, client: &mut Client<'_>, contents: &[u8], header: Option<&[u8]>) -> Result<Option<Decoded>> {
+    pub fn decode(
+        &mut self,
+        client: &mut Client<'_>,
+        contents: &[u8],
+        header: Option<&[u8]>,
+    ) -> Result<Option<Decoded>> {
         let Some(framed) = Framed::parse(contents, header) else { return Ok(None) };
 
         if !self.schemas.contains_key(&framed.id) {

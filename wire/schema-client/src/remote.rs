@@ -32,7 +32,8 @@ impl Server {
         // The URL may contain a password, so the message does not repeat it.
         let invalid = || "the URL of a schema registry must have the form http://HOST:PORT or https://HOST:PORT";
         let uri = Uri::try_from(url.trim()).map_err(|_| invalid())?;
-        let (Some(scheme @ ("http" | "https")), Some(authority), None) = (uri.scheme_str(), uri.authority(), uri.query())
+        let (Some(scheme @ ("http" | "https")), Some(authority), None) =
+            (uri.scheme_str(), uri.authority(), uri.query())
         else {
             return Err(invalid().to_owned());
         };

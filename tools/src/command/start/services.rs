@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use clap::Args;
 use corelog_base::config::Endpoint;
+use corelog_console::SchemaSource;
 use corelog_http::Service;
+
+#[cfg(feature = "registry")]
+use crate::schemas::console::Registry;
 
 #[derive(Debug, Args)]
 pub(super) struct ServiceOptions {
@@ -12,24 +16,43 @@ pub(super) struct ServiceOptions {
     #[cfg(feature = "registry")]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     schema_registry: Option<Endpoint>,
+    /// Client properties of an external schema registry for the web console: schema.registry.url, basic.auth.user.info and
+    /// schema.registry.ssl.* [default: the registry of this node]
+    #[cfg(feature = "registry")]
+    #[arg(long, value_name = "FILE", value_parser = Registry::load)]
+    console_schema_registry: Option<Registry>,
     /// Address for producing and reading records over HTTP, usually with port 8082 [default: off]
     #[cfg(feature = "gateway")]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     http_gateway: Option<Endpoint>,
 }
 
+#[derive(Default)]
+pub(super) struct Services {
+    /// The services that have an address.
+    pub(super) servers: Vec<(Endpoint, Arc<dyn Service>)>,
+    pub(super) console_schemas: Option<Arc<dyn SchemaSource>>,
+}
+
 impl ServiceOptions {
-    /// Creates the services that have an address.
-    pub(super) fn create(&self) -> Vec<(Endpoint, Arc<dyn Service>)> {
+    pub(super) fn create(&self) -> Services {
         #[allow(unused_mut, reason = "a build may have no service")]
-        let mut services: Vec<(Endpoint, Arc<dyn Service>)> = Vec::new();
+        let mut services = Services::default();
+
         #[cfg(feature = "registry")]
         if let Some(address) = &self.schema_registry {
-            services.push((address.clone(), Arc::new(corelog_registry::Registry::default())));
+            let registry: Arc<dyn Service> = Arc::new(corelog_registry::Registry::default());
+            services.console_schemas = Some(Arc::new(Registry::Own(Arc::clone(&registry))));
+            services.servers.push((address.clone(), registry));
         }
+        #[cfg(feature = "registry")]
+        if let Some(external) = &self.console_schema_registry {
+            services.console_schemas = Some(Arc::new(external.clone()));
+        }
+
         #[cfg(feature = "gateway")]
         if let Some(address) = &self.http_gateway {
-            services.push((address.clone(), Arc::new(corelog_gateway::Gateway::default())));
+            services.servers.push((address.clone(), Arc::new(corelog_gateway::Gateway::default())));
         }
         services
     }
