@@ -24,7 +24,7 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
 
-use self::connections::Limits;
+use self::connections::{Handler, Limits};
 use self::thread::{STACK_BYTES, ServerThread};
 use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
@@ -94,14 +94,14 @@ impl AdminServer {
             .build()?;
         let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
             let router = TowerToHyperService::new(router(collector, console)?);
-            let handle = move |request| {
+            let handler: Handler = Arc::new(move |request| {
                 let response = router.call(request);
-                async move {
+                Box::pin(async move {
                     let Ok(response) = response.await;
                     response
-                }
-            };
-            Ok(connections::accept_loop(listener, LIMITS, tls, handle))
+                })
+            });
+            Ok(connections::accept_loop(listener, LIMITS, tls, handler))
         })?;
         Ok(Self { address, _thread: thread })
     }

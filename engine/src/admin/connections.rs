@@ -5,7 +5,8 @@
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -66,20 +67,9 @@ impl Client {
     }
 }
 
-/// Produces the response to a request.
-pub(super) trait Handler: Clone + Send + Sync + 'static {
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send + 'static;
-}
-
-impl<H, F> Handler for H
-where
-    H: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
-    F: Future<Output = Response<Body>> + Send + 'static,
-{
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send + 'static {
-        self(request)
-    }
-}
+/// Produces the response to a request. It is a trait object so that hyper is compiled only once.
+pub(super) type Handler = Arc<dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// Connection states with their start times, in eviction order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,12 +80,7 @@ enum State {
     Handling,
 }
 
-pub(super) async fn accept_loop(
-    listener: TcpListener,
-    limits: Limits,
-    tls: Option<TlsListener>,
-    handler: impl Handler,
-) {
+pub(super) async fn accept_loop(listener: TcpListener, limits: Limits, tls: Option<TlsListener>, handler: Handler) {
     let mut connections: Vec<(JoinHandle<()>, watch::Receiver<State>)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
@@ -136,7 +121,7 @@ async fn serve(
     mut stream: TcpStream,
     limits: Limits,
     tls: Option<TlsListener>,
-    handler: impl Handler,
+    handler: Handler,
     state: watch::Sender<State>,
 ) {
     let Ok(address) = stream.peer_addr() else { return };
@@ -162,14 +147,14 @@ async fn serve(
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, limits: Limits, handler: impl Handler) {
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, limits: Limits, handler: Handler) {
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
         let state = client.state.clone();
         state.send_replace(State::Handling);
-        let handler = handler.clone();
+        let response = handler(request);
         async move {
-            let mut response = handler.handle(request).await;
+            let mut response = response.await;
             state.send_replace(State::Responding(Instant::now()));
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             Ok::<_, Infallible>(response)

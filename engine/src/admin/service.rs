@@ -17,7 +17,7 @@ use corelog_http::{Access, Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX, Service};
 use hyper::body::{Body as _, Incoming};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::connections::{self, Client, Limits};
+use super::connections::{self, Client, Handler, Limits};
 use super::thread::{STACK_BYTES, ServerThread};
 use crate::net::listener::Listener;
 use crate::runtime::limits::lower_thread_priority;
@@ -62,7 +62,7 @@ impl ServiceServer {
             warn_about_exposure(info.name, address, &access, tls.is_some());
         }
 
-        let handler = Arc::new(Handler {
+        let responder = Arc::new(Responder {
             dispatcher: Dispatcher::new(service, access, is_public),
             memory: Arc::new(Semaphore::new(BODY_MEMORY_BYTES)),
             workers: Arc::new(Semaphore::new(REQUESTS_MAX)),
@@ -74,13 +74,13 @@ impl ServiceServer {
             .thread_stack_size(STACK_BYTES)
             .max_blocking_threads(REQUESTS_MAX)
             .build()?;
-        runtime.spawn(close_idle_sessions(Arc::clone(&handler)));
+        runtime.spawn(close_idle_sessions(Arc::clone(&responder)));
         // This runs on the server's thread, whose priority the workers inherit.
         runtime.spawn(async { lower_thread_priority() });
 
-        let handle = move |request| Arc::clone(&handler).handle(request);
+        let handler: Handler = Arc::new(move |request| Box::pin(Arc::clone(&responder).handle(request)));
         let thread = ServerThread::spawn(name, runtime, listener, |listener| {
-            Ok(connections::accept_loop(listener, LIMITS, tls, handle))
+            Ok(connections::accept_loop(listener, LIMITS, tls, handler))
         })?;
         Ok(Self { name: info.name, url, _thread: thread })
     }
@@ -105,10 +105,10 @@ fn warn_about_exposure(name: &str, address: SocketAddr, access: &Access, has_tls
     }
 }
 
-async fn close_idle_sessions(handler: Arc<Handler>) {
+async fn close_idle_sessions(responder: Arc<Responder>) {
     loop {
         tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
-        handler.dispatcher.close_idle_sessions();
+        responder.dispatcher.close_idle_sessions();
     }
 }
 
@@ -124,7 +124,7 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-struct Handler {
+struct Responder {
     dispatcher: Dispatcher,
     /// One permit per byte.
     memory: Arc<Semaphore>,
@@ -132,7 +132,7 @@ struct Handler {
     workers: Arc<Semaphore>,
 }
 
-impl Handler {
+impl Responder {
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let info = self.dispatcher.info();
         let response = self.respond(request).await;
@@ -149,12 +149,12 @@ impl Handler {
 
         let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, Arc::clone(&self.workers).acquire_owned()).await;
         let Ok(Ok(worker)) = worker else { return Err(busy()) };
-        let handler = Arc::clone(&self);
+        let responder = Arc::clone(&self);
         let response = tokio::task::spawn_blocking(move || {
-            let response = handler.dispatcher.respond(&request, client.transport, received);
+            let response = responder.dispatcher.respond(&request, client.transport, received);
             // The audit log has the address of the node instead.
             if response.status() == StatusCode::UNAUTHORIZED && request.headers().contains_key(header::AUTHORIZATION) {
-                tracing::debug!("{} login from {} failed", handler.dispatcher.info().name, client.address);
+                tracing::debug!("{} login from {} failed", responder.dispatcher.info().name, client.address);
             }
             drop(worker);
             response
