@@ -24,10 +24,11 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
 
-use self::connections::Limits;
-use self::thread::ServerThread;
+use self::connections::{Handler, Limits};
+use self::thread::{STACK_BYTES, ServerThread};
 use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
+use crate::runtime::limits::lower_thread_priority;
 use crate::tls::TlsListener;
 
 /// Default listen address.
@@ -87,18 +88,20 @@ impl AdminServer {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name("console")
+            .thread_stack_size(STACK_BYTES)
+            .on_thread_start(lower_thread_priority)
             .max_blocking_threads(console::THREADS_MAX)
             .build()?;
         let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
             let router = TowerToHyperService::new(router(collector, console)?);
-            let handle = move |request| {
+            let handler: Handler = Arc::new(move |request| {
                 let response = router.call(request);
-                async move {
+                Box::pin(async move {
                     let Ok(response) = response.await;
                     response
-                }
-            };
-            Ok(connections::accept_loop(listener, LIMITS, tls, handle))
+                })
+            });
+            Ok(connections::accept_loop(listener, LIMITS, tls, handler))
         })?;
         Ok(Self { address, _thread: thread })
     }
