@@ -43,9 +43,10 @@ pub(crate) fn is_constant(route: &Route) -> bool {
     matches!(route, Route::Root | Route::Associations | Route::Types)
 }
 
-/// Returns whether planning parses the request's schema.
-pub(crate) fn is_expensive(route: &Route) -> bool {
+/// Returns whether planning parses a schema, and does not cache the result.
+pub(crate) fn is_expensive(Request { route, query }: &Request) -> bool {
     matches!(route, Route::LookUp(..) | Route::Register(..) | Route::Compatibility(..))
+        || query.get("format") == Some("resolved")
 }
 
 /// Returns whether the request can only make the store smaller.

@@ -17,11 +17,11 @@ mod store;
 mod subject;
 mod topic;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use corelog_http::{Service, ServiceInfo, Session};
+use corelog_http::{REQUESTS_MAX, Service, ServiceInfo, Session};
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use http::StatusCode;
@@ -40,6 +40,8 @@ const CACHED_FOR: Duration = Duration::from_secs(1);
 /// The time that such a look-up waits for the topic's leader before it does without.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// Limit on the requests that wait for the topic, so that threads are left for look-ups by id.
+const RETRYING_MAX: usize = REQUESTS_MAX / 2;
 
 const INFO: ServiceInfo = ServiceInfo {
     name: "schema registry",
@@ -54,6 +56,8 @@ pub struct Registry {
     replica: Replica,
     /// Held from a request's first append to its end, so that only different nodes compete for an offset.
     writer: Mutex<Writer>,
+    /// Each request that is retrying holds a clone.
+    retrying: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -109,6 +113,7 @@ impl Registry {
     fn run(&self, operation: &mut Operation, topic: &mut Topic<'_>) -> Result<Response, String> {
         let replica = &self.replica;
         let mut writer = None;
+        let mut retrying = None;
         let mut reason = "the request timed out".to_owned();
         loop {
             let result = match operation.poll(unix_time(), replica) {
@@ -134,6 +139,10 @@ impl Registry {
                 Err(Failure::Transient(latest)) => {
                     operation.handle_failure();
                     reason = latest;
+                    if retrying.is_none() && Arc::strong_count(&self.retrying) > RETRYING_MAX {
+                        return Err(reason);
+                    }
+                    retrying.get_or_insert_with(|| Arc::clone(&self.retrying));
                     std::thread::sleep(RETRY_BACKOFF);
                 }
             }

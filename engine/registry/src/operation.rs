@@ -215,7 +215,7 @@ impl Operation {
     pub fn poll_cached(&self, replica: &Replica) -> Option<Response> {
         let loaded = replica.read();
         let is_known = loaded.position?.offset >= loaded.first_end && api::is_settled(&loaded.store, &self.request);
-        is_known.then(|| api::plan(&loaded.store, &self.request).into())
+        (is_known && !api::is_expensive(&self.request)).then(|| api::plan(&loaded.store, &self.request).into())
     }
 
     /// Returns whether an append was tried, and may have succeeded.
@@ -247,7 +247,7 @@ impl Operation {
             return Step::Append(*at, plan.records.clone());
         }
 
-        let may_parse = has_fetched && api::is_expensive(&self.request.route);
+        let may_parse = has_fetched && api::is_expensive(&self.request);
         let _parsing = may_parse.then(|| replica.parsing.lock().unwrap_or_else(PoisonError::into_inner));
         let loaded = replica.read();
         let at = Position { offset: loaded.offset_in(end.topic), ..end };

@@ -12,6 +12,7 @@ use corelog_harness::{WAIT_MAX, by_tier, poll, wait_until};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::gateway::url_of;
 use crate::multi_node::{await_status, run_noisy};
 
 /// A client of one node's registry.
@@ -29,7 +30,7 @@ impl Registry {
     }
 
     fn of(broker: &Broker) -> Self {
-        Self::new(broker.stdout().split("; ").find_map(|part| part.strip_prefix("schema registry at ")).unwrap())
+        Self::new(&url_of(broker, "schema registry"))
     }
 
     /// Sends a request such as `GET /subjects`. Returns `None` if the node is down or asks for a retry.

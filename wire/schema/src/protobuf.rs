@@ -4,24 +4,21 @@
 
 mod compatibility;
 mod imports;
+mod limits;
 mod printer;
 mod records;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 pub(crate) use compatibility::compare;
 pub use imports::COMMON_DIRECTORIES;
+use limits::{Limits, check_nesting};
 use prost::Message;
-use prost_reflect::prost_types::DescriptorProto;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
 
-use crate::{Budget, Dependency, Error, Result, invalid};
+use crate::{Budget, Dependency, Result, invalid};
 
 /// The name of the schema itself in its pool.
 const FILE_NAME: &str = "default";
-/// Limit on nested brackets. The parser of option values has none.
-const NESTING_MAX: usize = 48;
-/// Limit on the reserved and extension ranges of one type, each of which is compared with every field.
-const RANGES_MAX: usize = 1000;
 /// The steps charged for each file, besides its text.
 const FILE_STEPS: usize = 2000;
 
@@ -35,7 +32,7 @@ pub(crate) struct Schema {
 impl Schema {
     pub(crate) fn parse(text: &str, dependencies: &[Dependency], budget: &mut Budget) -> Result<Self> {
         let (common, others): (Vec<_>, Vec<_>) = dependencies.iter().partition(|it| imports::is_common(&it.name));
-        let mut compiler = Compiler { common, placeholder: None, budget };
+        let mut compiler = Compiler { common, placeholder: None, limits: Limits::default(), budget };
 
         let mut pool = DescriptorPool::global();
         for Dependency { name, text } in others {
@@ -73,6 +70,7 @@ struct Compiler<'a> {
     common: Vec<&'a Dependency>,
     /// The first import that was replaced by a placeholder.
     placeholder: Option<String>,
+    limits: Limits,
     budget: &'a mut Budget,
 }
 
@@ -100,12 +98,6 @@ impl Compiler<'_> {
             invalid(format!("line {}: {error}", 1 + before.iter().filter(|byte| **byte == b'\n').count()))
         })?;
         file.source_code_info = None;
-        let has_many_ranges = file.enum_type.iter().any(|it| it.reserved_range.len() > RANGES_MAX);
-        if has_many_ranges || !file.message_type.iter().all(is_small) {
-            return Err(Error::TooComplex);
-        }
-        // Full names repeat the package and the enclosing types.
-        self.budget.spend(file.encoded_len() * file.package().len() / 64)?;
 
         for import in &file.dependency {
             if pool.get_file_by_name(import).is_none() {
@@ -115,6 +107,7 @@ impl Compiler<'_> {
                 result?;
             }
         }
+        self.limits.check(&file, self.budget)?;
         pool.add_file_descriptor_proto(file).map_err(invalid)?;
         Ok(pool.get_file_by_name(name).expect("it was added"))
     }
@@ -138,37 +131,4 @@ impl Compiler<'_> {
 fn decode_descriptor(pool: &DescriptorPool, bytes: &[u8]) -> Result<DynamicMessage> {
     let kind = pool.get_message_by_name("google.protobuf.FileDescriptorProto").expect("it is built in");
     DynamicMessage::decode(kind, bytes).map_err(|error| invalid(format!("invalid FileDescriptorProto: {error}")))
-}
-
-fn is_small(message: &DescriptorProto) -> bool {
-    message.name().len() <= 256
-        && message.reserved_range.len() + message.extension_range.len() <= RANGES_MAX
-        && message.enum_type.iter().all(|it| it.reserved_range.len() <= RANGES_MAX)
-        && message.nested_type.iter().all(is_small)
-}
-
-/// Checks the depth of the brackets outside strings and comments.
-fn check_nesting(text: &str) -> Result<()> {
-    let mut depth = 0_usize;
-    let mut quote = None;
-    let mut rest = text.as_bytes();
-    while !rest.is_empty() {
-        let mut length = 1;
-        match (quote, rest) {
-            (Some(_), [b'\\', ..]) => length = 2,
-            (Some(open), [byte, ..]) if *byte == open || *byte == b'\n' => quote = None,
-            (Some(_), _) => {}
-            (None, [byte @ (b'"' | b'\''), ..]) => quote = Some(*byte),
-            (None, [b'/', b'/', ..] | [b'#', ..]) => length = rest.iter().take_while(|it| **it != b'\n').count(),
-            (None, [b'/', b'*', body @ ..]) => length = 4 + body.windows(2).take_while(|it| *it != b"*/").count(),
-            (None, [b'{' | b'[' | b'<', ..]) => depth += 1,
-            (None, [b'}' | b']' | b'>', ..]) => depth = depth.saturating_sub(1),
-            (None, _) => {}
-        }
-        if depth > NESTING_MAX {
-            return Err(Error::TooComplex);
-        }
-        rest = rest.get(length..).unwrap_or_default();
-    }
-    Ok(())
 }

@@ -153,6 +153,35 @@ fn the_default_json_schema_draft_is_7() {
     assert_eq!(["[1]", "[null]"].map(|json| encode(&schema, json).is_ok()), [true, false]);
 }
 
+/// Confluent 8.4 stores this form if the client's descriptor was not normalized.
+#[test]
+fn a_spelled_out_map_entry_is_a_map() {
+    let spelled = "syntax = 'proto3'; message M { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
+    let short = "syntax = 'proto3'; message M { map<string, int32> m = 1; }";
+    let [spelled, short] = [spelled, short].map(|text| parse(Format::Protobuf, text).unwrap());
+    assert_eq!(spelled.print(false), short.print(false));
+    assert_eq!(short.incompatibilities(&spelled, &mut Budget::default()), Ok(Vec::new()));
+}
+
+#[test]
+fn protobuf_beyond_the_limits_is_refused() {
+    let refuse = |text: &str| parse(Format::Protobuf, text).unwrap_err().to_string();
+    assert!(refuse("message Unused { option map_entry = true; }").contains("a map entry has"));
+    assert!(refuse(&format!("service {} {{}}", "S".repeat(1024))).contains("a full name"));
+    assert!(refuse(&format!("package {}p;", "p.".repeat(33))).contains("too deeply nested"));
+
+    // Public imports are charged for every path through them.
+    let steps_suffice = |keyword: &str| {
+        let files = [("a", String::new()), ("b", format!("import {keyword} 'a';").repeat(300))];
+        let files = files.map(|(name, text)| Dependency { name: name.to_owned(), text });
+        let mut budget = Budget::default();
+        Schema::parse(Format::Protobuf, "import 'b';", &files, Validation::Strict, &mut budget).unwrap();
+        budget.spend((8 << 20) - 50_000).is_ok()
+    };
+    assert_eq!(["", "public"].map(steps_suffice), [true, false]);
+}
+
 #[test]
 fn nothing_is_loaded_and_empty_items_are_bounded() {
     assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());
