@@ -209,15 +209,22 @@ impl Schema {
         budget.spend((1 + text.len()) * (1 + pattern.len() / 8))?;
         let mut patterns = self.patterns.lock().unwrap_or_else(PoisonError::into_inner);
         if !patterns.contains_key(pattern) {
-            budget.spend(10_000)?;
-            let regex = RegexBuilder::new(&with_ascii_classes(pattern)).size_limit(1 << 20).build();
-            patterns.insert(
-                pattern.to_owned(),
-                regex.map_err(|_| invalid(format!("the pattern {pattern} is not supported")))?,
-            );
+            patterns.insert(pattern.to_owned(), compile(pattern, budget)?);
         }
         Ok(patterns[pattern].is_match(text))
     }
+}
+
+/// Tries a small limit first, so that only large patterns are charged for their memory.
+fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex> {
+    for bytes_max in [32 << 10, 1 << 20] {
+        budget.spend(bytes_max / 4 + 16 * pattern.len())?;
+        let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
+        if let Ok(regex) = builder.size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
+            return Ok(regex);
+        }
+    }
+    Err(invalid(format!("the pattern {pattern} is not supported")))
 }
 
 fn has_valid_shape(keyword: &str, value: &Json) -> bool {

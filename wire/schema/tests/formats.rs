@@ -169,6 +169,7 @@ fn protobuf_beyond_the_limits_is_refused() {
     let refuse = |text: &str| parse(Format::Protobuf, text).unwrap_err().to_string();
     assert!(refuse("message Unused { option map_entry = true; }").contains("a map entry has"));
     assert!(refuse(&format!("service {} {{}}", "S".repeat(1024))).contains("a full name"));
+    assert!(refuse(&format!("// {}", "é".repeat(2049))).contains("not ASCII"));
     assert!(refuse(&format!("package {}p;", "p.".repeat(33))).contains("too deeply nested"));
 
     // Public imports are charged for every path through them.

@@ -11,13 +11,19 @@ use crate::{Budget, Error, Result, invalid};
 const NESTING_MAX: usize = 48;
 /// Limit on the dots in the names of one declaration. Each part of an option's name is a level of nesting.
 const DOTS_MAX: usize = 32;
+/// Limit on such bytes in one line, on which the stack usage of a lexer can depend.
+const NON_ASCII_BYTES_MAX: usize = 4096;
 /// Limit on the full name of a type or service.
 const NAME_BYTES_MAX: usize = 1024;
 /// Limit on the reserved and extension ranges of one type, each of which is compared with every field.
 const RANGES_MAX: usize = 1000;
 
-/// Checks the depth of the brackets, and the parts of each name, outside strings and comments.
+/// Checks the lines of a file and, outside strings and comments, the depth of its brackets and the parts of each name.
 pub(super) fn check_nesting(text: &str) -> Result<()> {
+    if text.split('\n').any(|line| line.bytes().filter(|byte| !byte.is_ascii()).count() > NON_ASCII_BYTES_MAX) {
+        return Err(invalid(format!("a line may have at most {NON_ASCII_BYTES_MAX} bytes that are not ASCII")));
+    }
+
     let mut depth = 0_usize;
     let mut dots = 0;
     let mut quote = None;
@@ -31,7 +37,10 @@ pub(super) fn check_nesting(text: &str) -> Result<()> {
             (None, [byte @ (b'"' | b'\''), ..]) => quote = Some(*byte),
             (None, [b'/', b'/', ..] | [b'#', ..]) => length = rest.iter().take_while(|it| **it != b'\n').count(),
             (None, [b'/', b'*', body @ ..]) => length = 4 + body.windows(2).take_while(|it| *it != b"*/").count(),
-            (None, [b'{' | b'[' | b'<', ..]) => depth += 1,
+            (None, [b'{' | b'[' | b'<', ..]) => {
+                depth += 1;
+                dots = 0;
+            }
             (None, [b'}' | b']' | b'>', ..]) => depth = depth.saturating_sub(1),
             (None, [b'.', ..]) => dots += 1,
             (None, [b';' | b',' | b'=' | b':', ..]) => dots = 0,
