@@ -82,6 +82,7 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
     }
     if plan.includes("audit") {
         check(runner, "audit", Priority::Normal, LogKind::Script, |job| audit(runner, job))?;
+        check_command(runner, "no-features", "cargo clippy --locked -p corelog --no-default-features -- -D warnings")?;
     }
     if plan.includes("packaging") {
         check_command(runner, "packaging", "tools/packaging/tests/run")?;
