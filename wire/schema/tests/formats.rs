@@ -104,6 +104,85 @@ fn changes_are_accepted_or_refused_with_their_place() {
     }
 }
 
+/// Each schema accepts the first document and refuses the second. Python's jsonschema 4.26 agrees.
+#[test]
+fn json_schema_keywords_that_depend_on_their_surroundings() {
+    let cases = [
+        (r#""$id":"http://a/x/r","$ref":"../y/n","$defs":{"n":{"$id":"/y/n","type":"null"}}"#, "null", "1"),
+        (r##""items":{"$id":"inner","$ref":"#/$defs/n","$defs":{"n":{"const":1}}},"$defs":{"n":false}"##, "[1]", "[2]"),
+        (r#""anyOf":[{"properties":{"a":{"const":1}}},{}],"unevaluatedProperties":false"#, r#"{"a":1}"#, r#"{"a":2}"#),
+        (r#""prefixItems":[{}],"contains":{"const":1},"unevaluatedItems":false"#, "[0,1]", "[0,1,2]"),
+        (
+            r##""$id":"http://a/r","$dynamicAnchor":"n","maxItems":1,"$ref":"list",
+                "$defs":{"l":{"$id":"list","$dynamicAnchor":"n","items":{"$dynamicRef":"#n"}}}"##,
+            "[[1]]",
+            "[[1,2]]",
+        ),
+    ];
+    for (keywords, valid, invalid) in cases {
+        let text = format!(r#"{{"$schema":"https://json-schema.org/draft/2020-12/schema",{keywords}}}"#);
+        let schema = parse(Format::Json, &text).unwrap();
+        assert_eq!([valid, invalid].map(|json| encode(&schema, json).is_ok()), [true, false], "{keywords}");
+    }
+}
+
+#[test]
+fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
+    let cases = [
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "3", "4", true),
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "\"b\"", "\"c\"", false),
+        (r#"{"enum":["a",1],"type":"string","title":"old"}"#, "old", "new", true),
+        (r#"{"properties":{"a":{"minimum":1}},"patternProperties":{"a":{"maximum":3}}}"#, "3", "4", true),
+        (r##"{"not":{"$ref":"#/definitions/a"},"definitions":{"a":{"const":1}}}"##, "1", "2", false),
+        (r#"{"properties":{"a":{"maximum":3}},"unevaluatedProperties":false}"#, "3", "4", true),
+        (r#"{"properties":{"a":{}},"unevaluatedProperties":false}"#, r#""a":{}"#, "", false),
+        (r#"{"patternProperties":{"a":{}},"additionalProperties":false}"#, "{}", r#"{},"b":{"const":1}"#, false),
+    ];
+    for (text, from, to, is_compatible) in cases {
+        let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
+        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap();
+        assert_eq!(reasons.is_empty(), is_compatible, "{text}, {to}: {reasons:?}");
+    }
+}
+
+/// As in Confluent 8.4. Draft 2020-12 would apply the keyword beside the reference, and has no array of items.
+#[test]
+fn the_default_json_schema_draft_is_7() {
+    let text = r##"{"items":[{"$ref":"#/definitions/n","maximum":0}],"definitions":{"n":{"type":"number"}}}"##;
+    let schema = parse(Format::Json, text).unwrap();
+    assert_eq!(["[1]", "[null]"].map(|json| encode(&schema, json).is_ok()), [true, false]);
+}
+
+/// Confluent 8.4 stores this form if the client's descriptor was not normalized.
+#[test]
+fn a_spelled_out_map_entry_is_a_map() {
+    let spelled = "syntax = 'proto3'; message M { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
+    let short = "syntax = 'proto3'; message M { map<string, int32> m = 1; }";
+    let [spelled, short] = [spelled, short].map(|text| parse(Format::Protobuf, text).unwrap());
+    assert_eq!(spelled.print(false), short.print(false));
+    assert_eq!(short.incompatibilities(&spelled, &mut Budget::default()), Ok(Vec::new()));
+}
+
+#[test]
+fn protobuf_beyond_the_limits_is_refused() {
+    let refuse = |text: &str| parse(Format::Protobuf, text).unwrap_err().to_string();
+    assert!(refuse("message Unused { option map_entry = true; }").contains("a map entry has"));
+    assert!(refuse(&format!("service {} {{}}", "S".repeat(1024))).contains("a full name"));
+    assert!(refuse(&format!("// {}", "é".repeat(2049))).contains("not ASCII"));
+    assert!(refuse(&format!("package {}p;", "p.".repeat(33))).contains("too deeply nested"));
+
+    // Public imports are charged for every path through them.
+    let steps_suffice = |keyword: &str| {
+        let files = [("a", String::new()), ("b", format!("import {keyword} 'a';").repeat(300))];
+        let files = files.map(|(name, text)| Dependency { name: name.to_owned(), text });
+        let mut budget = Budget::default();
+        Schema::parse(Format::Protobuf, "import 'b';", &files, Validation::Strict, &mut budget).unwrap();
+        budget.spend((8 << 20) - 50_000).is_ok()
+    };
+    assert_eq!(["", "public"].map(steps_suffice), [true, false]);
+}
+
 #[test]
 fn nothing_is_loaded_and_empty_items_are_bounded() {
     assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());
