@@ -190,7 +190,7 @@ mod tests {
             let mut body = BODY.as_bytes().to_vec();
             for _ in 0..random.usize(1..3) {
                 let at = random.usize(..body.len());
-                let inserted = random.choice(b"{}[],:\"\\ 1n\x0c").filter(|_| random.bool());
+                let inserted = if random.bool() { random.choice(b"{}[],:\"\\ 1n\x0c") } else { None };
                 body.splice(at..at + random.usize(..2), inserted.copied());
             }
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use corelog_client::client::Client;
@@ -22,6 +22,8 @@ use crate::metadata;
 
 /// Limit on the wait for the metadata of a topic, which may have to be created.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time for an automatically created topic to appear. The response that starts this time waits for the creation.
+const CREATION_WAIT: Duration = Duration::from_secs(1);
 const IN_DOUBT: &str = "the record may have been written";
 
 /// The result for one record.
@@ -149,16 +151,23 @@ fn await_metadata(session: &mut Session, topic: &str, highest: i32) -> Result<()
     }
 
     let give_up_at = session.time_left().saturating_sub(METADATA_TIMEOUT);
+    let mut unknown_since = None;
     loop {
-        match metadata::describe(session, topic, true) {
+        let error = match metadata::describe(session, topic, true) {
             Ok(described) if described.partitions.len() > highest as usize => break,
             Ok(_) => return Err(Error::unknown_partition(highest)),
-            // A topic that is being created has no leaders yet.
-            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && session.time_left() > give_up_at => {
-                thread::sleep(RETRY_BACKOFF);
-            }
-            Err(error) => return Err(error),
+            Err(error) => error,
+        };
+
+        // The request that creates a topic reports it as unknown, and the next ones may find it without leaders.
+        let may_appear = match error.status {
+            StatusCode::NOT_FOUND => unknown_since.get_or_insert_with(Instant::now).elapsed() < CREATION_WAIT,
+            status => status == StatusCode::SERVICE_UNAVAILABLE,
+        };
+        if !may_appear || session.time_left() <= give_up_at {
+            return Err(error);
         }
+        thread::sleep(RETRY_BACKOFF);
     }
 
     // A client never forgets a topic, so it is told only about those that exist.

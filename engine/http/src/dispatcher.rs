@@ -109,7 +109,7 @@ impl Dispatcher {
 
     fn lease(&self, headers: &HeaderMap, transport: Transport, deadline: Instant) -> Result<Idle, Denial> {
         let is_local = self.gate.check(headers, transport)?;
-        let header = headers.get(header::AUTHORIZATION).filter(|_| self.gate.needs_login());
+        let header = if self.gate.needs_login() { headers.get(header::AUTHORIZATION) } else { None };
         let credentials = SecretBytes::new(header.map_or(&[][..], HeaderValue::as_bytes));
         let now = Instant::now();
 
