@@ -226,6 +226,11 @@ class Scenario:
             if len(lists[0]) != count or any(other != lists[0] for other in lists):
                 raise Failure(f"expected {count} versions of {format} on every node, got {lists}")
 
+    def kill_after_next_write(self, node):
+        count = len(self.written[FORMATS[0]])
+        wait_until("a client has written", lambda: len(self.written[FORMATS[0]]) > count)
+        self.nodes[node].kill()
+
     def partitions(self, topic):
         try:
             return corelog(self.target, "topic", "describe", topic)[0][0]["partitions"]
@@ -247,7 +252,9 @@ class Scenario:
             survivors = [url for url in self.urls if url != self.urls[victim]]
             # Clients try the URLs in order.
             self.target["registry"] = ",".join([self.urls[victim], *survivors])
-            self.write_all(notes, meanwhile=self.nodes[victim].kill)
+            self.write_all(notes, meanwhile=lambda: self.kill_after_next_write(victim))
+            # Python and JavaScript spend seconds on the dead URL for every request.
+            self.target["registry"] = ",".join(survivors)
             self.refuse_all(notes)
             self.check_versions(notes + 1, survivors)
             self.read_all(notes)

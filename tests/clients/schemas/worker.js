@@ -9,7 +9,7 @@ const readline = require('readline')
 const { Kafka, Partitioners, logLevel } = require('kafkajs')
 
 function confluent({ registry, topic, format, schema, generated, header }) {
-  const { createFileRegistry, createMutableRegistry, fromBinary, fromJson, toJson } = require('@bufbuild/protobuf')
+  const { create, createFileRegistry, createMutableRegistry, fromBinary, fromJson, toJson } = require('@bufbuild/protobuf')
   const { FileDescriptorSetSchema } = require('@bufbuild/protobuf/wkt')
   // The package's index also loads the SDKs of three clouds, which need a newer Node.js than that of Debian 12.
   const load = name => require(`@confluentinc/schemaregistry/dist/${name}`)
@@ -40,7 +40,7 @@ function confluent({ registry, topic, format, schema, generated, header }) {
     async decode({ value, headers }) {
       const decoded = await new Deserializer(client, SerdeType.VALUE, {}).deserialize(topic, value, headers)
       // A message of an older version lacks the newer fields.
-      return format === 'PROTOBUF' ? toJson(order(), decoded) : decoded
+      return format === 'PROTOBUF' ? toJson(order(), { ...create(order()), ...decoded }) : decoded
     },
   }
 }
