@@ -1,7 +1,10 @@
 //! The endpoints. Each is a function from the store and a request to a [`Plan`], and changes nothing itself.
 
+mod candidate;
 mod compatibility;
 mod delete;
+mod describe;
+mod level;
 mod parse;
 mod register;
 mod schemas;

@@ -156,7 +156,7 @@ impl Schema {
 
         let is_ignored = members.contains_key("$ref") && !is_recent(&indexer.draft) && !pointer.is_empty();
         let keyword = if indexer.draft.contains("draft-04") { "id" } else { "$id" };
-        let id = json.get(keyword).and_then(Json::as_str).filter(|_| !is_ignored).unwrap_or_default();
+        let id = if is_ignored { "" } else { json.get(keyword).and_then(Json::as_str).unwrap_or_default() };
         let (url, fragment) = id.split_once('#').unwrap_or((id, ""));
         if !url.is_empty() {
             let base = &self.resources[resource].url;

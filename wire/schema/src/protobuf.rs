@@ -12,7 +12,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 pub(crate) use compatibility::compare;
 pub use imports::COMMON_DIRECTORIES;
 use limits::{Limits, check_nesting};
-use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
 
 use crate::{Budget, Dependency, Result, invalid};

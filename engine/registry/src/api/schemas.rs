@@ -1,14 +1,13 @@
 //! `/schemas`: look-ups by id and GUID.
 
 use corelog_schema::framing::Guid;
-use corelog_schema::{Budget, Format, Validation};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::parse::parse;
+use super::describe::{describe, text};
 use super::{Plan, subjects};
 use crate::error::{Code, Error, Result};
 use crate::request::Query;
-use crate::store::{Store, Stored, Uses, VersionKey};
+use crate::store::{Store, Uses, VersionKey};
 use crate::subject::{DEFAULT_CONTEXT, Subject};
 
 /// Limits on one page of `/schemas`.
@@ -39,35 +38,6 @@ fn find<'a>(store: &'a Store, query: &Query, id: i32) -> Result<(Subject, &'a Us
     }
     let uses = store.by_id(&scope.context, id).ok_or_else(|| not_found(id))?;
     Ok((scope, uses))
-}
-
-/// Returns the text of a schema in the requested `format`.
-pub(super) fn text(store: &Store, query: &Query, context: &str, schema: &Stored) -> Result<String> {
-    let definition = &schema.definition;
-    let is_converted = match (definition.format, query.get("format")) {
-        (Format::Protobuf, Some("serialized")) => true,
-        (Format::Avro, Some("resolved")) => !definition.references.is_empty(),
-        _ => false,
-    };
-    if !is_converted {
-        return Ok(definition.text.clone());
-    }
-
-    let parse = || parse(store, context, definition, Validation::Lenient, &mut Budget::default());
-    if definition.format == Format::Avro {
-        return Ok(parse()?.print_resolved()?);
-    }
-    schema.descriptor.get_or_init(|| Ok(parse()?.descriptor().unwrap_or_default())).clone()
-}
-
-/// Adds a schema to the members of `object`.
-pub(super) fn describe(store: &Store, query: &Query, context: &str, schema: &Stored, object: Value) -> Result<Value> {
-    let mut object = schema.definition.describe(object);
-    object["guid"] = json!(schema.guid.to_string());
-    if query.get("format").is_some() {
-        object["schema"] = json!(text(store, query, context, schema)?);
-    }
-    Ok(object)
 }
 
 pub(super) fn by_id(store: &Store, query: &Query, id: i32) -> Result<Plan> {

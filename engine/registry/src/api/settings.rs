@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::compatibility::Level;
+use super::level::Level;
 use super::{Plan, subjects};
 use crate::definition::Object;
 use crate::error::{Code, Result};
@@ -14,8 +14,10 @@ use crate::subject::{DEFAULT_CONTEXT, Subject};
 /// The name of the level in records and in the responses to GET. PUT calls it `compatibility`.
 const LEVEL: &str = "compatibilityLevel";
 
+type TypeTest = fn(&Value) -> bool;
+
 /// The other members of a config, each with the test for its type.
-const MEMBERS: [(&str, fn(&Value) -> bool); 8] = [
+const MEMBERS: [(&str, TypeTest); 8] = [
     ("alias", Value::is_string),
     ("normalize", Value::is_boolean),
     ("compatibilityGroup", Value::is_string),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Plan, schemas};
+use super::{Plan, describe};
 use crate::error::{Code, Error, Result};
 use crate::request::{Query, Selector};
 use crate::store::{Store, Version};
@@ -71,7 +71,7 @@ pub(super) fn identify(subject: &Subject, version: &Version) -> Value {
 }
 
 pub(super) fn describe(store: &Store, query: &Query, subject: &Subject, version: &Version) -> Result<Plan> {
-    Ok(Plan::read(&schemas::describe(store, query, &subject.context, &version.schema, identify(subject, version))?))
+    Ok(Plan::read(&describe::describe(store, query, &subject.context, &version.schema, identify(subject, version))?))
 }
 
 pub(super) fn contexts(store: &Store, query: &Query) -> Plan {
@@ -118,7 +118,7 @@ pub(super) fn version(store: &Store, query: &Query, subject: &Subject, selector:
 pub(super) fn text(store: &Store, query: &Query, subject: &Subject, selector: Selector) -> Result<Plan> {
     let subject = locate(store, subject);
     let version = select_for_reading(store, query, &subject, selector)?;
-    Ok(Plan::text(schemas::text(store, query, &subject.context, &version.schema)?))
+    Ok(Plan::text(describe::text(store, query, &subject.context, &version.schema)?))
 }
 
 pub(super) fn referenced_by(store: &Store, query: &Query, subject: &Subject, selector: Selector) -> Result<Plan> {
