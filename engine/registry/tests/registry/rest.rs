@@ -402,7 +402,7 @@ fn an_idle_node_does_not_miss_a_removed_tombstone() {
 fn a_recreated_topic_replaces_the_state() {
     let mut node = Node::default();
     node.register("old", &documented(1));
-    let stale = std::mem::replace(&mut node.replica, Replica::default());
+    let stale = std::mem::take(&mut node.replica);
     node.log = Log { incarnation: 2, ..Log::default() };
     node.register("a", &documented(2));
     node.register("b", &documented(3));

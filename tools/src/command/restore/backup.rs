@@ -121,7 +121,7 @@ impl Reader<'_> {
                 notice(format_args!("skipping {corruption}"));
                 Ok(None)
             }
-            None => Ok(topic.filter(|_| is_selected)),
+            None => Ok(if is_selected { topic } else { None }),
         }
     }
 
