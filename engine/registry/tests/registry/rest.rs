@@ -1,6 +1,6 @@
 //! The REST API, as Confluent's reference for Platform 8 describes it.
 
-use corelog_registry::{RELOAD_AFTER, Replica};
+use corelog_registry::RELOAD_AFTER;
 use serde_json::{Value, json};
 
 use crate::model::{Log, Node, avro, documented, request, with};
