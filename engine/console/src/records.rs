@@ -1,31 +1,33 @@
 //! The record browser. It reads one partition with plain Fetch requests, and neither joins a group nor commits.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use corelog_client::call::{Call, Target};
+use corelog_client::call::Target;
 use corelog_client::consumer::Fetched;
-use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use corelog_client::fetch::PartitionFetch;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
-use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::{Record, batches};
 use corelog_wire::schedule::ScheduleHeaders;
+use http::StatusCode;
 
 use crate::format::{self, Excerpt};
 use crate::page::{Markup, PageError, PageResult, Pager, Query};
-use crate::session::{RESPONSE_BYTES_MAX, Session, lookup};
+use crate::schemas::{DecodedField, RecordDecoder, SchemaSource};
+use crate::session::{BATCH_BYTES_MAX, Session, lookup};
 use crate::topics;
 
-/// The last Fetch version that identifies topics by name.
-const FETCH_VERSION: i16 = 12;
 /// Size of a fetch. The first batch may exceed it (KIP-74).
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCHES_MAX: usize = 50;
+/// Larger keys and values are shown as they are.
+const DECODED_BYTES_MAX: usize = 256 << 10;
 
 /// Limits on the contents of a page.
+#[derive(Clone, Copy)]
 struct View {
     records: usize,
     /// Bytes of a key or value.
@@ -55,9 +57,51 @@ struct Row {
     headers_omitted: usize,
 }
 
+/// Formats the keys and values of a page.
+struct Formatter<'a> {
+    view: View,
+    /// Removed once the registry has failed.
+    decoder: Option<Box<dyn RecordDecoder + 'a>>,
+}
+
+impl Formatter<'_> {
+    fn field(&mut self, session: &mut Session, record: &Record<'_>, is_key: bool) -> Field {
+        let bytes_max = self.view.field_bytes;
+        let is_single = self.view.records == 1;
+        let contents = if is_key { record.key } else { record.value };
+        let raw = || Excerpt::new(contents, bytes_max, is_single);
+
+        let decoded = match &mut self.decoder {
+            Some(decoder) if contents.is_some_and(|it| it.len() <= DECODED_BYTES_MAX) => {
+                decoder.decode(&mut session.kafka, record, is_key)
+            }
+            Some(_) | None => Ok(None),
+        };
+        Field(match decoded {
+            Ok(None) => raw(),
+            Ok(Some(DecodedField { json, schema })) => {
+                let json = if is_single { format::indent_json(&json, bytes_max) } else { json };
+                Excerpt::new(Some(json.as_bytes()), bytes_max, false).with_note(&schema)
+            }
+            // Many binary keys and values start like a schema id by chance.
+            Err(error) if error.status == StatusCode::NOT_FOUND => raw(),
+            Err(error) if error.status == StatusCode::UNPROCESSABLE_ENTITY => {
+                raw().with_note(&format!("not decoded: {:.200}", error.message))
+            }
+            Err(error) => {
+                session.warn(format!("Records are not decoded: {}.", error.message));
+                self.decoder = None;
+                raw()
+            }
+        })
+    }
+}
+
 impl Row {
-    fn new(record: &Record<'_>, view: &View, delay_ms: Option<i64>) -> Self {
-        let field = |contents| Field(Excerpt::new(contents, view.field_bytes, view.records == 1));
+    fn new(session: &mut Session, record: &Record<'_>, formatter: &mut Formatter<'_>, delay_ms: Option<i64>) -> Self {
+        let key = formatter.field(session, record, true);
+        let value = formatter.field(session, record, false);
+        let view = &formatter.view;
         let header = |contents| Field(Excerpt::new(contents, view.header_bytes, false));
         Self {
             offset: record.offset,
@@ -67,8 +111,8 @@ impl Row {
                 Ok(headers) => format::timestamp(headers.due_ms(record.timestamp, delay_ms)),
                 Err(_) => format::NONE.to_owned(),
             }),
-            key: field(record.key),
-            value: field(record.value),
+            key,
+            value,
             headers: record.headers.take(view.headers).map(|(key, value)| (header(Some(key)), header(value))).collect(),
             headers_omitted: record.headers.len().saturating_sub(view.headers),
         }
@@ -83,6 +127,8 @@ struct Source<'a> {
     is_read_committed: bool,
     /// `corelog.schedule.delay.ms`, if the topic is a schedule.
     delay_ms: Option<i64>,
+    /// Whether the visitor has turned decoding off.
+    is_raw: bool,
 }
 
 impl Source<'_> {
@@ -91,6 +137,7 @@ impl Source<'_> {
         let mut url = form_urlencoded::Serializer::new(String::new());
         url.append_pair("topic", self.topic).append_pair("partition", &self.partition.to_string());
         url.extend_pairs(self.is_read_committed.then_some(("committed", "on")));
+        url.extend_pairs(self.is_raw.then_some(("raw", "on")));
         format!("?{}", url.append_pair(parameter, &offset.to_string()).finish())
     }
 
@@ -100,39 +147,24 @@ impl Source<'_> {
     }
 
     fn fetch(&self, session: &mut Session, from: i64) -> Option<Result<Fetched, ErrorCode>> {
-        let topic = self.topic.to_owned();
-        let partition = self.partition;
-        let isolation_level = self.is_read_committed.into();
-        let call = Call::new(ApiKey::Fetch, move |header| {
-            let partitions = [FetchPartition {
-                partition,
-                fetch_offset: from,
-                partition_max_bytes: FETCH_BYTES,
-                ..Default::default()
-            }];
-            let topics = [FetchTopic { topic: &topic, partitions: (&partitions).into(), ..Default::default() }];
-            let topics = (&topics).into();
-            encode_request(
-                header,
-                &FetchRequest { max_bytes: FETCH_BYTES, isolation_level, topics, ..Default::default() },
-            )
-        });
-        session.call(Call { version_max: FETCH_VERSION, ..call.to(Target::Broker(self.leader)) }, |raw| {
-            let response: FetchResponse<'_> = raw.decode()?;
-            Ok(match response.responses.iter().flat_map(|topic| topic.partitions).next() {
-                Some(data) if data.error_code.is_none() => {
-                    Ok(Fetched::new(self.topic.into(), from, &raw.frame, &data, self.is_read_committed))
-                }
-                Some(data) => Err(data.error_code),
-                // A throttled fetch has no partitions.
-                None if response.error_code.is_none() => Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED),
-                None => Err(response.error_code),
-            })
-        })
+        let fetch = PartitionFetch {
+            topic: self.topic.into(),
+            partition: self.partition,
+            offset: from,
+            bytes_max: FETCH_BYTES,
+            wait: Duration::ZERO,
+            is_read_committed: self.is_read_committed,
+        };
+        session.call(fetch.call().to(Target::Broker(self.leader)), |response| fetch.decode(response))
     }
 
     /// Reads one page from offset `next` on. Returns its rows and the offset of the following page.
-    fn read(&self, session: &mut Session, mut next: i64, view: &View) -> Result<(Vec<Row>, i64), PageError> {
+    fn read(
+        &self,
+        session: &mut Session,
+        mut next: i64,
+        formatter: &mut Formatter<'_>,
+    ) -> Result<(Vec<Row>, i64), PageError> {
         let mut rows = Vec::new();
         for _ in 0..FETCHES_MAX {
             let mut fetched = match self.fetch(session, next) {
@@ -144,10 +176,10 @@ impl Source<'_> {
                 None if rows.is_empty() => return Ok((rows, next.saturating_add(1))),
                 Some(Err(_)) | None => break,
             };
-            fetched.decompressed_bytes_max = RESPONSE_BYTES_MAX;
+            fetched.decompressed_bytes_max = BATCH_BYTES_MAX;
             let visited = fetched.records(|record| {
-                rows.push(Row::new(record, view, self.delay_ms));
-                match rows.len() == view.records || session.check_deadline() {
+                rows.push(Row::new(session, record, formatter, self.delay_ms));
+                match rows.len() == formatter.view.records || session.check_deadline() {
                     true => ControlFlow::Break(record.offset.saturating_add(1)),
                     false => ControlFlow::Continue(()),
                 }
@@ -175,12 +207,13 @@ struct RecordsPage<'a> {
     source: Source<'a>,
     partition_count: usize,
     is_single: bool,
+    has_schemas: bool,
     rows: Vec<Row>,
     pager: Markup,
 }
 
-pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
-    if !session.may_show_records {
+pub(crate) fn browse(session: &mut Session, query: &Query, schemas: Option<&dyn SchemaSource>) -> PageResult {
+    if !session.may_show_records() {
         return Err(PageError::forbidden(
             "The broker has no authentication, so records are shown only on loopback. Open the console on the \
              broker's machine or through an SSH tunnel, or configure SASL.",
@@ -194,13 +227,20 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     let time = query.has("time").then(|| format::parse_timestamp(query.text("time")).ok_or_else(invalid_time));
     let topic = session.topic(name)?;
     let Some(described) = topic.partitions.iter().find(|it| it.index == partition) else {
-        return Err(PageError::new(http::StatusCode::NOT_FOUND, format!("Topic {name} has no partition {partition}.")));
+        return Err(PageError::new(StatusCode::NOT_FOUND, format!("Topic {name} has no partition {partition}.")));
     };
     let leader =
         described.leader.ok_or_else(|| PageError::unavailable(format!("Partition {partition} is offline.")))?;
     let schedule = topics::overrides(session, name).as_deref().and_then(topics::schedule_of);
     let delay_ms = schedule.map(|schedule| schedule.delay_ms);
-    let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed"), delay_ms };
+    let source = Source {
+        topic: name,
+        partition,
+        leader,
+        is_read_committed: query.has("committed"),
+        delay_ms,
+        is_raw: query.has("raw"),
+    };
     let start = source.offset_at(session, EARLIEST_TIMESTAMP)?;
     let end = source.offset_at(session, LATEST_TIMESTAMP)?;
     let view = if single.is_some() { SINGLE } else { LIST };
@@ -211,7 +251,8 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
         (None, None) => newest,
     };
     let from = from.min(end).max(start);
-    let (rows, next) = source.read(session, from, &view)?;
+    let decoder = if source.is_raw { None } else { schemas.map(SchemaSource::decoder) };
+    let (rows, next) = source.read(session, from, &mut Formatter { view, decoder })?;
     let parameter = if single.is_some() { "record" } else { "offset" };
     let link = |label, is_enabled: bool, to: i64| (label, is_enabled.then(|| source.link(parameter, &to.max(start))));
     let links = [
@@ -223,5 +264,13 @@ pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
     let summary = format!("Start offset {}, end offset {}", format::count(start), format::count(end));
     let partition_count = topic.partitions.len();
     let pager = Markup::of(&Pager { summary, links });
-    Ok(Markup::of(&RecordsPage { query, source, partition_count, is_single: single.is_some(), rows, pager }))
+    Ok(Markup::of(&RecordsPage {
+        query,
+        source,
+        partition_count,
+        is_single: single.is_some(),
+        has_schemas: schemas.is_some(),
+        rows,
+        pager,
+    }))
 }

@@ -84,8 +84,12 @@ enum Workload {
     Queue(workload::queue::Queue),
     /// Measure how late a schedule with many pending records delivers them
     Schedule(workload::schedule::Schedule),
+    /// Measure look-ups by id in a schema registry
+    Registry(workload::registry::Registry),
     /// Measure transaction throughput and commit latency
     Transactions(workload::transactions::Transactions),
+    /// Measure how many records the HTTP gateway produces
+    Gateway(workload::gateway::Gateway),
     /// Measure how long producers are stalled by a broker restart
     Recovery(workload::recovery::Recovery),
     /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
@@ -166,7 +170,9 @@ impl Workload {
             Self::Commits(workload) => workload.run(bench),
             Self::Queue(workload) => workload.run(bench),
             Self::Schedule(workload) => workload.run(bench),
+            Self::Registry(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
+            Self::Gateway(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),

@@ -82,6 +82,7 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
     }
     if plan.includes("audit") {
         check(runner, "audit", Priority::Normal, LogKind::Script, |job| audit(runner, job))?;
+        check_command(runner, "no-features", "cargo clippy --locked -p corelog --no-default-features -- -D warnings")?;
     }
     if plan.includes("packaging") {
         check_command(runner, "packaging", "tools/packaging/tests/run")?;
@@ -91,6 +92,7 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
             check_command(runner, &format!("engines-{engine}"), &format!("tests/clients/pipelines.sh {engine}"))?;
         }
         check_command(runner, "consumer-protocol", "tests/clients/consumer_protocol.sh")?;
+        check_command(runner, "schemas", "tests/clients/schemas.sh")?;
         check_command(runner, "tiering", "tests/clients/tiering.sh")?;
         check_command(runner, "migration-3.9", "tests/clients/migration.sh 3.9")?;
     }

@@ -1,0 +1,347 @@
+//! Whether a reader accepts every document that a writer does. What cannot be shown keyword by keyword is refused.
+//!
+//! There are two concessions, as in other registries: `oneOf` counts as `anyOf`, and a property with a default may become required.
+
+use std::collections::{HashMap, HashSet};
+
+use super::validation::{is_multiple, passes};
+use super::{ANY, Node, Schema, TYPES};
+use crate::json::Json;
+use crate::{Budget, Result};
+
+/// Keywords that the writer must have with the same value, with the type to which they apply if there is one.
+const EXACT: [(&str, &str); 16] = [
+    ("pattern", "string"),
+    ("uniqueItems", "array"),
+    ("contains", "array"),
+    ("minContains", "array"),
+    ("maxContains", "array"),
+    ("unevaluatedItems", "array"),
+    ("propertyNames", "object"),
+    ("dependencies", "object"),
+    ("dependentRequired", "object"),
+    ("dependentSchemas", "object"),
+    ("unevaluatedProperties", "object"),
+    ("not", ""),
+    ("if", ""),
+    ("then", ""),
+    ("else", ""),
+    ("const", ""),
+];
+
+/// Keywords of the writer that change the meaning of one of [`EXACT`], and so must be the same in the reader.
+const CONTEXT: [(&str, &str); 3] = [
+    ("contains", "minContains"),
+    ("unevaluatedItems", "$ref additionalItems allOf anyOf contains else if items oneOf prefixItems then"),
+    (
+        "unevaluatedProperties",
+        "$ref additionalProperties allOf anyOf dependentSchemas else if oneOf patternProperties then",
+    ),
+];
+
+/// The first problem: the path below the current place, and the reason.
+type Verdict = Option<(String, String)>;
+
+pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> Result<Vec<String>> {
+    let verdict = Comparison { known: HashMap::new(), budget }.all_types(reader.root(), writer.root())?;
+    Ok(verdict.into_iter().map(|(path, reason)| format!("#{path}: {reason}")).collect())
+}
+
+fn refuse(reason: impl ToString) -> Result<Verdict> {
+    Ok(Some((String::new(), reason.to_string())))
+}
+
+/// Returns whether two values are equal, and so are the targets of all references in them.
+fn is_identical(reader: Node<'_>, writer: Node<'_>, budget: &mut Budget) -> Result<bool> {
+    let mut followed = HashSet::new();
+    let mut pending = vec![(reader, writer)];
+    while let Some((read, written)) = pending.pop() {
+        match (read.json, written.json) {
+            (Json::Array(ours), Json::Array(theirs)) if ours.len() == theirs.len() => {
+                budget.spend(ours.len())?;
+                pending.extend(ours.iter().zip(theirs).map(|(ours, theirs)| (read.with(ours), written.with(theirs))));
+            }
+            (Json::Object(ours), Json::Object(theirs)) if ours.len() == theirs.len() => {
+                for (key, value) in ours.iter() {
+                    budget.spend(4 + key.len() / 16)?;
+                    let Some(other) = written.get(key) else { return Ok(false) };
+                    pending.push((read.with(value), other));
+                }
+
+                // Data, such as a default, may look like a reference without resolving.
+                if let (Ok(Some((ours, _))), Ok(Some((theirs, _)))) =
+                    (read.referenced(budget), written.referenced(budget))
+                    && followed.insert([ours.json, theirs.json].map(std::ptr::from_ref))
+                {
+                    pending.push((ours, theirs));
+                }
+            }
+            (Json::Array(_) | Json::Object(_), _) => return Ok(false),
+            (ours, theirs) => {
+                budget.spend(ours.size())?;
+                if ours != theirs {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a keyword is absent from both schemas or identical in them.
+fn agree_on(keyword: &str, reader: Node<'_>, writer: Node<'_>, budget: &mut Budget) -> Result<bool> {
+    let pair = if keyword == "$ref" {
+        [reader.referenced(budget)?, writer.referenced(budget)?].map(|target| Some(target?.0))
+    } else {
+        [reader.get(keyword), writer.get(keyword)]
+    };
+    match pair {
+        [Some(read), Some(written)] => is_identical(read, written, budget),
+        [read, written] => Ok(read.is_none() && written.is_none()),
+    }
+}
+
+/// Returns from the function if there is a problem.
+macro_rules! require {
+    ($verdict:expr) => {
+        if let Some(problem) = $verdict? {
+            return Ok(Some(problem));
+        }
+    };
+}
+
+struct Comparison<'a> {
+    /// By the addresses of the subschemas and the type. A pair that is being compared has no problem, which ends a recursion.
+    known: HashMap<(*const Json, *const Json, &'static str), Verdict>,
+    budget: &'a mut Budget,
+}
+
+impl Comparison<'_> {
+    fn all_types(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+        for kind in TYPES {
+            require!(self.one_type(reader, writer, kind));
+        }
+        Ok(None)
+    }
+
+    fn child(&mut self, step: &str, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+        Ok(self.all_types(reader, writer)?.map(|(path, reason)| (format!("/{step}{path}"), reason)))
+    }
+
+    /// Considers only documents of one type, where `number` stands for those with a fraction.
+    fn one_type(&mut self, reader: Node<'_>, writer: Node<'_>, kind: &'static str) -> Result<Verdict> {
+        self.budget.spend(1 + writer.list("type").len() + reader.list("type").len())?;
+        if *reader.json == ANY || *writer.json == Json::Bool(false) {
+            return Ok(None);
+        }
+        let key = (std::ptr::from_ref(reader.json), std::ptr::from_ref(writer.json), kind);
+        if let Some(verdict) = self.known.get(&key) {
+            return Ok(verdict.clone());
+        }
+        self.known.insert(key, None);
+
+        self.budget.enter()?;
+        let mut verdict = self.split_writer(reader, writer, kind)?;
+
+        // The rules are conservative, and would refuse some parts that have not changed.
+        if verdict.is_some() && is_identical(reader, writer, self.budget)? {
+            verdict = None;
+        }
+        self.budget.leave();
+        self.budget.spend(64 + verdict.as_ref().map_or(0, |(path, reason)| path.len() + reason.len()))?;
+        self.known.insert(key, verdict.clone());
+        Ok(verdict)
+    }
+
+    /// It suffices that the reader covers one of the writer's conjuncts, or all branches of one of its unions.
+    fn split_writer(&mut self, reader: Node<'_>, writer: Node<'_>, kind: &'static str) -> Result<Verdict> {
+        let target = writer.referenced(self.budget)?;
+        if let Some((target, false)) = target {
+            return self.one_type(reader, target, kind);
+        }
+        if !writer.allows_type(kind) {
+            return Ok(None);
+        }
+        let values =
+            writer.json.get("const").map(std::slice::from_ref).or(writer.json.get("enum").and_then(Json::as_array));
+        if let Some(values) = values {
+            for value in values {
+                if !passes(reader, value, self.budget)? && passes(writer, value, self.budget)? {
+                    return refuse(format!("the reader does not accept the writer's value {}", value.summary()));
+                }
+            }
+            return Ok(None);
+        }
+
+        let mut verdict = self.split_reader(reader, writer, kind)?;
+        for part in writer.list("allOf").iter().map(|it| writer.with(it)).chain(target.map(|(target, _)| target)) {
+            if verdict.is_none() || self.one_type(reader, part, kind)?.is_none() {
+                return Ok(None);
+            }
+        }
+        for keyword in ["anyOf", "oneOf"] {
+            if verdict.is_some() && writer.get(keyword).is_some() {
+                verdict = None;
+                for branch in writer.list(keyword) {
+                    verdict = verdict.or(self.one_type(reader, writer.with(branch), kind)?);
+                }
+            }
+        }
+        Ok(verdict)
+    }
+
+    fn split_reader(&mut self, reader: Node<'_>, writer: Node<'_>, kind: &'static str) -> Result<Verdict> {
+        if let Some((target, has_siblings)) = reader.referenced(self.budget)? {
+            require!(self.one_type(target, writer, kind));
+            if !has_siblings {
+                return Ok(None);
+            }
+        }
+        if *reader.json == Json::Bool(false) || !reader.allows_type(kind) {
+            return refuse(format!("the writer allows the type {kind} here, and the reader does not"));
+        }
+        if reader.get("enum").is_some() {
+            return refuse("only the reader has \"enum\"");
+        }
+        for part in reader.list("allOf") {
+            require!(self.one_type(reader.with(part), writer, kind));
+        }
+        for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| reader.get(it).is_some()) {
+            if !self.is_covered(reader, keyword, writer, kind)? {
+                return refuse(format!("no branch of the reader's \"{keyword}\" accepts all of the writer's {kind}"));
+            }
+        }
+        for (keyword, _) in EXACT.iter().filter(|(_, applies_to)| applies_to.is_empty() || *applies_to == kind) {
+            if reader.get(keyword).is_none() {
+                continue;
+            }
+            let context = CONTEXT.iter().filter(|(it, _)| it == keyword).flat_map(|(_, others)| others.split(' '));
+            for other in [*keyword].into_iter().chain(context) {
+                if !agree_on(other, reader, writer, self.budget)? {
+                    return refuse(format!("the reader adds or changes \"{other}\""));
+                }
+            }
+        }
+
+        match kind {
+            "integer" | "number" => numbers(reader, writer),
+            "string" => sizes(reader, writer, "Length"),
+            "array" => self.arrays(reader, writer),
+            "object" => self.objects(reader, writer),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns whether one branch of the reader's union accepts the writer, or one accepts each branch of the writer's.
+    fn is_covered(&mut self, reader: Node<'_>, keyword: &str, writer: Node<'_>, kind: &'static str) -> Result<bool> {
+        let mut has_branch_for = |written: Node<'_>| {
+            for branch in reader.list(keyword) {
+                if self.one_type(reader.with(branch), written, kind)?.is_none() {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        if has_branch_for(writer)? {
+            return Ok(true);
+        }
+        for branch in writer.list(keyword) {
+            if !has_branch_for(writer.with(branch))? {
+                return Ok(false);
+            }
+        }
+        Ok(writer.get(keyword).is_some())
+    }
+
+    fn arrays(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+        require!(sizes(reader, writer, "Items"));
+        for index in 0..=reader.items().0.len().max(writer.items().0.len()) {
+            let [read, written] =
+                [reader, writer].map(|node| node.items().0.get(index).map_or(node.items().1, |it| node.with(it)));
+            require!(self.child("items", read, written));
+        }
+        Ok(None)
+    }
+
+    fn objects(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+        require!(sizes(reader, writer, "Properties"));
+        for name in reader.list("required") {
+            self.budget.spend(1 + writer.list("required").len() / 4)?;
+            let property = name.as_str().and_then(|name| reader.get("properties")?.get(name));
+            if !writer.list("required").contains(name) && property.is_none_or(|it| it.get("default").is_none()) {
+                return refuse(format!("only the reader requires the property {name}"));
+            }
+        }
+        for (name, _) in reader.members("properties").chain(writer.members("properties")) {
+            self.budget.spend(name.len())?;
+            let written = writer.property(name, self.budget)?;
+            for mut read in reader.property(name, self.budget)? {
+                if std::ptr::eq(read.json, &ANY) {
+                    read = reader.or_any("unevaluatedProperties");
+                }
+
+                // All of the writer's schemas hold, so it suffices to cover one.
+                let mut verdict = self.child(name, read, written[0])?;
+                for other in &written[1..] {
+                    if self.child(name, read, *other)?.is_none() {
+                        verdict = None;
+                    }
+                }
+                match verdict {
+                    None => {}
+                    Some((path, _)) if std::ptr::eq(written[0].json, &ANY) => {
+                        let reason = "the reader adds this property, but the writer allows any value for it because \
+                                      it lacks \"additionalProperties\": false";
+                        return Ok(Some((path, reason.to_owned())));
+                    }
+                    problem => return Ok(problem),
+                }
+            }
+        }
+
+        // Patterns may overlap in any way, unless they are the same.
+        let [read_patterns, written_patterns] = [reader, writer].map(|node| node.or_any("patternProperties"));
+        for (pattern, read) in reader.members("patternProperties") {
+            let read = reader.with(read);
+            if let Some(written) = written_patterns.get(pattern) {
+                require!(self.child(pattern, read, written));
+                continue;
+            }
+            require!(self.child(pattern, read, writer.or_any("additionalProperties")));
+            for (_, written) in writer.members("patternProperties") {
+                require!(self.child(pattern, read, writer.with(written)));
+            }
+        }
+        for (pattern, written) in writer.members("patternProperties") {
+            if read_patterns.get(pattern).is_none() {
+                require!(self.child(pattern, reader.or_any("additionalProperties"), writer.with(written)));
+            }
+        }
+        self.child("additionalProperties", reader.or_any("additionalProperties"), writer.or_any("additionalProperties"))
+    }
+}
+
+fn sizes(reader: Node<'_>, writer: Node<'_>, suffix: &str) -> Result<Verdict> {
+    let [min, max] = ["min", "max"].map(|side| format!("{side}{suffix}"));
+    if reader.number(&min).unwrap_or(0.0) > writer.number(&min).unwrap_or(0.0) {
+        return refuse(format!("the reader's \"{min}\" is higher"));
+    }
+    if reader.number(&max).unwrap_or(f64::INFINITY) < writer.number(&max).unwrap_or(f64::INFINITY) {
+        return refuse(format!("the reader's \"{max}\" is lower"));
+    }
+    Ok(None)
+}
+
+fn numbers(reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+    for (inclusive, exclusive, sign) in [("maximum", "exclusiveMaximum", 1.0), ("minimum", "exclusiveMinimum", -1.0)] {
+        if reader.bound(inclusive, exclusive, sign) < writer.bound(inclusive, exclusive, sign) {
+            return refuse(format!("the reader's \"{inclusive}\" is tighter"));
+        }
+    }
+    match reader.number("multipleOf") {
+        Some(divisor) if !writer.number("multipleOf").is_some_and(|it| is_multiple(it, divisor)) => {
+            refuse("the reader's \"multipleOf\" does not divide the writer's")
+        }
+        _ => Ok(None),
+    }
+}

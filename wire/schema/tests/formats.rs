@@ -1,0 +1,215 @@
+//! Conversion, printing and compatibility of each format, and mutated inputs.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use corelog_schema::framing::{Framed, prefix};
+use corelog_schema::{Budget, Dependency, Error, Format, Schema, Validation};
+
+const AVRO: &str = r#"{"type":"record","name":"a.R",/* comment */"fields":[{"name":"n","type":"long"},
+    {"name":"u","type":["int","string"]},{"name":"l","type":{"type":"array","items":"float"}},
+    {"name":"next","type":["null","R"],"default":null}]}"#;
+const PROTOBUF: &str = r#"syntax = "proto3"; package p; import "google/protobuf/duration.proto";
+    import "google/protobuf/descriptor.proto";
+    message M { map<string, int32> m = 3; message Inner { string s = 1; } reserved 9 to 11;
+      optional int32 n = 1 [(note) = { doc: "d" params: { key: "k" value: "v" } }];
+      oneof o { Inner i = 2; google.protobuf.Duration time = 4; } }
+    message Note { string doc = 1; map<string, string> params = 2; }
+    extend google.protobuf.FieldOptions { Note note = 5000; }"#;
+const JSON: &str = r##"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
+    "n":{"type":"integer","minimum":0},"s":{"type":"string","pattern":"^\\d+$"},"next":{"$ref":"#"}}}"##;
+const SAMPLES: [(Format, &str, &str); 3] = [
+    (Format::Avro, AVRO, r#"{"n":-2,"u":{"string":"x"},"l":[0.1],"next":{"n":1,"u":{"int":1},"l":[],"next":null}}"#),
+    (Format::Protobuf, PROTOBUF, r#"{"n":0,"m":{"a":1},"time":"5s"}"#),
+    (Format::Json, JSON, r#"{"n":1,"next":{"n":2,"s":"42"}}"#),
+];
+
+fn parse(format: Format, text: &str) -> Result<Schema, Error> {
+    Schema::parse(format, text, &[], Validation::Strict, &mut Budget::default())
+}
+
+fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, Error> {
+    let mut out = prefix(7);
+    schema.encode(json.as_bytes(), None, &mut out).map(|()| out)
+}
+
+#[test]
+fn records_and_texts_survive_a_round_trip() {
+    for (format, text, json) in SAMPLES {
+        let schema = parse(format, text).unwrap();
+        assert_eq!(schema.decode(&Framed::parse(&encode(&schema, json).unwrap(), None).unwrap()).unwrap(), json);
+        assert!(encode(&schema, r#"{"n":"x"}"#).is_err());
+        for normalize in [false, true] {
+            let printed = schema.print(normalize).unwrap();
+            for form in [Some(printed.clone()), schema.descriptor()].into_iter().flatten() {
+                assert_eq!(parse(format, &form).unwrap().print(normalize).unwrap(), printed);
+            }
+        }
+    }
+    assert!(parse(Format::Protobuf, PROTOBUF).unwrap().print(false).unwrap().contains(r#"doc: "d""#));
+}
+
+/// The indexes of confluent-kafka 2.16.2, of @confluentinc/schemaregistry 1.10.1, and none as in KafkaJS's 4.1.0.
+#[test]
+fn message_indexes_of_all_clients_are_read() {
+    let schema = parse(Format::Protobuf, &parse(Format::Protobuf, PROTOBUF).unwrap().print(true).unwrap()).unwrap();
+    let decode = |bytes: &[u8]| schema.decode(&Framed::parse(&[&prefix(1), bytes].concat(), None).unwrap()).unwrap();
+    assert_eq!(decode(b"\x04\x00\x02\x0a\x01x"), r#"{"s":"x"}"#);
+    assert_eq!(decode(b"\x04\x00\x00\x0a\x01x"), r#"{"s":"x"}"#);
+    assert_eq!(decode(b"\x08\x05"), r#"{"n":5}"#);
+}
+
+/// confluent-kafka 2.16.2 and @confluentinc/schemaregistry 1.10.1 send no reference for these imports.
+#[test]
+fn common_imports_need_no_reference_until_a_record_is_converted() {
+    let text = r#"syntax = "proto3"; import "google/type/latlng.proto"; import "confluent/type/decimal.proto";
+        message M { google.type.LatLng place = 1; confluent.type.Decimal amount = 2; }"#;
+    let schema = parse(Format::Protobuf, text).unwrap();
+    assert_eq!(parse(Format::Protobuf, &schema.descriptor().unwrap()).unwrap().print(false), schema.print(false));
+    assert!(encode(&schema, "{}").unwrap_err().to_string().contains("google/type/latlng.proto"));
+    let record = Framed::parse(b"\0\0\0\0\x01\0", None).unwrap();
+    assert!(schema.decode(&record).unwrap_err().to_string().contains("google/type/latlng.proto"));
+
+    let supplied = [
+        ("google/type/latlng.proto", "package google.type; message LatLng { optional int32 a = 1; }"),
+        ("confluent/type/decimal.proto", "package confluent.type; message Decimal {}"),
+        ("confluent/unused.proto", "message M {}"),
+    ];
+    let supplied = supplied.map(|(name, text)| Dependency { name: name.to_owned(), text: text.to_owned() });
+    for form in [text.to_owned(), schema.descriptor().unwrap()] {
+        let schema = Schema::parse(Format::Protobuf, &form, &supplied, Validation::Strict, &mut Budget::default());
+        assert!(encode(&schema.unwrap(), r#"{"place":{"a":1}}"#).unwrap().ends_with(b"\x0a\x02\x08\x01"));
+    }
+}
+
+#[test]
+fn changes_are_accepted_or_refused_with_their_place() {
+    let cases = [
+        (0, "\"long\"", "\"double\"", ""),
+        (0, "\"long\"", "\"int\"", "a.R.n"),
+        (1, "optional int32", "optional uint64", ""),
+        (1, "optional int32", "optional sint32", "p.M.n"),
+        (1, "optional int32", "repeated int32", "p.M.n"),
+        (1, "Inner i = 2;", "", "p.M.i"),
+        (1, "package p", "package q", "package"),
+        (2, "\"integer\"", "\"number\"", ""),
+        (2, "\"n\":{", "\"new\":{\"type\":\"null\"},\"n\":{", ""),
+        (2, "\"minimum\":0", "\"minimum\":1", "#/n"),
+        (2, "[\"n\"]", "[\"n\",\"s\"]", "\"s\""),
+    ];
+    for (sample, from, to, place) in cases {
+        let (format, text, _) = SAMPLES[sample];
+        let [old, new] = [text, &text.replace(from, to)].map(|text| parse(format, text).unwrap());
+        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap().concat();
+        assert!(reasons.contains(place) && reasons.is_empty() == place.is_empty(), "{to}: {reasons}");
+    }
+}
+
+/// Each schema accepts the first document and refuses the second. Python's jsonschema 4.26 agrees.
+#[test]
+fn json_schema_keywords_that_depend_on_their_surroundings() {
+    let cases = [
+        (r#""$id":"http://a/x/r","$ref":"../y/n","$defs":{"n":{"$id":"/y/n","type":"null"}}"#, "null", "1"),
+        (r##""items":{"$id":"inner","$ref":"#/$defs/n","$defs":{"n":{"const":1}}},"$defs":{"n":false}"##, "[1]", "[2]"),
+        (r#""anyOf":[{"properties":{"a":{"const":1}}},{}],"unevaluatedProperties":false"#, r#"{"a":1}"#, r#"{"a":2}"#),
+        (r#""prefixItems":[{}],"contains":{"const":1},"unevaluatedItems":false"#, "[0,1]", "[0,1,2]"),
+        (
+            r##""$id":"http://a/r","$dynamicAnchor":"n","maxItems":1,"$ref":"list",
+                "$defs":{"l":{"$id":"list","$dynamicAnchor":"n","items":{"$dynamicRef":"#n"}}}"##,
+            "[[1]]",
+            "[[1,2]]",
+        ),
+    ];
+    for (keywords, valid, invalid) in cases {
+        let text = format!(r#"{{"$schema":"https://json-schema.org/draft/2020-12/schema",{keywords}}}"#);
+        let schema = parse(Format::Json, &text).unwrap();
+        assert_eq!([valid, invalid].map(|json| encode(&schema, json).is_ok()), [true, false], "{keywords}");
+    }
+}
+
+#[test]
+fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
+    let cases = [
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "3", "4", true),
+        (r#"{"maxProperties":3,"anyOf":[{"required":["a"]},{"required":["b"]}]}"#, "\"b\"", "\"c\"", false),
+        (r#"{"enum":["a",1],"type":"string","title":"old"}"#, "old", "new", true),
+        (r#"{"properties":{"a":{"minimum":1}},"patternProperties":{"a":{"maximum":3}}}"#, "3", "4", true),
+        (r##"{"not":{"$ref":"#/definitions/a"},"definitions":{"a":{"const":1}}}"##, "1", "2", false),
+        (r#"{"properties":{"a":{"maximum":3}},"unevaluatedProperties":false}"#, "3", "4", true),
+        (r#"{"properties":{"a":{}},"unevaluatedProperties":false}"#, r#""a":{}"#, "", false),
+        (r#"{"patternProperties":{"a":{}},"additionalProperties":false}"#, "{}", r#"{},"b":{"const":1}"#, false),
+    ];
+    for (text, from, to, is_compatible) in cases {
+        let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
+        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap();
+        assert_eq!(reasons.is_empty(), is_compatible, "{text}, {to}: {reasons:?}");
+    }
+}
+
+/// As in Confluent 8.4. Draft 2020-12 would apply the keyword beside the reference, and has no array of items.
+#[test]
+fn the_default_json_schema_draft_is_7() {
+    let text = r##"{"items":[{"$ref":"#/definitions/n","maximum":0}],"definitions":{"n":{"type":"number"}}}"##;
+    let schema = parse(Format::Json, text).unwrap();
+    assert_eq!(["[1]", "[null]"].map(|json| encode(&schema, json).is_ok()), [true, false]);
+}
+
+/// Confluent 8.4 stores this form if the client's descriptor was not normalized.
+#[test]
+fn a_spelled_out_map_entry_is_a_map() {
+    let spelled = "syntax = 'proto3'; message M { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
+    let short = "syntax = 'proto3'; message M { map<string, int32> m = 1; }";
+    let [spelled, short] = [spelled, short].map(|text| parse(Format::Protobuf, text).unwrap());
+    assert_eq!(spelled.print(false), short.print(false));
+    assert_eq!(short.incompatibilities(&spelled, &mut Budget::default()), Ok(Vec::new()));
+}
+
+#[test]
+fn protobuf_beyond_the_limits_is_refused() {
+    let refuse = |text: &str| parse(Format::Protobuf, text).unwrap_err().to_string();
+    assert!(refuse("message Unused { option map_entry = true; }").contains("a map entry has"));
+    assert!(refuse(&format!("service {} {{}}", "S".repeat(1024))).contains("a full name"));
+    assert!(refuse(&format!("// {}", "é".repeat(2049))).contains("not ASCII"));
+    assert!(refuse(&format!("package {}p;", "p.".repeat(33))).contains("too deeply nested"));
+
+    // Public imports are charged for every path through them.
+    let steps_suffice = |keyword: &str| {
+        let files = [("a", String::new()), ("b", format!("import {keyword} 'a';").repeat(300))];
+        let files = files.map(|(name, text)| Dependency { name: name.to_owned(), text });
+        let mut budget = Budget::default();
+        Schema::parse(Format::Protobuf, "import 'b';", &files, Validation::Strict, &mut budget).unwrap();
+        budget.spend((8 << 20) - 50_000).is_ok()
+    };
+    assert_eq!(["", "public"].map(steps_suffice), [true, false]);
+}
+
+#[test]
+fn nothing_is_loaded_and_empty_items_are_bounded() {
+    assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());
+    assert!(parse(Format::Protobuf, r#"import "Cargo.toml";"#).is_err());
+    let nulls = parse(Format::Avro, r#"{"type":"array","items":"null"}"#).unwrap();
+    assert_eq!(nulls.decode(&Framed::parse(b"\0\0\0\0\x01\x80\x80\x10\0", None).unwrap()), Err(Error::TooComplex));
+}
+
+#[test]
+fn mutated_schemas_and_records_cause_no_panic() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut mutate = |bytes: &[u8]| {
+        let mut bytes = bytes.to_vec();
+        let [to, from] = [(); 2].map(|()| random.usize(..bytes.len()));
+        bytes[to] = bytes[from];
+        bytes
+    };
+    for (format, text, json) in SAMPLES {
+        let schema = parse(format, text).unwrap();
+        let record = encode(&schema, json).unwrap();
+        for form in [Some(text.to_owned()), schema.descriptor()].iter().flatten().flat_map(|form| [form; 100]) {
+            let _ = Framed::parse(&mutate(&record), None).map(|framed| schema.decode(&framed));
+            let Ok(mutant) = parse(format, str::from_utf8(&mutate(form.as_bytes())).unwrap()) else { continue };
+            let printed = mutant.print(false).unwrap();
+            let again = parse(format, &printed).unwrap();
+            assert_eq!(again.print(false).unwrap(), printed);
+            assert_eq!(again.incompatibilities(&mutant, &mut Budget::default()), Ok(Vec::new()), "{printed}");
+        }
+    }
+}
