@@ -16,6 +16,8 @@ pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod quota;
 pub(crate) mod restore;
+#[cfg(feature = "registry")]
+pub(crate) mod schema;
 pub(crate) mod start;
 pub(crate) mod support_bundle;
 pub(crate) mod topic;

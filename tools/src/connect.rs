@@ -76,10 +76,19 @@ impl FromArgMatches for Connect {
 }
 
 /// The contents of `--command-config`.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct CommandConfig {
     pub(crate) security: Security,
     path: PathBuf,
+    #[cfg(feature = "registry")]
+    properties: Properties,
+}
+
+impl std::fmt::Debug for CommandConfig {
+    /// Omits the properties, which contain secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("CommandConfig").field(&self.security).finish_non_exhaustive()
+    }
 }
 
 impl CommandConfig {
@@ -89,7 +98,12 @@ impl CommandConfig {
     }
 
     fn parse(path: PathBuf, properties: &Properties) -> Result<Self, String> {
-        Ok(Self { security: Security::from_properties(properties).map_err(|error| error.to_string())?, path })
+        Ok(Self {
+            security: Security::from_properties(properties).map_err(|error| error.to_string())?,
+            path,
+            #[cfg(feature = "registry")]
+            properties: properties.clone(),
+        })
     }
 }
 
@@ -142,6 +156,12 @@ impl Connect {
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// Returns the contents of `--command-config`.
+    #[cfg(feature = "registry")]
+    pub(crate) fn properties(&self) -> corelog_client::security::Properties {
+        self.command_config.as_ref().map(|file| file.properties.clone()).unwrap_or_default()
     }
 
     /// Builds the client configuration.

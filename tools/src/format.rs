@@ -2,12 +2,13 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_wire::record_batch::Record;
+use corelog_wire::schedule::ScheduleHeaders;
 use serde_json::{Value, json};
 
 /// A syntax error in a format string or escape sequence.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
-    #[error("unknown placeholder %{0}; expected one of %t %p %o %k %K %s %S %T %h %%")]
+    #[error("unknown placeholder %{0}; expected one of %t %p %o %k %K %s %S %T %D %h %%")]
     UnknownPlaceholder(char),
     #[error("unknown escape \\{0}; expected one of \\n \\r \\t \\0 \\\\ \\xHH")]
     UnknownEscape(char),
@@ -25,6 +26,7 @@ enum Token {
     Partition,
     Offset,
     Timestamp,
+    DeliverAt,
     Key,
     KeyLength,
     Value,
@@ -41,6 +43,7 @@ Format placeholders:
   %t topic        %k key            %s value             %h headers, as k=v,k=v
   %p partition    %K key length     %S value length      %T timestamp in ms since 1970
   %o offset       (lengths are -1 for null)              %% percent sign
+  %D due time in the header corelog-deliver-at, in ms since 1970, or -1
 Escapes: \\n \\r \\t \\0 \\\\ \\xHH";
 
 impl Format {
@@ -63,6 +66,7 @@ impl Format {
                 Some(b'p') => Token::Partition,
                 Some(b'o') => Token::Offset,
                 Some(b'T') => Token::Timestamp,
+                Some(b'D') => Token::DeliverAt,
                 Some(b'k') => Token::Key,
                 Some(b'K') => Token::KeyLength,
                 Some(b's') => Token::Value,
@@ -92,6 +96,10 @@ impl Format {
                 Token::Partition => number(i64::from(partition), out),
                 Token::Offset => number(record.offset, out),
                 Token::Timestamp => number(record.timestamp, out),
+                Token::DeliverAt => {
+                    let headers = ScheduleHeaders::parse(record.headers).unwrap_or_default();
+                    number(headers.deliver_at_ms.unwrap_or(-1), out);
+                }
                 Token::Key => out.extend_from_slice(record.key.unwrap_or(&[])),
                 Token::KeyLength => number(length(record.key), out),
                 Token::Value => out.extend_from_slice(record.value.unwrap_or(&[])),
@@ -115,8 +123,9 @@ fn number(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(number.to_string().as_bytes());
 }
 
-/// Converts a record to JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
-pub(crate) fn json_of(topic: &str, partition: i32, record: &Record<'_>) -> Value {
+/// Converts a record to a line of JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
+/// `decoded` may have JSON that replaces the key and the value.
+pub(crate) fn json_line(topic: &str, partition: i32, record: &Record<'_>, decoded: [Option<String>; 2]) -> String {
     let headers: Vec<Value> = record
         .headers
         .map(|(key, value)| {
@@ -132,9 +141,18 @@ pub(crate) fn json_of(topic: &str, partition: i32, record: &Record<'_>) -> Value
         "timestamp": record.timestamp,
         "headers": headers,
     });
-    put_bytes(&mut line, "key", record.key);
-    put_bytes(&mut line, "value", record.value);
-    line
+
+    // Decoded JSON is added as text, because a `Value` would sort its fields and round its numbers.
+    let mut decoded_fields = String::new();
+    for ((name, bytes), json) in [("key", record.key), ("value", record.value)].into_iter().zip(decoded) {
+        match json {
+            Some(json) => decoded_fields += &format!(",\"{name}\":{json}"),
+            None => put_bytes(&mut line, name, bytes),
+        }
+    }
+    let mut text = line.to_string();
+    text.insert_str(text.len() - 1, &decoded_fields);
+    text + "\n"
 }
 
 fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
@@ -189,7 +207,7 @@ mod tests {
         let record = batch.records(batch.payload()).next().unwrap().unwrap();
         let mut out = Vec::new();
         match format {
-            "json" => out = json_of("t", 3, &record).to_string().into_bytes(),
+            "json" => out = json_line("t", 3, &record, [None, None]).into_bytes(),
             format => Format::parse(format).unwrap().write("t", 3, &record, &mut out),
         }
         String::from_utf8(out).unwrap()

@@ -14,6 +14,8 @@ mod offset_spec;
 mod output;
 mod profiles;
 mod redact;
+#[cfg_attr(not(feature = "registry"), path = "no_schemas.rs")]
+mod schemas;
 mod size;
 mod stall;
 mod units;
@@ -75,6 +77,9 @@ enum Command {
     Acl(Box<command::acl::Acl>),
     /// List, set and delete client quotas
     Quota(command::quota::Quotas),
+    /// List, show, register, check and delete the schemas of a schema registry
+    #[cfg(feature = "registry")]
+    Schema(command::schema::Schema),
     /// Check the cluster's health, move replicas and leaders, and remove nodes
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
@@ -82,9 +87,9 @@ enum Command {
     /// Rebuild tiered topics from their object store
     Restore(command::restore::Restore),
     /// Produce lines of text to a topic
-    Produce(command::produce::Produce),
+    Produce(Box<command::produce::Produce>),
     /// Print the records of topics
-    Consume(command::consume::Consume),
+    Consume(Box<command::consume::Consume>),
     /// Benchmark a Kafka-compatible broker
     Bench(Box<command::bench::Bench>),
     /// Save the addresses and credentials of clusters under names
@@ -113,6 +118,8 @@ impl Command {
             Self::User(user) => user.run(),
             Self::Acl(acl) => acl.run(),
             Self::Quota(quota) => quota.run(),
+            #[cfg(feature = "registry")]
+            Self::Schema(schema) => schema.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Migrate(migrate) => migrate.run(),
             Self::Restore(restore) => restore.run(),

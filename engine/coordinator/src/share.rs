@@ -9,12 +9,12 @@
 //! - [`Request::Acquire`] is answered at once, and every acknowledgement gets exactly one [`Reply::Confirmed`].
 //! - While records can be acquired and requests wait for them, one of those has been woken.
 
-mod chunk;
+pub(crate) mod chunk;
 pub mod coordinator;
 mod dead_letters;
 mod keys;
 mod partition;
-mod reader;
+pub(crate) mod reader;
 pub mod sessions;
 mod window;
 
@@ -531,7 +531,17 @@ impl SharePartitions {
             let group = String::from(&**group);
             let topic = String::from(log.topic());
             let blocked = partition.keys.blocked_records();
-            Some(SharePartitionStats { group, topic, partition: log.index(), start_offset, acquired, blocked, lag })
+            let deferred_keys = partition.deferred_keys() as i64;
+            Some(SharePartitionStats {
+                group,
+                topic,
+                partition: log.index(),
+                start_offset,
+                acquired,
+                blocked,
+                deferred_keys,
+                lag,
+            })
         })
     }
 }

@@ -8,13 +8,15 @@ mod printer;
 mod queue;
 mod queue_end;
 mod queue_order;
+mod schedule;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure, USAGE};
-use crate::format::{FORMAT_HELP, Format, json_of};
+use crate::format::{FORMAT_HELP, Format, json_line};
 use crate::interrupt::{INTERRUPTED, on_interrupt};
 use crate::offset_spec::{OffsetSpec, now_ms};
 use crate::output::{Output, OutputError, notice};
+use crate::schemas::DecodeOptions;
 use crate::stall::{StallAction, StallMonitor};
 use clap::{Args, ValueEnum};
 use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
@@ -24,8 +26,8 @@ use corelog_client::offsets::{Offsets, offsets};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::Record;
+use schedule::NotDue;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -54,12 +56,14 @@ type PartitionCounts<'a> = BTreeMap<&'a str, usize>;
        corelog consume orders --from @2026-01-31T12:00 --exit\n  \
        corelog consume orders payments --format '%t: %s\\n'\n  \
        corelog consume orders --partition 0 --from 41 --count 1 --json\n  \
+       corelog consume orders --decode\n  \
        corelog consume orders --group billing\n  \
        corelog consume jobs --queue workers\n  \
+       corelog consume reminders --not-due --exit --format '%D %s\\n'\n  \
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
-    /// Topics to consume; --queue takes only one
+    /// Topics to consume; --queue and --not-due take only one
     #[arg(value_name = "TOPIC", required = true)]
     topics: Vec<String>,
     /// Start position: beginning, end, an offset, -N (last N records of each partition) or @TIME (Unix milliseconds,
@@ -101,6 +105,12 @@ pub(crate) struct Consume {
     /// Do not commit offsets
     #[arg(long, requires = "group")]
     no_commit: bool,
+    /// For a schedule: print only the records that are not due yet, and cancellations. Replaced records are included
+    #[arg(long, conflicts_with_all = ["group", "queue"])]
+    not_due: bool,
+    /// The filter for `--not-due`, once the topic's delay is known.
+    #[arg(skip)]
+    filter: Option<NotDue>,
     /// Output format for each record
     #[arg(long, short = 'f', value_name = "FORMAT", default_value = "%s\\n", value_parser = Format::parse,
         conflicts_with = "json", allow_hyphen_values = true)]
@@ -113,6 +123,22 @@ pub(crate) struct Consume {
     isolation: Isolation,
     #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    schemas: DecodeOptions,
+}
+
+/// A record, or a whole batch, that cannot be printed. All earlier ones can.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Fault {
+    offset: i64,
+    message: String,
+}
+
+impl From<RecordsError> for Fault {
+    fn from(error: RecordsError) -> Self {
+        Self { offset: error.offset, message: error.to_string() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -125,12 +151,13 @@ enum Isolation {
 }
 
 impl Consume {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        self.schemas.prepare(&self.connect)?;
         if self.count == Some(0) {
             return Ok(());
         }
-        if self.queue.is_some() && self.topics.len() > 1 {
-            return Err(Failure::with_status(USAGE, "--queue takes one topic"));
+        if (self.queue.is_some() || self.not_due) && self.topics.len() > 1 {
+            return Err(Failure::with_status(USAGE, "--queue and --not-due take one topic"));
         }
         // PID 1 in a container has no default signal actions, so it must exit explicitly.
         if self.group.is_none() && self.queue.is_none() && std::process::id() == 1 {
@@ -142,6 +169,9 @@ impl Consume {
         let mut counts = PartitionCounts::new();
         for topic in &self.topics {
             counts.insert(topic, connect::partitions(&mut driver, topic, false, self.connect.timeout())?);
+        }
+        if self.not_due {
+            self.filter = Some(NotDue::describe(&mut driver, &self.topics[0])?);
         }
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
@@ -380,14 +410,19 @@ impl Consume {
             .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
 
-    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) {
-        match self.json {
-            true => {
-                // Writing to memory cannot fail.
-                let _ = writeln!(text, "{}", json_of(&fetched.topic, fetched.partition, record));
-            }
-            false => self.format.write(&fetched.topic, fetched.partition, record, text),
+    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) -> Result<(), Fault> {
+        let offset = record.offset;
+        let fault = |reason| Fault { offset, message: format!("the record at offset {offset}: {reason}") };
+        let [key, value] = self.schemas.decode(record).map_err(fault)?;
+
+        if self.json {
+            text.extend(json_line(&fetched.topic, fetched.partition, record, [key, value]).as_bytes());
+        } else {
+            let key = key.as_ref().map(String::as_bytes).or(record.key);
+            let value = value.as_ref().map(String::as_bytes).or(record.value);
+            self.format.write(&fetched.topic, fetched.partition, &Record { key, value, ..*record }, text);
         }
+        Ok(())
     }
 
     /// Formats up to `remaining` records below offset `end` into `text` and returns the next offset.
@@ -400,20 +435,22 @@ impl Consume {
         remaining: &mut u64,
         text: &mut Vec<u8>,
         mut after_record: impl FnMut(&mut Vec<u8>, i64),
-    ) -> Result<i64, RecordsError> {
+    ) -> Result<i64, Fault> {
         let flow = fetched.records(|record| {
             if *remaining == 0 || record.offset >= end {
-                return ControlFlow::Break(record.offset);
+                return ControlFlow::Break(Ok(record.offset));
+            }
+            if self.filter.as_ref().is_some_and(|filter| !filter.matches(record)) {
+                return ControlFlow::Continue(());
             }
             *remaining -= 1;
-            self.format_record(fetched, record, text);
+            if let Err(fault) = self.format_record(fetched, record, text) {
+                return ControlFlow::Break(Err(fault));
+            }
             after_record(text, record.offset + 1);
             ControlFlow::Continue(())
         })?;
-        Ok(match flow {
-            ControlFlow::Break(offset) => offset,
-            ControlFlow::Continue(()) => fetched.next,
-        })
+        flow.break_value().unwrap_or(Ok(fetched.next))
     }
 }
 

@@ -5,6 +5,7 @@ mod control;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::{self, BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -28,13 +29,24 @@ const PEER_PORT_OFFSET: u16 = 100;
 /// Distance from a node's client port to its console, so that 9092 goes with 9644 as in `corelog start`.
 const CONSOLE_PORT_OFFSET: u16 = 552;
 const REPLICATION_FACTOR_MAX: u16 = 3;
+/// The option and usual port of each REST service in this build.
+const SERVICES: &[(&str, u16)] = &[
+    #[cfg(feature = "registry")]
+    ("--schema-registry", 8081),
+    #[cfg(feature = "gateway")]
+    ("--http-gateway", 8082),
+];
+/// The start of the parts of a node's ready line that have a URL, each with its plural.
+const URL_LABELS: [(&str, &str); 3] =
+    [("console at ", "consoles"), ("schema registry at ", "schema registries"), ("HTTP gateway at ", "HTTP gateways")];
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. Its console is 552 ports\n\
      higher, so by default on 9644 and up. New topics have up to three replicas by default. Once all nodes accept\n\
-     clients, a line that starts with `ready` and lists the bootstrap servers and web consoles is printed to\n\
-     standard output. To try a fail-over, run the subcommands in another terminal.\n\n\
+     clients, a line that starts with `ready` and lists the bootstrap servers, web consoles, schema registries and\n\
+     HTTP gateways is printed to standard output. Node 1 has the last two on ports 8081 and 8082 if these are free.\n\
+     To try a fail-over, run the subcommands in another terminal.\n\n\
      Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n  \
      corelog dev kill 2\n  corelog dev start 2\n\n{HELP}"
 ))]
@@ -60,7 +72,7 @@ pub(crate) struct Dev {
 }
 
 enum Notice {
-    /// A node printed its ready line, with this console URL.
+    /// A node printed this ready line.
     Ready(u16, String),
     /// A node closed its output.
     Exited(u16),
@@ -96,6 +108,13 @@ impl Dev {
         (1..=self.nodes).map(|node| self.address(node, offset)).collect::<Vec<_>>().join(",")
     }
 
+    /// Returns the usual port for node 1, unless it is taken, and otherwise port 0.
+    fn service_address(&self, node: u16, usual_port: u16) -> Endpoint {
+        let host = self.listen.host.clone();
+        let is_usual = node == 1 && TcpListener::bind((host.as_str(), usual_port)).is_ok();
+        Endpoint { host, port: if is_usual { usual_port } else { 0 } }
+    }
+
     /// Starts a node and the threads that read its output.
     fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
         // The nodes share a terminal, on which their info lines would hide the ready line.
@@ -113,6 +132,7 @@ impl Dev {
                 format!("--exit-with-parent={}", std::process::id()),
                 format!("--set=default.replication.factor={}", self.nodes.min(REPLICATION_FACTOR_MAX)),
             ])
+            .args(SERVICES.iter().map(|(option, port)| format!("{option}={}", self.service_address(node, *port))))
             .args(self.set.iter().map(|(key, value)| format!("--set={key}={value}")))
             .args(log_filter.map(|filter| format!("--log={filter}")))
             .env_remove(PEER_SECRET_VARIABLE)
@@ -128,9 +148,7 @@ impl Dev {
         // Sending fails only after the supervisor has returned.
         thread::Builder::new().spawn(move || {
             if let Some(line) = BufReader::new(stdout).lines().next() {
-                let line = line.unwrap_or_default();
-                let console = line.split("; ").find_map(|part| part.strip_prefix("console at "));
-                let _ = on_ready.send(Notice::Ready(node, console.unwrap_or_default().to_owned()));
+                let _ = on_ready.send(Notice::Ready(node, line.unwrap_or_default()));
             }
         })?;
         thread::Builder::new().spawn(move || {
@@ -153,16 +171,16 @@ impl Dev {
         let mut starting = self.nodes;
         let mut stopping_since = None::<Instant>;
         let mut result = Ok(());
-        let mut consoles = BTreeMap::new();
+        let mut ready_lines = BTreeMap::new();
         // The requests that wait for a node to exit or to become ready.
         let mut requests = BTreeMap::<u16, Request>::new();
         while !nodes.is_empty() || stopping_since.is_none() {
             match notices.recv().expect("the caller holds a sender") {
-                Notice::Ready(node, console) if starting > 0 => {
-                    consoles.insert(node, console);
+                Notice::Ready(node, line) if starting > 0 => {
+                    ready_lines.insert(node, line);
                     starting -= 1;
                     if starting == 0 {
-                        self.print_ready_line(&nodes, &consoles);
+                        self.print_ready_line(&nodes, &ready_lines);
                     }
                     continue;
                 }
@@ -237,17 +255,23 @@ impl Dev {
         Ok(())
     }
 
-    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, consoles: &BTreeMap<u16, String>) {
+    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, ready_lines: &BTreeMap<u16, String>) {
         let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
         let servers = self.addresses(0);
         let processes = processes.join(",");
         let data = self.data_dir.display();
-        let consoles = consoles.values().cloned().collect::<Vec<_>>().join(" ");
+
+        let mut urls = String::new();
+        for (label, plural) in URL_LABELS {
+            let parts = ready_lines.values().flat_map(|line| line.split("; "));
+            let found: Vec<_> = parts.filter_map(|part| part.strip_prefix(label)).collect();
+            if !found.is_empty() {
+                urls += &format!("; {plural} at {}", found.join(" "));
+            }
+        }
+
         // A closed stdout must not stop the cluster.
-        let _ = writeln!(
-            io::stdout(),
-            "ready {servers} processes {processes}; data in {data}; consoles at {consoles}; stop with Ctrl-C"
-        );
+        let _ = writeln!(io::stdout(), "ready {servers} processes {processes}; data in {data}{urls}; stop with Ctrl-C");
     }
 }
 

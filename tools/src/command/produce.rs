@@ -5,12 +5,14 @@
 
 mod conditional;
 mod monitor;
+mod schedule;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
 use crate::offset_spec::now_ms;
 use crate::output::{Progress, count, notice, show};
+use crate::schemas::EncodeOptions;
 use crate::size;
 use clap::Args;
 use corelog_client::driver::{Driver, Waker};
@@ -18,6 +20,7 @@ use corelog_client::producer::{Acks, Delivery, EnqueueError};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
 use monitor::DeliveryMonitor;
+use schedule::ScheduleOptions;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -47,6 +50,8 @@ const LINE_BYTES_MAX: usize = 128 << 20;
      Examples:\n  \
        echo hello | corelog produce greetings\n  \
        corelog produce orders --file orders.txt --key-separator : --compression zstd\n  \
+       echo call | corelog produce reminders --delay 15m --schedule-id call-7\n  \
+       corelog produce orders --file orders.jsonl --value-schema orders-value\n  \
        corelog produce orders --header source=shop --header version=2 --partition 0\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Produce {
@@ -82,7 +87,11 @@ pub(crate) struct Produce {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    schedule: ScheduleOptions,
+    #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    schemas: EncodeOptions,
 }
 
 /// A non-empty key separator.
@@ -133,6 +142,8 @@ enum InputError {
     LineTooLong(String),
     #[error("line {line} does not contain the key separator {separator:?}")]
     MissingSeparator { line: u64, separator: String },
+    #[error("line {line}: {reason}")]
+    Schema { line: u64, reason: String },
     #[error("interrupted before the end of {0}")]
     Interrupted(PathBuf),
 }
@@ -266,7 +277,8 @@ fn read_lines(
 }
 
 impl Produce {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        self.schemas.prepare(&self.connect)?;
         let source: (Box<dyn Read + Send>, String) = match &self.file {
             Some(path) if path != Path::new("-") => {
                 let file = File::open(path);
@@ -314,8 +326,6 @@ impl Produce {
 
     /// Submits lines until the input ends or a delivery fails.
     fn send(&self, session: &mut Session, lines: &Receiver<Input>) -> Result<(), InputError> {
-        let headers: Vec<(&[u8], Option<&[u8]>)> =
-            self.header.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
         let is_piped = self.file.is_some() || !std::io::stdin().is_terminal();
         let mut progress = Progress::new(is_piped);
         let mut number = 0;
@@ -323,10 +333,17 @@ impl Produce {
             match lines.try_recv() {
                 Ok(Input::Lines(block)) => {
                     let timestamp = now_ms();
+                    let scheduling = self.schedule.headers(timestamp);
+                    let headers = self.header.iter().chain(&scheduling);
+                    let headers: Vec<_> =
+                        headers.map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
                     for line in block.strip_suffix(b"\n").unwrap_or(&block).split(|byte| *byte == b'\n') {
                         number += 1;
                         let (key, value) = self.split(line, number)?;
-                        let record = NewRecord { timestamp, key, value, headers: &headers };
+                        let encoded = self.schemas.encode([key, value]);
+                        let [key, value] = encoded.map_err(|reason| InputError::Schema { line: number, reason })?;
+                        let record =
+                            NewRecord { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers };
                         match self.expected_offset {
                             Some(first) => self.submit_conditional(session, &record, number, first),
                             None => self.submit(session, &record, number),

@@ -5,7 +5,7 @@
 //! | 1/2 | tail cache: dirty data awaiting write-back, and recent clean data |
 //! | 1/8 | request frames and unsent responses |
 //! | 1/8 | segment reads |
-//! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction |
+//! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction, schedules |
 //!
 //! With tiered storage, the tail cache gives up 1/8: half for the cache of remote objects, and half for uploads.
 //!

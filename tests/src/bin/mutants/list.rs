@@ -17,6 +17,7 @@ mod recovery;
 mod replication;
 mod requests;
 mod scheduler;
+mod schedules;
 mod tiering;
 mod transactions;
 
@@ -35,7 +36,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 23] = [
+const LISTS: [(&[Mutant], &[&str]); 25] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -55,6 +56,8 @@ const LISTS: [(&[Mutant], &[&str]); 23] = [
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (queues::KEY_ORDER_MUTANTS, &["--scenario", "standalone-key-order"]),
     (conditional::MUTANTS, &["--cluster", "--scenario", "conditional"]),
+    (schedules::MUTANTS, &["--scenario", "standalone-schedules"]),
+    (schedules::CLUSTER_MUTANTS, &["--cluster", "--scenario", "schedules"]),
     (tiering::MUTANTS, &["--scenario", "standalone-tiering"]),
     (tiering::CLUSTER_MUTANTS, &["--cluster", "--scenario", "tiering"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::limits;
+use corelog_coordinator::schedule;
 use corelog_metadata::TopicImage;
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
@@ -73,6 +74,12 @@ pub(super) fn append(
         }
     };
 
+    if let Some(name) = &config.schedule.target
+        && let Err(rejection) = schedule::target::check_produced(cx.config, cx.metadata.image(), name, &batch)
+    {
+        return refuse_scheduled(cx, target, result, rejection, validated.uncompressed_bytes);
+    }
+
     // Uncompressed batches above the decompression limit are stored as received.
     let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
     let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
@@ -136,6 +143,20 @@ fn recompress(
     AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
 }
 
+/// Refuses a valid batch of `scanned_bytes` that a schedule cannot deliver.
+#[cold]
+fn refuse_scheduled(
+    cx: &mut Context<'_>,
+    target: Target,
+    result: PartitionResult,
+    rejection: record_batch::BatchRejection,
+    scanned_bytes: usize,
+) -> AppendStep {
+    let scan_cost = scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+    cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + scan_cost);
+    AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id))
+}
+
 /// Appends a batch in its final encoding, unless its transaction was not verified or its condition is not met.
 fn append_batch(
     cx: &mut Context<'_>,
@@ -163,13 +184,15 @@ fn append_batch(
         }
     }
 
-    if cx.partitions.replica(target.id).config().is_conditional
-        && let Some(refused) = conditional::check(cx, target, result.index, batch, validated)
-    {
-        return refused;
+    // Other topics look the partition up only once.
+    let mut leader = target.leader(cx);
+    if leader.replica().config().is_conditional {
+        if let Some(refused) = conditional::check(cx, target, result.index, batch, validated) {
+            return refused;
+        }
+        leader = target.leader(cx);
     }
 
-    let mut leader = target.leader(cx);
     match leader.append(now, target.admitted, batch, validated) {
         Ok(appended) => PartitionResult {
             base_offset: appended.base_offset,
