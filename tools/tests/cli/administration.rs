@@ -103,7 +103,7 @@ fn several_topics_are_consumed_together() {
     fill(&cluster, &short, 1, 1);
     assert_eq!(counts(&format!("--group {long}")), [0, 1]);
     cluster.assert_fails(&["consume", &long, "missing"], 1, "topic missing does not exist");
-    cluster.assert_fails(&["consume", &long, &short, "--queue", "q"], 2, "--queue takes one topic");
+    cluster.assert_fails(&["consume", &long, &short, "--queue", "q"], 2, "take one topic");
 }
 
 #[test]
