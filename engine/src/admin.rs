@@ -6,6 +6,7 @@
 pub(crate) mod access;
 mod connections;
 mod console;
+mod load;
 mod probes;
 pub(crate) mod service;
 mod thread;
@@ -20,12 +21,14 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use corelog_base::metrics::LoadSource;
 use corelog_console::Console;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::connections::{Handler, Limits};
+use self::load::LoadHistory;
 use self::thread::{STACK_BYTES, ServerThread};
 use crate::metrics::{MetricsCollector, Scraper};
 use crate::net::listener::{ListenError, Listener};
@@ -60,6 +63,7 @@ pub enum AdminError {
 #[derive(Debug)]
 pub struct AdminServer {
     address: SocketAddr,
+    load: Arc<LoadHistory>,
     _thread: ServerThread,
 }
 
@@ -93,8 +97,10 @@ impl AdminServer {
             .on_thread_start(lower_thread_priority)
             .max_blocking_threads(console::THREADS_MAX)
             .build()?;
+        let load = Arc::new(LoadHistory::default());
+        let history = Arc::clone(&load);
         let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
-            let router = TowerToHyperService::new(router(collector, console)?);
+            let router = TowerToHyperService::new(router(collector, console, history)?);
             let handler: Handler = Arc::new(move |request| {
                 let response = router.call(request);
                 Box::pin(async move {
@@ -104,19 +110,27 @@ impl AdminServer {
             });
             Ok(connections::accept_loop(listener, LIMITS, tls, handler))
         })?;
-        Ok(Self { address, _thread: thread })
+        Ok(Self { address, load, _thread: thread })
     }
 
     /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
+
+    /// Returns the samples of the node's load. Without a console, there are none.
+    pub(crate) fn load(&self) -> Arc<dyn LoadSource> {
+        self.load.clone()
+    }
 }
 
-fn router(collector: MetricsCollector, console: Option<Console>) -> io::Result<Router> {
+fn router(collector: MetricsCollector, console: Option<Console>, load: Arc<LoadHistory>) -> io::Result<Router> {
     let scraper = Arc::new(Mutex::new(Scraper::new(collector.clone())?));
     let pages = match console {
-        Some(console) => console::start(console, collector, Arc::clone(&scraper)),
+        Some(console) => {
+            tokio::spawn(load::sample_loop(load, Arc::clone(&scraper)));
+            console::router(console, collector)
+        }
         None => Router::new().route("/", get(INDEX)),
     };
     Ok(Router::new()

@@ -263,7 +263,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
 
     let started = Instant::now();
     let run_recovery = || recover(&options, &directory, &advertised, cores, known_cluster);
-    let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
+    let (mut machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
     let recovery = started.elapsed();
     log_recovery(&report, recovery, &files, &directory);
     cluster_id::store(&options.config, &report.cluster_id)?;
@@ -272,6 +272,11 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     }
     // Dynamic settings apply from the first client on.
     machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
+    for machine in &mut machines {
+        if let (Machine::Shard(shard), Some((_, server))) = (machine, &metrics) {
+            shard.set_load_source(server.load());
+        }
+    }
     let specs =
         shard_specs(machines, files, allowed).map_err(|error| BrokerError::Directory(directory.clone(), error))?;
     let config = ReactorConfig {

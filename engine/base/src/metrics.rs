@@ -6,6 +6,7 @@
 mod cluster;
 mod commits;
 mod histogram;
+mod load;
 mod requests;
 mod snapshot;
 mod window;
@@ -14,6 +15,7 @@ pub use cluster::{BrokerState, ClusterStats, ElectionCounts};
 pub use commits::CommitStats;
 use corelog_wire::record_batch::InvalidRecords;
 pub use histogram::{BUCKETS, Histogram};
+pub use load::LoadSource;
 pub use requests::{ApiStats, Received, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
     CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReadCounts,

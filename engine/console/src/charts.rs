@@ -1,54 +1,32 @@
-//! The node's recent load, and its charts as inline SVG.
+//! Charts of the recent load of brokers, as inline SVG.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use askama::Template;
+use askama::filters::HtmlSafe;
+use corelog_client::load::Load;
+use corelog_wire::api::describe_cluster::LoadSample;
 use plotters::prelude::*;
 
 use crate::format;
-use crate::page::Markup;
+use crate::page::{Markup, PageError, Query};
 
-/// Interval between samples.
+/// Interval between the load samples of a node.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The samples that a node must keep for the longest time range.
+pub const SAMPLES_MAX: usize = 3_600 / SAMPLE_INTERVAL.as_secs() as usize;
 /// The selectable time ranges, in minutes.
-pub(crate) const RANGES: [u64; 3] = [5, 15, 60];
-const SAMPLES_MAX: usize = (RANGES[2] * 60 / SAMPLE_INTERVAL.as_secs()) as usize;
+const RANGES: [u64; 4] = [1, 5, 15, 60];
+const DEFAULT_RANGE: u64 = 5;
+/// The greatest distance at which a sample stands for a point in time. Nodes sample independently, and a scrape can add a second.
+const SAMPLE_REACH: Duration = Duration::from_secs(7);
 
 const SIZE: (u32, u32) = (560, 150);
 /// The colours of the two series. The style sheet repeats them for the legend.
 const COLOURS: [RGBColor; 2] = [RGBColor(0x2f, 0x6f, 0xed), RGBColor(0xe0, 0x7b, 0x1a)];
 
-/// The load of a node during one interval.
-#[derive(Clone, Debug, Default)]
-pub struct Sample {
-    /// Bytes per second that were produced, and that were consumed.
-    pub bytes: [f64; 2],
-    /// Records produced per second.
-    pub records: f64,
-    /// Requests completed per second.
-    pub requests: f64,
-    /// Median and 99th percentile of the Produce latency in seconds, if there was a request.
-    pub produce_latency: [Option<f64>; 2],
-    /// The load of each shard.
-    pub cores: Vec<Core>,
-}
-
-/// The load of one shard.
-#[derive(Clone, Debug, Default)]
-pub struct Core {
-    /// CPU time as a fraction of the interval; `None` if the shard did not respond.
-    pub busy: Option<f64>,
-    /// Requests completed per second.
-    pub requests: f64,
-    /// Stored replicas.
-    pub replicas: u64,
-    /// Open connections.
-    pub connections: u64,
-}
-
 #[derive(Clone, Copy)]
-enum Unit {
+pub(crate) enum Unit {
     BytesPerSecond,
     PerSecond,
     Seconds,
@@ -56,7 +34,7 @@ enum Unit {
 }
 
 impl Unit {
-    fn format(self, value: f64) -> String {
+    pub(crate) fn format(self, value: f64) -> String {
         let scales: &[(f64, &str)] = match self {
             Self::BytesPerSecond => &[(1.0, " B/s"), (1e3, " kB/s"), (1e6, " MB/s"), (1e9, " GB/s")],
             Self::PerSecond => &[(1.0, "/s"), (1e3, "k/s"), (1e6, "M/s")],
@@ -82,65 +60,98 @@ impl Unit {
 /// Title, unit and series names, in the order of [`Values`].
 const CHARTS: [(&str, Unit, [&str; 2]); 4] = [
     ("Throughput", Unit::BytesPerSecond, ["Produced", "Consumed"]),
-    ("Records and requests", Unit::PerSecond, ["Records produced", "Requests"]),
-    ("Produce latency", Unit::Seconds, ["Median", "99th percentile"]),
+    ("Records and requests", Unit::PerSecond, ["Records in", "Requests"]),
+    ("Produce latency", Unit::Seconds, ["Median", "p99"]),
     ("CPU per core", Unit::Fraction, ["Average", "Busiest"]),
 ];
 
 /// One value for each series of each chart.
 type Values = [[Option<f64>; 2]; CHARTS.len()];
 
-/// A rendered chart.
-pub(crate) struct Chart {
-    pub(crate) title: &'static str,
-    /// The name and latest value of each series.
-    pub(crate) legend: [(&'static str, String); 2],
-    pub(crate) svg: Markup,
+/// Returns the sample of a broker that is closest to the time `age` ago, if it has one near enough.
+pub(crate) fn sample_at(load: &Load, age: Duration) -> Option<&LoadSample> {
+    let age_ms = age.as_millis() as i64;
+    let distance = |sample: &LoadSample| i64::from(sample.age_ms).abs_diff(age_ms);
+    let newer = load.samples.partition_point(|sample| i64::from(sample.age_ms) > age_ms);
+    let neighbours = load.samples.iter().skip(newer.saturating_sub(1)).take(2);
+    neighbours.min_by_key(|it| distance(it)).filter(|it| u128::from(distance(it)) <= SAMPLE_REACH.as_millis())
 }
 
-type Points = VecDeque<(Instant, Values)>;
+/// Combines simultaneous samples of several brokers. Percentiles cannot be added, so the latency is that of the slowest.
+fn combine(samples: &[&LoadSample]) -> Values {
+    let sum = |field: fn(&LoadSample) -> f64| samples.iter().map(|it| field(it)).reduce(|a, b| a + b);
+    let slowest = |field: fn(&LoadSample) -> i64| {
+        let us = samples.iter().map(|it| field(it)).max().filter(|us| *us >= 0)?;
+        Some(us as f64 / 1e6)
+    };
 
-/// The values of the last hour, and the shards of the latest sample.
-#[derive(Debug, Default)]
-pub(crate) struct History(Mutex<(Points, Vec<Core>)>);
+    let shards = sum(|it| it.shard_count.into()).filter(|count| *count > 0.0);
+    let average = sum(|it| it.cpu_total).zip(shards).map(|(total, count)| total / count);
+    let busiest = shards.and(samples.iter().map(|it| it.cpu_max).reduce(f64::max));
+    let values = [
+        [sum(|it| it.produced_bytes), sum(|it| it.consumed_bytes)],
+        [sum(|it| it.records), sum(|it| it.requests)],
+        [slowest(|it| it.produce_median_us), slowest(|it| it.produce_p99_us)],
+        [average, busiest],
+    ];
+    // The values come from other nodes, and the chart library does not accept every number.
+    values.map(|pair| pair.map(|value| value.filter(|it| (0.0..1e18).contains(it))))
+}
 
-impl History {
-    pub(crate) fn record(&self, now: Instant, sample: Sample) {
-        let busy = || sample.cores.iter().filter_map(|core| core.busy);
-        let busiest = busy().reduce(f64::max);
-        let average = busiest.map(|_| busy().sum::<f64>() / busy().count() as f64);
-        let rates = [sample.records, sample.requests];
-        let (points, cores) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if points.len() == SAMPLES_MAX {
-            points.pop_front();
-        }
-        points.push_back((now, [sample.bytes.map(Some), rates.map(Some), sample.produce_latency, [average, busiest]]));
-        *cores = sample.cores;
+struct Chart {
+    title: &'static str,
+    /// The name and latest value of each series.
+    legend: [(&'static str, String); 2],
+    svg: Markup,
+}
+
+/// The charts of a page, with the choice of their time range.
+#[derive(Template)]
+#[template(path = "charts.html")]
+pub(crate) struct Charts<'a> {
+    query: &'a Query,
+    minutes: u64,
+    pub(crate) title: &'static str,
+    pub(crate) remark: String,
+    charts: Vec<Chart>,
+}
+
+impl HtmlSafe for Charts<'_> {}
+
+impl<'a> Charts<'a> {
+    pub(crate) fn new(query: &'a Query, title: &'static str) -> Result<Self, PageError> {
+        let minutes = query.number("minutes")?.filter(|it| RANGES.contains(it)).unwrap_or(DEFAULT_RANGE);
+        Ok(Self { query, minutes, title, remark: String::new(), charts: Vec::new() })
     }
 
-    /// Draws the last `minutes`, and returns the current load of the shards.
-    pub(crate) fn draw(&self, now: Instant, minutes: u64) -> (Vec<Chart>, Vec<Core>) {
-        let (points, cores) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let points =
-            points.iter().map(|(at, values)| (-now.saturating_duration_since(*at).as_secs_f64() / 60.0, values));
-        let points: Vec<_> = points.filter(|(x, _)| *x >= -(minutes as f64)).collect();
-        let chart = |(index, (title, unit, names)): (usize, (_, Unit, [_; 2]))| {
+    /// Returns the age of the oldest sample that is needed.
+    pub(crate) fn window(&self) -> Duration {
+        Duration::from_secs(self.minutes * 60) + SAMPLE_REACH
+    }
+
+    /// Draws the combined load of brokers.
+    pub(crate) fn draw<'l>(&mut self, loads: impl Iterator<Item = &'l Load> + Clone) {
+        let mut points = Vec::new();
+        for step in (0..=self.minutes * 60 / SAMPLE_INTERVAL.as_secs()).rev() {
+            let age = SAMPLE_INTERVAL * step as u32;
+            let samples: Vec<_> = loads.clone().filter_map(|load| sample_at(load, age)).collect();
+            points.push((-age.as_secs_f64(), combine(&samples)));
+        }
+
+        for (index, (title, unit, names)) in CHARTS.into_iter().enumerate() {
             let series = [0, 1].map(|line| Vec::from_iter(points.iter().map(|(x, values)| (*x, values[index][line]))));
             let latest = |line: usize| series[line].last().and_then(|(_, value)| *value).map(|it| unit.format(it));
             let legend = [0, 1].map(|line| (names[line], latest(line).unwrap_or(format::NONE.to_owned())));
-            Chart {
-                title,
-                legend,
-                svg: Markup(svg(&series, unit, minutes).expect("drawing into a String cannot fail")),
-            }
-        };
-        (CHARTS.into_iter().enumerate().map(chart).collect(), cores)
+            let svg = Markup(svg(&series, unit, self.minutes).expect("drawing into a String cannot fail"));
+            self.charts.push(Chart { title, legend, svg });
+        }
     }
 }
 
-/// Draws series of minutes before now and values. An absent value interrupts the line.
+/// Draws series of seconds before now and values. An absent value interrupts the line.
 fn svg(series: &[Vec<(f64, Option<f64>)>; 2], unit: Unit, minutes: u64) -> Result<String, Box<dyn std::error::Error>> {
-    let top = series.iter().flatten().filter_map(|(_, value)| *value).fold(unit.range_min(), f64::max) * 1.05;
+    let top = series.iter().flatten().filter_map(|(_, value)| *value).fold(unit.range_min(), f64::max) * 1.1;
+    let (tick_seconds, tick_unit) = if minutes == 1 { (1.0, "s") } else { (60.0, "min") };
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
@@ -148,8 +159,8 @@ fn svg(series: &[Vec<(f64, Option<f64>)>; 2], unit: Unit, minutes: u64) -> Resul
             .margin_top(6)
             .margin_right(16)
             .x_label_area_size(22)
-            .y_label_area_size(62)
-            .build_cartesian_2d(-(minutes as f64)..0.0, 0.0..top)?;
+            .y_label_area_size(68)
+            .build_cartesian_2d(-(minutes as f64) * 60.0 / tick_seconds..0.0, 0.0..top)?;
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -159,13 +170,15 @@ fn svg(series: &[Vec<(f64, Option<f64>)>; 2], unit: Unit, minutes: u64) -> Resul
             .label_style(("sans-serif", 14))
             .x_labels(7)
             .y_labels(5)
-            .x_label_formatter(&|x| if *x > -0.5 { "now".to_owned() } else { format!("−{:.0} min", -x) })
+            .x_label_formatter(&|x| if *x > -0.5 { "now".to_owned() } else { format!("−{:.0} {tick_unit}", -x) })
             .y_label_formatter(&|y| unit.format(*y))
             .draw()?;
         for (points, colour) in series.iter().zip(COLOURS).rev() {
             for run in points.split(|(_, value)| value.is_none()).filter(|run| !run.is_empty()) {
-                let line =
-                    LineSeries::new(run.iter().filter_map(|(x, y)| Some((*x, (*y)?))), colour.filled().stroke_width(2));
+                let line = LineSeries::new(
+                    run.iter().filter_map(|(x, y)| Some((x / tick_seconds, (*y)?))),
+                    colour.filled().stroke_width(2),
+                );
                 chart.draw_series(line.point_size(if run.len() == 1 { 2 } else { 0 }))?;
             }
         }
@@ -178,22 +191,40 @@ fn svg(series: &[Vec<(f64, Option<f64>)>; 2], unit: Unit, minutes: u64) -> Resul
 mod tests {
     use super::*;
 
+    /// Returns five minutes of samples, every `interval_ms` back from `newest_ms`.
+    fn load(newest_ms: i32, interval_ms: usize, sample: LoadSample) -> Load {
+        let mut samples: Vec<_> =
+            (newest_ms..310_000).step_by(interval_ms).map(|age_ms| LoadSample { age_ms, ..sample }).collect();
+        samples.reverse();
+        Load { samples, shards: Vec::new() }
+    }
+
+    /// Returns the latest value of each series, and the lines of the first series of each chart.
+    fn draw(loads: &[Load]) -> (Vec<String>, Vec<usize>) {
+        let query = Query::parse(&http::Uri::default());
+        let mut charts = Charts::new(&query, "").unwrap();
+        charts.draw(loads.iter());
+        let latest = charts.charts.iter().flat_map(|chart| &chart.legend).map(|(_, value)| value.clone()).collect();
+        (latest, charts.charts.iter().map(|chart| chart.svg.0.matches("stroke=\"#2F6FED\"").count()).collect())
+    }
+
     #[test]
-    fn history_is_bounded_and_gaps_interrupt_lines() {
-        let history = History::default();
-        let mut now = Instant::now();
-        assert_eq!(history.draw(now, 5).0[0].legend[0].1, format::NONE);
-        for index in (0..2 * SAMPLES_MAX).rev() {
-            now += SAMPLE_INTERVAL;
-            let cores = [Some(0.2), None, Some(0.6)].map(|busy| Core { busy, ..Core::default() }).into();
-            let produce_latency = [(index != 10).then_some(0.000_25), None];
-            history.record(now, Sample { bytes: [2.5e6, 0.0], produce_latency, cores, ..Sample::default() });
+    fn brokers_are_combined_whatever_their_phase() {
+        let idle = LoadSample { produce_median_us: -1, produce_p99_us: -1, shard_count: 1, ..Default::default() };
+        let busy = LoadSample { produced_bytes: 1e6, produce_median_us: 250, cpu_total: 0.6, cpu_max: 0.6, ..idle };
+        let slow = LoadSample { produced_bytes: 1.5e6, produce_median_us: 900, shard_count: 4, ..busy };
+        let loads = [load(0, 5_000, idle), load(5_900, 6_000, busy), load(2_500, 5_003, slow), Load::default()];
+        assert_eq!(draw(&loads).0, ["2.5 MB/s", "0 B/s", "0/s", "0/s", "0.9 ms", format::NONE, "20%", "60%"]);
+        for age in (0..=60).map(|step| SAMPLE_INTERVAL * step) {
+            assert_eq!(loads.iter().filter_map(|load| sample_at(load, age)).count(), 3, "{age:?}");
         }
-        assert_eq!(history.0.lock().unwrap().0.len(), SAMPLES_MAX);
-        let (charts, cores) = history.draw(now, 5);
-        let latest: Vec<_> = charts.iter().flat_map(|chart| &chart.legend).map(|(_, value)| value).collect();
-        assert_eq!(latest, ["2.5 MB/s", "0 B/s", "0/s", "0/s", "0.25 ms", format::NONE, "40%", "60%"]);
-        let lines = |chart: &Chart| chart.svg.0.matches("stroke=\"#2F6FED\"").count();
-        assert_eq!((lines(&charts[0]), lines(&charts[2]), cores.len()), (1, 2, 3));
+    }
+
+    #[test]
+    fn missing_and_invalid_samples_interrupt_lines() {
+        assert_eq!(draw(&[]).1, [0; 4]);
+        let mut load = load(0, 5_000, LoadSample { records: f64::NAN, ..Default::default() });
+        load.samples.drain(20..25);
+        assert_eq!(draw(&[load]).1, [2, 0, 2, 0]);
     }
 }

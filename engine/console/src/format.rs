@@ -18,12 +18,40 @@ pub(crate) fn count(number: impl Display) -> String {
     text
 }
 
-pub(crate) fn optional(number: Option<impl Display>) -> String {
-    number.map_or(NONE.to_owned(), count)
-}
-
 pub(crate) fn bytes(size: Option<i64>) -> String {
     size.map_or(NONE.to_owned(), |size| bytesize::ByteSize(size.max(0) as u64).display().iec().to_string())
+}
+
+/// Formats milliseconds in their two largest units, such as `7d` or `2m 30s`.
+pub(crate) fn duration(ms: i64) -> String {
+    let mut rest = ms.max(0);
+    let mut parts = Vec::new();
+    for (unit_ms, suffix) in [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")] {
+        if rest >= unit_ms && parts.len() < 2 {
+            parts.push(format!("{}{suffix}", rest / unit_ms));
+            rest %= unit_ms;
+        }
+    }
+    if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
+}
+
+/// Joins the first three names, and counts the rest.
+pub(crate) fn first_names(mut names: impl Iterator<Item = impl Display>) -> String {
+    let listed = names.by_ref().take(3).map(|name| name.to_string()).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => listed,
+        more => format!("{listed} and {} more", count(more)),
+    }
+}
+
+/// Returns the relative URL of `page` with one parameter.
+pub(crate) fn url(page: &str, name: &str, value: impl Display) -> String {
+    format!("{page}?{}", form_urlencoded::Serializer::new(String::new()).append_pair(name, &value.to_string()).finish())
+}
+
+/// Joins numbers with a separator that needs no escaping in a URL.
+pub(crate) fn list(numbers: impl IntoIterator<Item = i64>) -> String {
+    numbers.into_iter().map(|number| number.to_string()).collect::<Vec<_>>().join("_")
 }
 
 /// Formats Unix milliseconds in UTC, or as a number if they are out of range.
@@ -130,6 +158,45 @@ pub(crate) fn indent_json(json: &str, bytes_max: usize) -> String {
     text + characters.as_str()
 }
 
+/// Returns whether `contents` are a JSON object or array.
+pub(crate) fn is_json(contents: &[u8]) -> bool {
+    matches!(contents.trim_ascii_start(), [b'{' | b'[', ..])
+        && serde_json::from_slice::<serde_json::Value>(contents).is_ok()
+}
+
+/// Splits JSON, which may be cut off, into tokens with their CSS classes. Punctuation and whitespace have none.
+pub(crate) fn json_tokens(json: &str) -> Vec<(&'static str, &str)> {
+    let is_punctuation = |it: char| it.is_whitespace() || "{}[],:".contains(it);
+    let mut tokens = Vec::new();
+    let mut rest = json;
+    while let Some(first) = rest.chars().next() {
+        let (class, length) = if first == '"' {
+            let length = string_length(rest);
+            (if rest[length..].trim_start().starts_with(':') { "key" } else { "string" }, length)
+        } else if is_punctuation(first) {
+            ("", rest.find(|it| !is_punctuation(it)).unwrap_or(rest.len()))
+        } else {
+            ("literal", rest.find(is_punctuation).unwrap_or(rest.len()))
+        };
+        let (token, after) = rest.split_at(length);
+        tokens.push((class, token));
+        rest = after;
+    }
+    tokens
+}
+
+/// Returns the length of the JSON string with which `text` starts, including its quotes.
+fn string_length(text: &str) -> usize {
+    let mut is_escaped = false;
+    for (at, byte) in text.bytes().enumerate().skip(1) {
+        if byte == b'"' && !is_escaped {
+            return at + 1;
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    text.len()
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
@@ -156,7 +223,19 @@ mod tests {
     }
 
     #[test]
+    fn json_tokens_cover_any_prefix() {
+        let json = r#"{"é\\": [-1.5,"\":"]}"#;
+        let expected = [("key", r#""é\\""#), ("", ": ["), ("literal", "-1.5"), ("", ","), ("string", r#""\":""#)];
+        assert_eq!(json_tokens(json)[1..6], expected);
+        for (end, _) in json.char_indices() {
+            assert_eq!(String::from_iter(json_tokens(&json[..end]).into_iter().map(|(_, text)| text)), json[..end]);
+        }
+        assert_eq!([json, "[INFO] a b", "1"].map(|it| is_json(it.as_bytes())), [true, false, false]);
+    }
+
+    #[test]
     fn formats_numbers_and_times() {
+        assert_eq!([-1, 500, 150_001, 604_800_000].map(duration), ["0s", "500ms", "2m 30s", "7d"]);
         assert_eq!(
             [0, 999, 1_000, -100, -123_456, 1_234_567].map(count),
             ["0", "999", "1,000", "-100", "-123,456", "1,234,567"]

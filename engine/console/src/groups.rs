@@ -1,8 +1,8 @@
-//! The list of groups of all types, and the page of one group with its members and lag.
+//! The list of groups of all types or of one topic, and the page of one group with its members and lag.
 //!
 //! A group's coordinator is the broker that lists it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use corelog_client::admin::{self, Resource};
@@ -12,13 +12,13 @@ use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::api::list_offsets::LATEST_TIMESTAMP;
 use corelog_wire::error_code::ErrorCode;
 
-use crate::format;
-use crate::page::{Markup, PageError, PageResult, Query, ROWS};
-use crate::session::{ByPartition, Session, lookup};
-use crate::topics::Badge;
+use crate::page::{Badge, Choice, Heading, Listing, Markup, PageError, PageResult, Query};
+use crate::session::{ByPartition, POSITIONS_MAX, Session, lookup};
+use crate::table::{Cell, Table, needed_rows};
+use crate::{format, topics};
 
-/// Limit on the partitions whose lag one page computes. A request may name 110,000 topics and partitions.
-const POSITIONS_MAX: usize = 50_000;
+/// Limit on the groups whose offsets one page loads.
+const LOADED_MAX: usize = 2_000;
 
 /// The progress of a group in one partition.
 #[derive(Clone, Copy, Default)]
@@ -55,21 +55,36 @@ impl Group {
     }
 
     /// Returns the total lag, marked as a lower bound if that of some partition is unknown.
-    fn lag(&self) -> String {
-        let lags = self.partitions().filter(|(.., it)| it.offset.is_some()).map(|(.., it)| it.lag);
-        match lags.clone().flatten().reduce(i64::saturating_add) {
-            Some(total) if lags.clone().any(|lag| lag.is_none()) => format!("≥ {}", format::count(total)),
-            total => format::optional(total),
-        }
+    fn lag(&self) -> Cell {
+        let mut lags = self.partitions().filter(|(.., it)| it.offset.is_some()).map(|(.., it)| it.lag);
+        let total = lags.clone().flatten().reduce(i64::saturating_add);
+        let prefix = if lags.any(|lag| lag.is_none()) { "≥ " } else { "" };
+        Cell::formatted(total, |total| format!("{prefix}{}", format::count(total)))
     }
 
     fn topics(&self) -> String {
-        let mut names = self.positions.iter().flatten().map(|(name, _)| &**name);
-        let listed = names.by_ref().take(3).collect::<Vec<_>>().join(", ");
-        match names.count() {
-            0 => listed,
-            more => format!("{listed} and {more} more"),
+        format::first_names(self.positions.iter().flatten().map(|(name, _)| name))
+    }
+
+    /// Adds the partitions that are assigned but have no offset yet.
+    fn add_assignments(&mut self, description: &GroupDescription) {
+        let positions = self.positions.get_or_insert_default();
+        let assigned = description.members.iter().flat_map(|it| it.assigned.iter().flatten());
+        for (topic, index) in assigned.take(POSITIONS_MAX) {
+            positions.entry(topic.to_string()).or_default().entry(*index).or_default();
         }
+    }
+
+    /// Drops the positions in other topics. Without an offset in `topic`, the group may still have its partitions assigned.
+    fn restrict_to(&mut self, session: &mut Session, topic: &str) {
+        let has_offset = self.partitions().any(|(name, ..)| name == topic);
+        if !has_offset
+            && self.listed.state != "Empty"
+            && let Some(description) = self.describe(session)
+        {
+            self.add_assignments(&description);
+        }
+        self.positions.get_or_insert_default().retain(|name, _| name == topic);
     }
 
     fn describe(&self, session: &mut Session) -> Option<GroupDescription> {
@@ -159,7 +174,7 @@ fn load_lag(session: &mut Session, groups: &mut [Group]) {
     let topics = session.topics(Some(names.into_iter().map(str::to_owned).collect())).unwrap_or_default();
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&*topic.name, it.index, it.leader)));
-    let partitions = partitions.filter(|(topic, index, _)| wanted.contains(&(*topic, *index))).take(POSITIONS_MAX);
+    let partitions = partitions.filter(|(topic, index, _)| wanted.contains(&(*topic, *index)));
     let ends = session.offsets(partitions, LATEST_TIMESTAMP);
     for group in groups {
         let is_share = group.kind() == "share";
@@ -175,53 +190,94 @@ fn load_lag(session: &mut Session, groups: &mut [Group]) {
     }
 }
 
-#[derive(Template)]
-#[template(path = "groups.html")]
-struct GroupList<'a> {
-    query: &'a Query,
-    groups: &'a [Group],
-    pager: Markup,
-}
-
 pub(crate) fn list(session: &mut Session, query: &Query) -> PageResult {
-    let has_type = |group: &ListedGroup| !query.has("type") || group.kind.eq_ignore_ascii_case(query.text("type"));
-    let mut all = list_groups(session, |group| query.matches(&group.id) && has_type(group));
-    let (shown, pager) = query.paginate("page", ROWS, 0..all.len())?;
-    let groups = &mut all[shown.first().copied().unwrap_or(0)..][..shown.len()];
-    let mut loaded = 0;
-    for group in &mut *groups {
-        if loaded >= POSITIONS_MAX {
-            session.warn("These groups have too many offsets for one page. Open a group to see its lag.");
+    let topic = if query.has("topic") { Some(session.topic(query.text("topic"))?.name) } else { None };
+    let mut groups = list_groups(session, |group| query.matches(&group.id) && query.selects("type", &group.kind));
+
+    // Kafka has no request for the groups of a topic.
+    let needed = if topic.is_some() { 0..groups.len() } else { needed_rows(query, groups.len())? };
+    let mut positions = 0;
+    for (loaded, group) in groups[needed].iter_mut().enumerate() {
+        if loaded == LOADED_MAX || positions >= POSITIONS_MAX {
+            session.warn(
+                "The offsets of some groups are missing, because there are too many for one page. Use the filter.",
+            );
             break;
         }
         group.load_positions(session);
-        loaded += group.partitions().count();
+        if let Some(topic) = &topic {
+            group.restrict_to(session, topic);
+        }
+        positions += group.partitions().count();
     }
-    load_lag(session, groups);
-    Ok(Markup::of(&GroupList { query, groups, pager }))
+    if topic.is_some() {
+        groups.retain(|group| group.partitions().next().is_some());
+    }
+    load_lag(session, &mut groups);
+
+    let table = Table::new("groups", query, "No groups found.")
+        .name("Group", |it: &Group| Cell::text(&it.listed.id).linked("group", "id", &it.listed.id))
+        .text("Type", |it| Cell::text(it.kind()))
+        .text("State", |it| Cell::badge(it.state()))
+        .text("Coordinator", |it| Cell::id(it.coordinator));
+    let (table, heading) = match &topic {
+        Some(name) => {
+            (table.number("Partitions", |it| Cell::count(it.partitions().count())), topics::heading(name, "Consumers"))
+        }
+        None => (table.name("Topics", |it| Cell::text(it.topics())), Heading::new("Groups")),
+    };
+    let table = table.number("Lag", Group::lag).render(&groups)?;
+    let choice =
+        Some(Choice { parameter: "type", all: "All types", options: &["classic", "consumer", "share", "streams"] });
+    let remark =
+        if topic.is_some() { "Groups with offsets or assignments in this topic, and their lag in it." } else { "" };
+    Ok(Markup::of(&Listing { query, heading, filtered_by: "id", choice, remark, table }))
 }
 
-struct PartitionRow<'a> {
-    topic: &'a str,
-    index: i32,
-    offset: String,
-    end: String,
-    lag: String,
-    /// The client id of the assigned member, or the number of members if there are several.
-    owner: String,
+fn partition_table(query: &Query, group: &Group, members: &[MemberDescription]) -> PageResult {
+    // One of the members to which a partition is assigned, and their number.
+    let mut owners = BTreeMap::new();
+    for member in members {
+        for (topic, index) in member.assigned.iter().flatten() {
+            owners.entry((&**topic, *index)).or_insert((member, 0)).1 += 1;
+        }
+    }
+
+    let rows: Vec<_> = group.partitions().collect();
+    let offset_label = if group.kind() == "share" { "Start offset" } else { "Committed offset" };
+    Table::new("partitions", query, "No committed offsets or assigned partitions.")
+        .name("Topic", |(topic, ..): &(&str, i32, Position)| Cell::topic(topic))
+        .text("Partition", |(_, index, _)| Cell::id(*index))
+        .name("Assigned to", |(topic, index, _)| match owners.get(&(*topic, *index)) {
+            None => Cell::text(format::NONE),
+            Some((member, 1)) => Cell::text(format!("{:.200} ({})", member.client_id, member.host)),
+            Some((_, count)) => Cell::text(format!("{count} members")),
+        })
+        .number(offset_label, |(.., it)| Cell::optional(it.offset))
+        .number("End offset", |(.., it)| Cell::optional(it.end))
+        .number("Lag", |(.., it)| Cell::optional(it.lag))
+        .render(&rows)
+}
+
+fn member_table(query: &Query, members: &[MemberDescription]) -> PageResult {
+    Table::new("members", query, "No members.")
+        .secondary()
+        .name("Member id", |it: &MemberDescription| Cell::text(&it.id))
+        .name("Instance id", |it| Cell::text(it.instance_id.as_deref().unwrap_or(format::NONE)))
+        .name("Client id", |it| Cell::text(&it.client_id))
+        .text("Host", |it| Cell::text(&it.host))
+        .number("Partitions", |it| Cell::optional(it.assigned.as_ref().map(|all| all.len() as i64)))
+        .render(members)
 }
 
 #[derive(Template)]
 #[template(path = "group.html")]
 struct GroupPage<'a> {
-    query: &'a Query,
     group: &'a Group,
     description: &'a GroupDescription,
     order: Option<&'static str>,
-    rows: Vec<PartitionRow<'a>>,
-    pager: Markup,
-    members: Vec<&'a MemberDescription>,
-    member_pager: Markup,
+    partitions: Markup,
+    members: Markup,
 }
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
@@ -232,32 +288,15 @@ pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
     };
     let description = group.describe(session).ok_or_else(PageError::no_response)?;
     PageError::check(description.error, &resource)?;
+
     group.load_positions(session);
-    let positions = group.positions.get_or_insert_default();
-    for (topic, index) in description.members.iter().flat_map(|it| it.assigned.iter().flatten()).take(POSITIONS_MAX) {
-        positions.entry(topic.to_string()).or_default().entry(*index).or_default();
-    }
+    group.add_assignments(&description);
     load_lag(session, std::slice::from_mut(&mut group));
-    let mut partitions: Vec<_> = group.partitions().collect();
-    if query.has("by-lag") {
-        partitions.sort_by_key(|(.., position)| std::cmp::Reverse(position.lag));
-    }
-    let (shown, pager) = query.paginate("page", ROWS, partitions.iter())?;
-    let rows = shown.into_iter().map(|&(topic, index, position)| {
-        let key = (topic.into(), index);
-        let owners = description.members.iter().filter(|it| it.assigned.as_ref().is_some_and(|all| all.contains(&key)));
-        let owner = match owners.collect::<Vec<_>>()[..] {
-            [] => format::NONE.to_owned(),
-            [member] => format!("{} ({})", member.client_id, member.host),
-            ref several => format!("{} members", several.len()),
-        };
-        let [offset, end, lag] = [position.offset, position.end, position.lag].map(format::optional);
-        PartitionRow { topic, index, offset, end, lag, owner }
-    });
-    let (members, member_pager) = query.paginate("members", ROWS, description.members.iter())?;
-    let order = group.order(session);
-    let group = &group;
-    let description = &description;
-    let rows = rows.collect();
-    Ok(Markup::of(&GroupPage { query, group, description, order, rows, pager, members, member_pager }))
+    Ok(Markup::of(&GroupPage {
+        group: &group,
+        description: &description,
+        order: group.order(session),
+        partitions: partition_table(query, &group, &description.members)?,
+        members: member_table(query, &description.members)?,
+    }))
 }

@@ -4,17 +4,24 @@
 //! - Requests are sent with the visitor's credentials, so the broker's authorizer decides about every page.
 //! - No request changes the cluster. This excludes FindCoordinator, which can create an internal topic.
 //! - Text from the cluster or the URL reaches a page only through an escaping template.
+//! - The console keeps no state of a visitor. The position of a search or a live tail is in its URL.
 //! - The rows, bytes and time of a page are bounded. A broker that does not respond causes a warning, not an error.
 
 mod charts;
+mod configs;
 mod format;
 mod groups;
+mod migration;
+mod node;
 mod overview;
 mod page;
 mod records;
 mod schemas;
+mod security;
 mod session;
+mod table;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,15 +29,33 @@ use std::time::Instant;
 use corelog_http::{Access, CHALLENGE, Gate, Transport};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
-pub use charts::{Core, SAMPLE_INTERVAL, Sample};
+pub use charts::{SAMPLE_INTERVAL, SAMPLES_MAX};
 pub use schemas::{DecodedField, RecordDecoder, SchemaError, SchemaSource, SchemaVersion};
 
-use charts::History;
 use page::{Layout, PageError, Query};
+use records::ScanLimiter;
 use session::{PAGE_TIMEOUT, Session};
 
 /// The paths of the pages. All are in one directory and link to each other relatively, so a proxy may add a prefix.
-pub const PAGES: [&str; 8] = ["/", "/topics", "/topic", "/records", "/groups", "/group", "/subjects", "/subject"];
+pub const PAGES: [&str; 17] = [
+    "/",
+    "/node",
+    "/configs",
+    "/topics",
+    "/topic",
+    "/records",
+    "/search",
+    "/tail",
+    "/groups",
+    "/group",
+    "/subjects",
+    "/subject",
+    "/transactions",
+    "/acls",
+    "/users",
+    "/quotas",
+    "/migration",
+];
 
 /// The path and text of the style sheet, which needs no login.
 pub const STYLE_SHEET: (&str, &str) = ("/console.css", include_str!("../templates/console.css"));
@@ -43,19 +68,14 @@ const CONTENT_SECURITY_POLICY: &str =
 pub struct Console {
     node_id: i32,
     gate: Gate,
-    history: History,
+    scans: ScanLimiter,
     schemas: Option<Arc<dyn SchemaSource>>,
 }
 
 impl Console {
     /// Creates the console of the node `node_id`. With `schemas`, it shows subjects and decodes records.
     pub fn new(node_id: i32, access: Access, schemas: Option<Arc<dyn SchemaSource>>) -> Self {
-        Self { node_id, gate: Gate::new(access, Session::client_config()), history: History::default(), schemas }
-    }
-
-    /// Adds a sample to the charts. Call every [`SAMPLE_INTERVAL`].
-    pub fn record(&self, sample: Sample) {
-        self.history.record(Instant::now(), sample);
+        Self { node_id, gate: Gate::new(access, Session::client_config()), scans: ScanLimiter::default(), schemas }
     }
 
     /// Builds the response to a GET request for one of [`PAGES`]. Blocks until at most 10 s after `received`, plus the
@@ -69,17 +89,27 @@ impl Console {
         let body = admitted.map_err(|denial| PageError::new(denial.status, denial.message)).and_then(|kafka| {
             let mut session = Session::new(kafka);
             let body = match query.path() {
+                "/node" => node::describe(&mut session, &query),
+                "/configs" => configs::list(&mut session, &query),
                 "/topics" => topics::list(&mut session, &query),
                 "/topic" => topics::describe(&mut session, &query),
                 "/records" => records::browse(&mut session, &query, schemas),
+                "/search" => records::search::show(&mut session, &query, schemas, &self.scans),
+                "/tail" => records::tail::show(&mut session, &query, schemas, &self.scans),
                 "/groups" => groups::list(&mut session, &query),
                 "/group" => groups::describe(&mut session, &query),
                 "/subjects" => schemas::list(&mut session, &query, schemas),
                 "/subject" => schemas::describe(&mut session, &query, schemas),
-                _ => overview::show(&mut session, &query, self.node_id, &self.history),
+                "/transactions" => transactions::list(&mut session, &query),
+                "/acls" => security::acls(&mut session, &query),
+                "/users" => security::users(&mut session, &query),
+                "/quotas" => security::quotas(&mut session, &query),
+                "/migration" => migration::show(&mut session, &query),
+                _ => overview::show(&mut session, &query),
             };
             layout.user = session.kafka.user;
             layout.warnings = session.warnings;
+            layout.next_step = session.next_step;
             body
         });
         html(layout.finish(body))

@@ -1,19 +1,22 @@
-//! The start page: cluster health, brokers, and the load of this node.
+//! The start page: cluster health, brokers, and their load.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::Duration;
 
 use askama::Template;
-use corelog_client::admin::{self, PartitionDescription};
-use corelog_client::call::Target;
+use corelog_client::admin::{self, LogDir};
 use corelog_client::cluster_admin;
 use corelog_client::health::PartitionState;
+use corelog_client::load::{self, Load};
+use corelog_wire::api::describe_cluster::LoadSample;
 
-use crate::charts::{Chart, Core, History, RANGES};
+use crate::charts::{self, Charts, Unit};
 use crate::format;
-use crate::page::{Markup, PageError, PageResult, Query};
+use crate::node::used_fraction;
+use crate::page::{Badge, Markup, PageError, PageResult, Query};
 use crate::session::Session;
-use crate::topics::{Badge, Health, replicas};
+use crate::table::{Cell, Table};
+use crate::topics::{Health, with_replica_columns};
 
 /// Unhealthy partitions per page.
 const UNHEALTHY_ROWS: usize = 10;
@@ -21,6 +24,7 @@ const UNHEALTHY_ROWS: usize = 10;
 /// A broker or a member of the metadata quorum.
 #[derive(Default)]
 struct Node {
+    id: i32,
     address: String,
     rack: String,
     /// `None` for a dedicated controller.
@@ -29,13 +33,46 @@ struct Node {
     leaders: usize,
     replicas: usize,
     out_of_sync: usize,
+    load: Option<LoadSample>,
+    /// The used fraction of its fullest volume.
+    disk: Option<f64>,
+}
+
+fn node_table(query: &Query, nodes: &[Node], may_describe: bool) -> PageResult {
+    let throughput =
+        |rate: Option<f64>| Cell::formatted(rate.map(|it| it as i64), |rate| Unit::BytesPerSecond.format(rate as f64));
+    let has_page = |node: &Node| may_describe && !node.address.is_empty();
+    let mut table = Table::new("nodes", query, "No nodes.")
+        .text(
+            "Node",
+            |it: &Node| if has_page(it) { Cell::id(it.id).linked("node", "id", it.id) } else { Cell::id(it.id) },
+        )
+        .text("State", |it| Cell::badge(it.state.clone().unwrap_or(Badge::neutral("Controller only"))))
+        .text("Address", |it| Cell::text(&it.address).with_note(&it.rack))
+        .text("Quorum", |it| Cell::text(it.quorum_role))
+        .number("Leaders", |it| Cell::count(it.leaders))
+        .number("Replicas", |it| Cell::count(it.replicas))
+        .number("Out of sync", |it| Cell::count(it.out_of_sync));
+    if may_describe {
+        table = table
+            .number("Produced", |it| throughput(it.load.map(|load| load.produced_bytes)))
+            .number("Consumed", |it| throughput(it.load.map(|load| load.consumed_bytes)))
+            .number("Disk used", |it| Cell::fraction(it.disk));
+    }
+    table.render(nodes)
+}
+
+/// Returns the used fraction of each broker's fullest volume.
+fn disks(session: &mut Session, brokers: &[i32]) -> BTreeMap<i32, f64> {
+    let calls = brokers.iter().map(|id| admin::describe_volumes(*id));
+    let responses = session.call_all(calls, admin::decode_describe_log_dirs);
+    let fullest = |dirs: Vec<LogDir>| dirs.iter().filter_map(used_fraction).reduce(f64::max);
+    brokers.iter().zip(responses).filter_map(|(id, dirs)| Some((*id, fullest(dirs?.ok()?)?))).collect()
 }
 
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct Overview<'a> {
-    query: &'a Query,
-    node_id: i32,
     cluster_id: String,
     state: Badge,
     brokers_up: usize,
@@ -44,23 +81,23 @@ struct Overview<'a> {
     may_describe: bool,
     topic_count: usize,
     health: Health,
-    nodes: BTreeMap<i32, Node>,
-    unhealthy: Vec<(&'a str, &'a PartitionDescription)>,
-    pager: Markup,
-    minutes: u64,
-    charts: Vec<Chart>,
-    cores: Vec<Core>,
+    nodes: Markup,
+    unhealthy: Option<Markup>,
+    charts: Charts<'a>,
 }
 
-pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: &History) -> PageResult {
-    let minutes = query.number("minutes")?.filter(|it| RANGES.contains(it)).unwrap_or(RANGES[0]);
+pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
+    let mut charts = Charts::new(query, "Cluster load")?;
     let (cluster, may_describe) = session.cluster()?;
     let topics = session.topics(None).ok_or_else(PageError::no_response)?;
-    // Without a controller, a dead broker is not fenced.
+
+    // Without a controller, a dead broker is not fenced. Only a request shows that it is up.
     let unfenced: Vec<_> = cluster.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
-    let probes = unfenced.iter().map(|id| admin::describe_cluster().to(Target::Broker(*id)));
-    let responses = session.call_all(probes, |_| Ok(()));
-    let up: Vec<_> = unfenced.iter().zip(responses).filter_map(|(id, response)| response.map(|()| *id)).collect();
+    let calls = unfenced.iter().map(|id| load::describe_load(*id, charts.window()));
+    let responses = session.call_all(calls, load::decode_describe_load);
+    let up: BTreeMap<i32, Load> = unfenced.iter().zip(responses).filter_map(|(id, load)| Some((*id, load?))).collect();
+    let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
+
     // This request waits for the controller, and would delay later ones on its connection.
     let describe_quorum =
         || session.call(cluster_admin::describe_quorum(), cluster_admin::decode_describe_quorum)?.ok();
@@ -69,14 +106,16 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
 
     let mut nodes: BTreeMap<i32, Node> = BTreeMap::new();
     for broker in &cluster.brokers {
-        let state = match (broker.is_fenced, up.contains(&broker.id)) {
+        let state = match (broker.is_fenced, up.contains_key(&broker.id)) {
             (true, _) => Badge::bad("Fenced"),
             (false, false) => Badge::bad("Unreachable"),
             (false, true) => Badge::good("Up"),
         };
         let address = broker.address.to_string();
         let rack = broker.rack.clone().unwrap_or_default();
-        nodes.insert(broker.id, Node { address, rack, state: Some(state), ..Node::default() });
+        let load = up.get(&broker.id).and_then(|load| charts::sample_at(load, Duration::ZERO)).copied();
+        let disk = disks.get(&broker.id).copied();
+        nodes.insert(broker.id, Node { address, rack, state: Some(state), load, disk, ..Node::default() });
     }
     // A replaced disk can appear as both an observer and a voter.
     for member in quorum.iter().flat_map(|quorum| &quorum.members) {
@@ -98,10 +137,16 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
             node.out_of_sync += usize::from(!partition.isr.contains(id));
         }
     }
+    let nodes: Vec<_> = nodes.into_iter().map(|(id, node)| Node { id, ..node }).collect();
+
     let health = Health::of(partitions.clone().map(|(_, it)| it));
     let worst_first = [PartitionState::Offline, PartitionState::UnderMinIsr, PartitionState::UnderReplicated]
         .map(|state| partitions.clone().filter(move |(_, it)| it.state() == state));
-    let (unhealthy, pager) = query.paginate("page", UNHEALTHY_ROWS, worst_first.into_iter().flatten())?;
+    let unhealthy: Vec<_> = worst_first.into_iter().flatten().collect();
+    let table = Table::new("unhealthy", query, "").secondary().rows_per_page(UNHEALTHY_ROWS);
+    let table = with_replica_columns(table.name("Topic", |(topic, _): &(&str, _)| Cell::topic(topic)));
+    let unhealthy = if unhealthy.is_empty() { None } else { Some(table.render(&unhealthy)?) };
+
     let state = if may_describe && controller.is_none() {
         session.warn(
             "Without an active controller, leaders and ISRs are not updated. More partitions may be unavailable.",
@@ -116,10 +161,17 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
     } else {
         Badge::good("Healthy")
     };
-    let (charts, cores) = if may_describe { history.draw(Instant::now(), minutes) } else { Default::default() };
+
+    if may_describe {
+        let missing = nodes.iter().filter(|node| node.state.is_some() && node.load.is_none());
+        charts.remark = match format::first_names(missing.map(|node| node.id)) {
+            ids if !ids.is_empty() => format!("Incomplete: no samples from broker {ids}"),
+            _ if up.len() > 1 => "The latency is that of the slowest broker".to_owned(),
+            _ => String::new(),
+        };
+        charts.draw(up.values());
+    }
     Ok(Markup::of(&Overview {
-        query,
-        node_id,
         state,
         brokers_up: up.len(),
         broker_count: cluster.brokers.len(),
@@ -128,11 +180,8 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
         may_describe,
         topic_count: topics.len(),
         health,
-        nodes,
+        nodes: node_table(query, &nodes, may_describe)?,
         unhealthy,
-        pager,
-        minutes,
         charts,
-        cores,
     }))
 }

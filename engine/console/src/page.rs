@@ -1,4 +1,4 @@
-//! Parts that all pages have in common: URL parameters, paging, errors and the layout.
+//! Parts that all pages have in common: URL parameters, paging, errors, headings and the layout.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use corelog_client::admin::ApiError;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::error_code::ErrorCode;
 use http::{StatusCode, Uri};
 
@@ -64,6 +66,18 @@ impl PageError {
         Self::unavailable("The broker did not respond. Try again shortly.")
     }
 
+    /// Converts the failure of a request for the whole cluster, which needs `operation` on it.
+    pub(crate) fn rejected(error: ApiError, operation: AclOperation) -> Self {
+        match error.error {
+            ErrorCode::CLUSTER_AUTHORIZATION_FAILED => Self::needs(operation),
+            _ => Self::unavailable(format!("The broker refused the request: {error}.")),
+        }
+    }
+
+    pub(crate) fn needs(operation: AclOperation) -> Self {
+        Self::forbidden(format!("This page needs {operation} on the cluster."))
+    }
+
     /// Converts the error code of a resource, such as `topic orders`.
     pub(crate) fn check(error: ErrorCode, resource: &str) -> Result<(), Self> {
         Err(match error {
@@ -110,6 +124,17 @@ impl Query {
         number.map_err(|_| PageError::invalid(format!("The parameter {name} is not a valid number.")))
     }
 
+    /// Parses a parameter that [`format::list`] has written.
+    pub(crate) fn numbers(&self, name: &str) -> Result<Vec<i64>, PageError> {
+        let numbers = self.text(name).split_terminator('_').map(str::parse).collect::<Result<_, _>>();
+        numbers.map_err(|_| PageError::invalid(format!("The parameter {name} is not a list of numbers.")))
+    }
+
+    /// Returns whether `value` is the selected option of a [`Choice`], or none is selected.
+    pub(crate) fn selects(&self, parameter: &str, value: &str) -> bool {
+        !self.has(parameter) || value.eq_ignore_ascii_case(self.text(parameter))
+    }
+
     /// Returns whether `name` contains the parameter `filter`, ignoring case.
     pub(crate) fn matches(&self, name: &str) -> bool {
         !self.has("filter") || name.to_lowercase().contains(&self.text("filter").trim().to_lowercase())
@@ -117,9 +142,14 @@ impl Query {
 
     /// Returns the relative URL of this page with one parameter replaced. An empty value removes it.
     pub(crate) fn with(&self, name: &str, value: impl Display) -> String {
-        let value = value.to_string();
-        let others = self.parameters.iter().filter(|(key, _)| *key != name).map(|(key, value)| (&**key, &**value));
-        let pairs = others.chain((!value.is_empty()).then_some((name, &*value)));
+        self.with_all(&[(name, &value.to_string())])
+    }
+
+    /// Like [`Self::with`], for several parameters.
+    pub(crate) fn with_all(&self, changes: &[(&str, &str)]) -> String {
+        let current = self.parameters.iter().map(|(name, value)| (&**name, &**value));
+        let others = current.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
+        let pairs = others.chain(changes.iter().copied().filter(|(_, value)| !value.is_empty()));
         format!("?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish())
     }
 
@@ -153,6 +183,85 @@ pub(crate) struct Pager {
     pub(crate) links: [(&'static str, Option<String>); 4],
 }
 
+/// A coloured state label.
+#[derive(Clone, Template)]
+#[template(source = r#"<span class="badge {{ class }}">{{ label }}</span>"#, ext = "html")]
+pub(crate) struct Badge {
+    class: &'static str,
+    pub(crate) label: String,
+}
+
+impl HtmlSafe for Badge {}
+
+impl Badge {
+    pub(crate) fn good(label: &str) -> Self {
+        Self { class: "good", label: label.to_owned() }
+    }
+
+    pub(crate) fn active(label: &str) -> Self {
+        Self { class: "active", label: label.to_owned() }
+    }
+
+    pub(crate) fn neutral(label: &str) -> Self {
+        Self { class: "neutral", label: label.to_owned() }
+    }
+
+    pub(crate) fn warning(label: &str) -> Self {
+        Self { class: "warning", label: label.to_owned() }
+    }
+
+    pub(crate) fn bad(label: &str) -> Self {
+        Self { class: "bad", label: label.to_owned() }
+    }
+
+    /// Returns a number that is lower for a worse state.
+    pub(crate) fn rank(&self) -> i64 {
+        ["bad", "warning", "good"].into_iter().take_while(|class| *class != self.class).count() as i64
+    }
+}
+
+/// The title of a page, and the tabs that lead to related pages.
+#[derive(Default, Template)]
+#[template(path = "heading.html")]
+pub(crate) struct Heading {
+    pub(crate) title: String,
+    pub(crate) badges: Vec<Badge>,
+    pub(crate) remark: String,
+    /// Labels and URLs.
+    pub(crate) tabs: Vec<(&'static str, String)>,
+    /// The label of this page's tab.
+    pub(crate) current: &'static str,
+}
+
+impl HtmlSafe for Heading {}
+
+impl Heading {
+    pub(crate) fn new(title: impl Display) -> Self {
+        Self { title: title.to_string(), ..Self::default() }
+    }
+}
+
+/// A drop-down list that narrows a table.
+pub(crate) struct Choice {
+    pub(crate) parameter: &'static str,
+    /// The label of the option that selects everything.
+    pub(crate) all: &'static str,
+    pub(crate) options: &'static [&'static str],
+}
+
+/// A page with one table and its filter.
+#[derive(Template)]
+#[template(path = "listing.html")]
+pub(crate) struct Listing<'a> {
+    pub(crate) query: &'a Query,
+    pub(crate) heading: Heading,
+    /// The field to which the parameter `filter` applies.
+    pub(crate) filtered_by: &'static str,
+    pub(crate) choice: Option<Choice>,
+    pub(crate) remark: &'a str,
+    pub(crate) table: Markup,
+}
+
 /// The frame around every page.
 #[derive(Template)]
 #[template(path = "layout.html")]
@@ -163,14 +272,20 @@ pub(crate) struct Layout<'a> {
     pub(crate) has_schemas: bool,
     pub(crate) user: Option<String>,
     pub(crate) warnings: Vec<String>,
+    /// The URL that the browser loads after a second.
+    pub(crate) next_step: Option<String>,
     body: Markup,
 }
 
 impl<'a> Layout<'a> {
     pub(crate) fn new(node_id: i32, query: &'a Query) -> Self {
         let section = match query.path() {
-            "/topics" | "/topic" | "/records" => "Topics",
+            "/topics" | "/topic" | "/records" | "/search" | "/tail" => "Topics",
+            "/configs" | "/groups" if query.has("topic") => "Topics",
             "/groups" | "/group" => "Groups",
+            "/transactions" => "Transactions",
+            "/acls" | "/users" | "/quotas" => "Security",
+            "/migration" => "Migration",
             "/subjects" | "/subject" => "Schemas",
             _ => "Overview",
         };
@@ -181,8 +296,23 @@ impl<'a> Layout<'a> {
             has_schemas: false,
             user: None,
             warnings: Vec::new(),
+            next_step: None,
             body: Markup(String::new()),
         }
+    }
+
+    /// Returns the labels and URLs of the main navigation.
+    fn sections(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let all = [
+            ("Overview", "./"),
+            ("Topics", "topics"),
+            ("Groups", "groups"),
+            ("Schemas", "subjects"),
+            ("Transactions", "transactions"),
+            ("Security", "acls"),
+            ("Migration", "migration"),
+        ];
+        all.into_iter().filter(|(label, _)| self.has_schemas || *label != "Schemas")
     }
 
     /// Returns the status and the complete document.

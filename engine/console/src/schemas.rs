@@ -7,8 +7,9 @@ use corelog_wire::record_batch::Record;
 use http::StatusCode;
 
 use crate::format::{self, Excerpt};
-use crate::page::{Markup, PageError, PageResult, Query, ROWS};
+use crate::page::{Heading, Listing, Markup, PageError, PageResult, Query, ROWS};
 use crate::session::Session;
+use crate::table::{Cell, Table};
 
 /// Limit on the part of a schema that is shown.
 const TEXT_BYTES_MAX: usize = 256 << 10;
@@ -93,27 +94,27 @@ fn admit<'a>(session: &mut Session, source: Option<&'a dyn SchemaSource>) -> Res
         let message = "This node has no schema registry. See --schema-registry and --console-schema-registry.";
         return Err(PageError::new(StatusCode::NOT_FOUND, message));
     };
-    if !session.may_show_records() {
-        return Err(PageError::forbidden("The broker has no authentication, so schemas are shown only on loopback."));
-    }
+    session.require_trust("schemas")?;
     if !source.applies_acls() && !session.cluster()?.1 {
         return Err(PageError::forbidden("The subjects of an external registry need Describe on the cluster."));
     }
     Ok(source)
 }
 
-#[derive(Template)]
-#[template(path = "subjects.html")]
-struct SubjectsPage<'a> {
-    query: &'a Query,
-    subjects: Vec<&'a String>,
-    pager: Markup,
-}
-
 pub(crate) fn list(session: &mut Session, query: &Query, source: Option<&dyn SchemaSource>) -> PageResult {
-    let all = admit(session, source)?.subjects(&mut session.kafka)?;
-    let (subjects, pager) = query.paginate("page", ROWS, all.iter().filter(|name| query.matches(name)))?;
-    Ok(Markup::of(&SubjectsPage { query, subjects, pager }))
+    let mut subjects = admit(session, source)?.subjects(&mut session.kafka)?;
+    subjects.retain(|name| query.matches(name));
+    let table = Table::new("subjects", query, "No subjects found.")
+        .name("Subject", |name: &String| Cell::text(name).linked("subject", "name", name))
+        .render(&subjects)?;
+    Ok(Markup::of(&Listing {
+        query,
+        heading: Heading::new("Schemas"),
+        filtered_by: "subject",
+        choice: None,
+        remark: "",
+        table,
+    }))
 }
 
 #[derive(Template)]

@@ -13,7 +13,7 @@ use corelog_client::health::{self, PartitionState};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::DecodeError;
@@ -30,7 +30,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit on a decompressed batch.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 const WARNINGS_MAX: usize = 8;
-const TOPICS_PER_REQUEST: usize = 1_000;
+pub(crate) const TOPICS_PER_REQUEST: usize = 1_000;
+/// Limit on the partitions whose offsets one page looks up. A request may name 110,000 topics and partitions.
+pub(crate) const POSITIONS_MAX: usize = 50_000;
 
 /// A value for each partition, by topic name and partition index.
 pub(crate) type ByPartition<T> = BTreeMap<String, BTreeMap<i32, T>>;
@@ -40,12 +42,22 @@ pub(crate) fn lookup<T: Copy>(values: &ByPartition<T>, topic: &str, partition: i
     values.get(topic)?.get(&partition).copied()
 }
 
+/// Returns partitions of `topic` as [`Session::offsets`] takes them.
+pub(crate) fn leaders<'a>(
+    topic: &'a str,
+    partitions: impl IntoIterator<Item = &'a PartitionDescription>,
+) -> impl Iterator<Item = (&'a str, i32, Option<i32>)> {
+    partitions.into_iter().map(move |it| (topic, it.index, it.leader))
+}
+
 /// A connected client, and the visitor for whom it acts.
 pub(crate) struct Session {
     pub(crate) kafka: corelog_http::Session,
     /// Brokers that failed to respond, and that get no further requests.
     failed: BTreeSet<i32>,
     pub(crate) warnings: Vec<String>,
+    /// The URL at which a search or a live tail goes on.
+    pub(crate) next_step: Option<String>,
 }
 
 impl Session {
@@ -59,12 +71,18 @@ impl Session {
     }
 
     pub(crate) fn new(kafka: corelog_http::Session) -> Self {
-        Self { kafka, failed: BTreeSet::new(), warnings: Vec::new() }
+        Self { kafka, failed: BTreeSet::new(), warnings: Vec::new(), next_step: None }
     }
 
-    /// Returns whether the console's own rules allow records. The ACLs apply in addition.
-    pub(crate) fn may_show_records(&self) -> bool {
-        self.kafka.is_local || self.kafka.user.is_some()
+    /// Applies the console's own rule for sensitive pages, whose `contents` are a plural noun. The ACLs apply in addition.
+    pub(crate) fn require_trust(&self, contents: &str) -> Result<(), PageError> {
+        if self.kafka.is_local || self.kafka.user.is_some() {
+            return Ok(());
+        }
+        Err(PageError::forbidden(format!(
+            "The broker has no authentication, so {contents} are shown only on loopback. Open the console on the \
+             broker's machine or through an SSH tunnel, or configure SASL."
+        )))
     }
 
     pub(crate) fn warn(&mut self, warning: impl Display) {
@@ -194,8 +212,19 @@ impl Session {
         partitions: impl IntoIterator<Item = (&'a str, i32, Option<i32>)>,
         timestamp: i64,
     ) -> ByPartition<i64> {
+        self.list_offsets(partitions, timestamp, false, |found| found.offset)
+    }
+
+    /// Like [`Self::offsets`], with an isolation level, and returns the field that `select` picks.
+    pub(crate) fn list_offsets<'a>(
+        &mut self,
+        partitions: impl IntoIterator<Item = (&'a str, i32, Option<i32>)>,
+        timestamp: i64,
+        is_read_committed: bool,
+        select: fn(&ListOffsetsPartitionResponse) -> i64,
+    ) -> ByPartition<i64> {
         let mut by_leader: BTreeMap<i32, Vec<(String, Vec<ListOffsetsPartition>)>> = BTreeMap::new();
-        for (topic, partition_index, leader) in partitions {
+        for (topic, partition_index, leader) in partitions.into_iter().take(POSITIONS_MAX) {
             let Some(leader) = leader else { continue };
             let entry = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
             let topics = by_leader.entry(leader).or_default();
@@ -208,7 +237,12 @@ impl Session {
             let call = Call::new(ApiKey::ListOffsets, move |header| {
                 let topics = topics.iter().map(|(name, entries)| ListOffsetsTopic { name, partitions: entries.into() });
                 let topics: Vec<_> = topics.collect();
-                let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
+                let request = ListOffsetsRequest {
+                    replica_id: -1,
+                    isolation_level: is_read_committed.into(),
+                    topics: (&topics).into(),
+                    ..Default::default()
+                };
                 encode_request(header, &request)
             });
             call.to(Target::Broker(leader))
@@ -220,7 +254,7 @@ impl Session {
                 let known = offsets.entry(topic.name.to_owned()).or_default();
                 for partition in topic.partitions {
                     match partition.error_code {
-                        ErrorCode::NONE => known.extend([(partition.partition_index, partition.offset)]),
+                        ErrorCode::NONE => known.extend([(partition.partition_index, select(&partition))]),
                         code => error = Some(code),
                     }
                 }

@@ -1,44 +1,31 @@
 //! The topic list, and the page of one topic with its partitions.
 
 use askama::Template;
-use askama::filters::HtmlSafe;
 use corelog_client::admin::{self, ConfigEntry, PartitionDescription, Resource, TopicDescription};
 use corelog_client::health::PartitionState;
+use corelog_client::migration::MigrationState;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use corelog_wire::schedule;
 
 use crate::format;
-use crate::page::{Markup, PageError, PageResult, Query, ROWS};
-use crate::session::{ByPartition, Session, lookup};
+use crate::page::{Badge, Choice, Heading, Listing, Markup, PageError, PageResult, Query};
+use crate::session::{ByPartition, Session, leaders, lookup};
+use crate::table::{Cell, Table, needed_rows};
 
-/// A coloured state label.
-#[derive(Template)]
-#[template(source = r#"<span class="badge {{ class }}">{{ label }}</span>"#, ext = "html")]
-pub(crate) struct Badge {
-    class: &'static str,
-    label: String,
-}
-
-impl HtmlSafe for Badge {}
-
-impl Badge {
-    pub(crate) fn good(label: &str) -> Self {
-        Self { class: "good", label: label.to_owned() }
-    }
-
-    pub(crate) fn neutral(label: &str) -> Self {
-        Self { class: "neutral", label: label.to_owned() }
-    }
-
-    pub(crate) fn warning(label: &str) -> Self {
-        Self { class: "warning", label: label.to_owned() }
-    }
-
-    pub(crate) fn bad(label: &str) -> Self {
-        Self { class: "bad", label: label.to_owned() }
-    }
+/// Returns the title and tabs of a topic's pages.
+pub(crate) fn heading(name: &str, current: &'static str) -> Heading {
+    let pages = [
+        ("Partitions", "topic", "name"),
+        ("Records", "records", "topic"),
+        ("Search", "search", "topic"),
+        ("Live tail", "tail", "topic"),
+        ("Consumers", "groups", "topic"),
+        ("Configuration", "configs", "topic"),
+    ];
+    let tabs = pages.map(|(label, page, parameter)| (label, format::url(page, parameter, name))).into();
+    Heading { tabs, current, ..Heading::new(name) }
 }
 
 /// Partition counts by state.
@@ -80,25 +67,35 @@ impl Health {
     }
 }
 
-/// The table cells with the leader, replicas, ISR and state of a partition.
+/// Broker ids, of which those outside the ISR are marked.
 #[derive(Template)]
 #[template(path = "replicas.html")]
-pub(crate) struct Replicas<'a> {
-    partition: &'a PartitionDescription,
-    state: Badge,
+struct Replicas<'a> {
+    ids: &'a [i32],
+    isr: &'a [i32],
 }
 
-impl HtmlSafe for Replicas<'_> {}
+/// A topic name and one of its partitions.
+type PartitionRow<'a> = (&'a str, &'a PartitionDescription);
 
-pub(crate) fn replicas(partition: &PartitionDescription) -> Replicas<'_> {
-    Replicas { partition, state: Health::of([partition]).badge() }
+/// Adds the columns with the index, leader, replicas, ISR and state of a partition.
+pub(crate) fn with_replica_columns<'a, 'r: 'a>(table: Table<'a, PartitionRow<'r>>) -> Table<'a, PartitionRow<'r>> {
+    fn replicas(ids: &[i32], isr: &[i32]) -> Cell {
+        Cell::formatted(Some(ids.len() as i64), |_| format!("{ids:?}")).shown_as(&Replicas { ids, isr })
+    }
+    table
+        .text("Partition", |(_, it)| Cell::id(it.index))
+        .text("Leader", |(_, it)| Cell::formatted(it.leader.map(i64::from), |id| id.to_string()))
+        .text("Replicas", |(_, it)| replicas(&it.replicas, &it.isr))
+        .text("ISR", |(_, it)| replicas(&it.isr, &it.isr))
+        .text("State", |(_, it)| Cell::badge(Health::of([*it]).badge()))
 }
 
 struct TopicRow<'a> {
     topic: &'a TopicDescription,
     health: Health,
     replication_factor: usize,
-    size: String,
+    size: Option<i64>,
 }
 
 impl<'a> TopicRow<'a> {
@@ -108,46 +105,42 @@ impl<'a> TopicRow<'a> {
             health: Health::of(&topic.partitions),
             // A reassignment adds replicas for a while.
             replication_factor: topic.partitions.iter().map(|it| it.replicas.len()).min().unwrap_or(0),
-            size: format::bytes(sizes.get(&topic.name).map(|sizes| sizes.values().sum())),
+            size: sizes.get(&topic.name).map(|sizes| sizes.values().sum()),
         }
     }
-}
-
-#[derive(Template)]
-#[template(path = "topics.html")]
-struct TopicList<'a> {
-    query: &'a Query,
-    rows: Vec<TopicRow<'a>>,
-    pager: Markup,
 }
 
 pub(crate) fn list(session: &mut Session, query: &Query) -> PageResult {
     let mut topics = session.topics(None).ok_or_else(PageError::no_response)?;
     topics.retain(|it| query.matches(&it.name) && !(query.has("unhealthy") && Health::of(&it.partitions).is_good()));
     topics.sort_by_key(|topic| topic.is_internal);
-    let (shown, pager) = query.paginate("page", ROWS, topics.iter())?;
-    let sizes = session.sizes(|name| shown.iter().any(|topic| topic.name == name));
-    let rows = shown.into_iter().map(|topic| TopicRow::new(topic, &sizes)).collect();
-    Ok(Markup::of(&TopicList { query, rows, pager }))
-}
+    let sizes = session.sizes(|name| query.matches(name));
 
-struct PartitionRow<'a> {
-    partition: &'a PartitionDescription,
-    start: String,
-    end: String,
-    size: String,
+    let rows: Vec<_> = topics.iter().map(|topic| TopicRow::new(topic, &sizes)).collect();
+    let table = Table::new("topics", query, "No topics found.")
+        .name("Name", |it: &TopicRow<'_>| {
+            Cell::topic(&it.topic.name).with_note(if it.topic.is_internal { "internal" } else { "" })
+        })
+        .text("State", |it| Cell::badge(it.health.badge()))
+        .number("Partitions", |it| Cell::count(it.health.total))
+        .number("Replication factor", |it| Cell::count(it.replication_factor))
+        .number("Under-replicated", |it| Cell::count(it.health.under_replicated))
+        .number("Offline", |it| Cell::count(it.health.offline))
+        .number("Size", |it| Cell::bytes(it.size))
+        .number("", |it| Cell::text("Records").linked("records", "topic", &it.topic.name))
+        .render(&rows)?;
+    let choice = Some(Choice { parameter: "unhealthy", all: "All topics", options: &["Unhealthy"] });
+    Ok(Markup::of(&Listing { query, heading: Heading::new("Topics"), filtered_by: "name", choice, remark: "", table }))
 }
 
 #[derive(Template)]
 #[template(path = "topic.html")]
 struct TopicPage<'a> {
     query: &'a Query,
+    heading: Heading,
     summary: TopicRow<'a>,
-    rows: Vec<PartitionRow<'a>>,
-    pager: Markup,
-    /// The topic's overrides; `None` if they cannot be described.
-    configs: Option<Vec<ConfigEntry>>,
     schedule: Option<schedule::Settings>,
+    table: Markup,
 }
 
 /// Returns the configs that are set on a topic, or `None` if they cannot be described.
@@ -162,35 +155,43 @@ pub(crate) fn schedule_of(overrides: &[ConfigEntry]) -> Option<schedule::Setting
     schedule::Settings::from_configs(overrides.iter().map(|it| (it.name.as_str(), it.value.as_deref())))
 }
 
-impl TopicPage<'_> {
-    fn is_conditional(&self) -> bool {
-        let config = self.configs.iter().flatten().find(|config| config.name == CONDITIONAL_CONFIG);
-        config.and_then(|config| config.value.as_deref()).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+/// Returns the labels for the overrides that change which writes a topic accepts.
+fn mode_badges(overrides: &[ConfigEntry]) -> Vec<Badge> {
+    let mut badges = Vec::new();
+    let conditional = overrides.iter().find(|config| config.name == CONDITIONAL_CONFIG);
+    if conditional.and_then(|config| config.value.as_deref()).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        badges.push(Badge::neutral("Conditional produce"));
     }
+    if MigrationState::of(overrides).is_active {
+        badges.push(Badge::warning("Read-only until the cutover"));
+    }
+    badges
 }
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
     let name = query.text("name");
     let topic = session.topic(name)?;
     let selected = topic.partitions.iter().filter(|it| !(query.has("unhealthy") && Health::of([*it]).is_good()));
-    let (shown, pager) = query.paginate("page", ROWS, selected)?;
+    let rows: Vec<_> = selected.map(|partition| (name, partition)).collect();
+
+    let needed = &rows[needed_rows(query, rows.len())?];
     let [starts, ends] = [EARLIEST_TIMESTAMP, LATEST_TIMESTAMP]
-        .map(|timestamp| session.offsets(shown.iter().map(|it| (name, it.index, it.leader)), timestamp));
+        .map(|timestamp| session.offsets(leaders(name, needed.iter().map(|(_, it)| *it)), timestamp));
     let sizes = session.sizes(|it| it == name);
-    let configs = overrides(session, name);
-    let schedule = configs.as_deref().and_then(schedule_of);
-    let rows = shown.into_iter().map(|partition| PartitionRow {
-        partition,
-        start: format::optional(lookup(&starts, name, partition.index)),
-        end: format::optional(lookup(&ends, name, partition.index)),
-        size: format::bytes(lookup(&sizes, name, partition.index)),
-    });
-    Ok(Markup::of(&TopicPage {
-        query,
-        summary: TopicRow::new(&topic, &sizes),
-        rows: rows.collect(),
-        pager,
-        configs,
-        schedule,
-    }))
+    let overrides = overrides(session, name).unwrap_or_default();
+
+    let records = format::url("records", "topic", name);
+    let table = with_replica_columns(Table::new("partitions", query, "No partitions found."))
+        .number("Start offset", |(_, it)| Cell::optional(lookup(&starts, name, it.index)))
+        .number("End offset", |(_, it)| Cell::optional(lookup(&ends, name, it.index)))
+        .number("Size", |(_, it)| Cell::bytes(lookup(&sizes, name, it.index)))
+        .number("", |(_, it)| Cell::text("Records").with_url(format!("{records}&partition={}", it.index)))
+        .render(&rows)?;
+
+    let summary = TopicRow::new(&topic, &sizes);
+    let mut heading = heading(name, "Partitions");
+    heading.badges.push(summary.health.badge());
+    heading.badges.extend(mode_badges(&overrides));
+    heading.remark = format!("Topic id {}", topic.id);
+    Ok(Markup::of(&TopicPage { query, heading, summary, schedule: schedule_of(&overrides), table }))
 }

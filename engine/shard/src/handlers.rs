@@ -253,7 +253,7 @@ handlers! {
     AddRaftVoter => cluster::quorum_changes::add_raft_voter [cluster Alter], routing: Routing::MetadataShard;
     AlterReplicaLogDirs => cluster::alter_replica_log_dirs [cluster Alter];
     ApiVersions => cluster::api_versions [public];
-    DescribeCluster => cluster::describe_cluster [Alter Cluster];
+    DescribeCluster => cluster::describe_cluster [Alter Cluster, Describe Cluster];
     DescribeLogDirs => cluster::describe_log_dirs [cluster Describe];
     DescribeQuorum => cluster::describe_quorum [cluster Describe], routing: Routing::MetadataShard;
     RemoveRaftVoter => cluster::quorum_changes::remove_raft_voter [cluster Alter], routing: Routing::MetadataShard;

@@ -337,8 +337,12 @@ impl Get {
                 } else {
                     setting.value.clone().unwrap_or_default()
                 };
-                let mut cells =
-                    vec![target.to_string(), setting.name.clone(), value, source(setting.source).to_owned()];
+                let mut cells = vec![
+                    target.to_string(),
+                    setting.name.clone(),
+                    value,
+                    admin::source_name(setting.source).to_owned(),
+                ];
                 if self.docs {
                     cells.push(kind(setting.kind).to_owned());
                     cells.push(setting.documentation.clone().unwrap_or_default());
@@ -397,20 +401,6 @@ impl Set {
     }
 }
 
-fn source(source: i8) -> &'static str {
-    match source {
-        kinds::TOPIC_SOURCE => "topic",
-        kinds::DYNAMIC_BROKER_SOURCE => "broker",
-        kinds::DYNAMIC_DEFAULT_BROKER_SOURCE => "all brokers",
-        kinds::STATIC_BROKER_SOURCE => "static",
-        kinds::GROUP_SOURCE => "group",
-        kinds::DYNAMIC_BROKER_LOGGER_SOURCE => "logger",
-        kinds::CLIENT_METRICS_SOURCE => "subscription",
-        kinds::DEFAULT_SOURCE => "default",
-        _ => "unknown",
-    }
-}
-
 fn kind(kind: i8) -> &'static str {
     match kind {
         kinds::BOOLEAN_TYPE => "boolean",
@@ -430,12 +420,12 @@ fn json_of(setting: &ConfigEntry) -> Value {
     let synonyms: Vec<_> = setting
         .synonyms
         .iter()
-        .map(|(name, value, from)| json!({ "key": name, "value": value, "source": source(*from) }))
+        .map(|(name, value, from)| json!({ "key": name, "value": value, "source": admin::source_name(*from) }))
         .collect();
     json!({
         "key": setting.name,
         "value": setting.value,
-        "source": source(setting.source),
+        "source": admin::source_name(setting.source),
         "type": kind(setting.kind),
         "readOnly": setting.is_read_only,
         "sensitive": setting.is_sensitive,

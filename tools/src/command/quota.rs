@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
-use corelog_client::quotas::{self, Quota};
+use corelog_client::quotas::{self, ENTITY_TYPES, Entity, Quota, entity_name, sort_entity};
 use serde_json::{Map, Value, json};
 
 use super::topic::request;
@@ -12,12 +12,6 @@ use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure, USAGE};
 use crate::output::{Table, show};
 use crate::units;
-
-/// Kafka's entity types, in the order in which they are shown.
-const ENTITY_TYPES: [&str; 3] = ["user", "client-id", "ip"];
-
-/// The types of an entity, each with a name or with `None` for the default.
-type Entity = Vec<(String, Option<String>)>;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -140,7 +134,10 @@ impl Quotas {
                 let mut values: Vec<_> = existing.flat_map(|quota| quota.values).collect();
                 values.retain(|(key, _)| keys.is_empty() || keys.contains(key));
                 if values.is_empty() {
-                    return Err(Failure::new(format!("{} has no such quota; see `corelog quota list`", name(&entity))));
+                    return Err(Failure::new(format!(
+                        "{} has no such quota; see `corelog quota list`",
+                        entity_name(&entity)
+                    )));
                 }
 
                 let removed = values.iter().map(|(key, _)| key.clone()).collect();
@@ -151,30 +148,13 @@ impl Quotas {
     }
 }
 
-fn sort_entity(entity: &mut Entity) {
-    entity.sort_by_key(|(kind, _)| ENTITY_TYPES.iter().position(|known| known == kind));
-}
-
-/// Formats an entity as it is written on the command line.
-fn name(entity: &Entity) -> String {
-    let part =
-        |(kind, name): &(String, Option<String>)| name.as_ref().map_or(kind.clone(), |name| format!("{kind}:{name}"));
-    entity.iter().map(part).collect::<Vec<_>>().join(" ")
-}
-
 fn list(driver: &mut Driver) -> Result<Vec<Quota>, Failure> {
     let all = request(driver, quotas::describe_quotas(), quotas::decode_describe_quotas)?;
-    let mut all = all.map_err(|error| Failure::new(format!("cannot list quotas: {error}")))?;
-    for quota in &mut all {
-        sort_entity(&mut quota.entity);
-        quota.values.sort_by(|a, b| a.0.cmp(&b.0));
-    }
-    all.sort_by(|a, b| a.entity.cmp(&b.entity));
-    Ok(all)
+    all.map_err(|error| Failure::new(format!("cannot list quotas: {error}")))
 }
 
 fn alter(driver: &mut Driver, quota: Quota, removed: Vec<String>) -> Result<(), Failure> {
-    let name = name(&quota.entity);
+    let name = entity_name(&quota.entity);
     let result = request(driver, quotas::alter_quota(quota, removed), quotas::decode_set_quota)?;
     result.map_err(|error| Failure::new(format!("cannot change the quotas of {name}: {error}")))
 }
@@ -183,7 +163,7 @@ fn print(all: &[Quota], json: bool) -> Result<(), Failure> {
     let mut table = Table::new(&["ENTITY", "KEY", "VALUE"]);
     let mut entries = Vec::new();
     for Quota { entity, values } in all {
-        values.iter().for_each(|(key, value)| table.row([name(entity), key.clone(), value.to_string()]));
+        values.iter().for_each(|(key, value)| table.row([entity_name(entity), key.clone(), value.to_string()]));
         let entity: Map<_, _> = entity.iter().map(|(kind, name)| (kind.clone(), json!(name))).collect();
         let values: Map<_, _> = values.iter().map(|(key, value)| (key.clone(), Value::from(*value))).collect();
         entries.push(json!({ "entity": entity, "quotas": values }));

@@ -11,7 +11,7 @@ use corelog_client::connection::Response;
 use corelog_client::driver::Driver;
 use corelog_client::groups::call_coordinator_of;
 use corelog_client::limits::RETRY_BACKOFF;
-use corelog_client::transactions::{self, Reply};
+use corelog_client::transactions::{self, Reply, STATES};
 use corelog_wire::api::describe_producers::ProducerState;
 use corelog_wire::api::find_coordinator::TRANSACTION_KEY;
 use corelog_wire::decoder::DecodeError;
@@ -19,10 +19,6 @@ use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// Transaction states as spelled in the protocol.
-const STATES: [&str; 7] =
-    ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "PrepareEpochFence"];
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(

@@ -1,7 +1,9 @@
 //! The web console over HTTP: contents, escaping and limits.
 
 mod access;
+mod administration;
 mod browser;
+pub(crate) mod scans;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -43,6 +45,17 @@ impl Page {
         };
         let row = |row: &str| row.split("<td").skip(1).map(text).collect::<Vec<_>>().join("|");
         table.split("<tr>").skip(1).map(row).collect()
+    }
+
+    /// Returns the URL that the browser would load next by itself.
+    fn next_step(&self) -> Option<String> {
+        Some(self.body.split_once("content=\"1; url=")?.1.split('"').next()?.replace("&#38;", "&"))
+    }
+
+    /// Returns the URL of the link with this text.
+    fn link(&self, text: &str) -> String {
+        let before = self.body.split_once(&format!("\">{text}</a>")).unwrap_or_else(|| panic!("{text}: {self:?}")).0;
+        before.rsplit('"').next().unwrap().replace("&#38;", "&")
     }
 
     pub(crate) fn column(&self, id: &str, index: usize) -> Vec<String> {
@@ -157,7 +170,7 @@ fn records_are_found_by_offset_and_time() {
     }
     let topic = get(&broker, "/topic?name=t");
     assert_eq!(topic.column("partitions", 6), ["60", "0"]);
-    assert_eq!(topic.rows("configs"), ["retention.ms|-1"]);
+    assert_eq!(get(&broker, "/topic?name=t&sort=end-offset").column("partitions", 0), ["1", "0"]);
     run(&broker.bootstrap(), "config set topic:t corelog.conditional.produce=true");
     assert!(!topic.body.contains("Conditional") && get(&broker, "/topic?name=t").body.contains("Conditional produce"));
 
@@ -169,7 +182,22 @@ fn records_are_found_by_offset_and_time() {
         ("/topic?name=missing", 404),
         ("/topic", 404),
         ("/group?id=missing", 404),
+        ("/groups?topic=missing", 404),
+        ("/configs?topic=missing", 404),
+        ("/configs?node=7", 404),
+        ("/node?id=7", 404),
+        ("/node", 400),
+        ("/search?topic=missing", 404),
+        ("/search?topic=t&text=a&partitions=1-2", 400),
+        ("/search?topic=t&text=a&in=other", 400),
+        ("/search?topic=t&text=a&at=0_-1_0_0", 400),
+        ("/search?topic=t&text=a&at=9223372036854775807&found=0_9223372036854775807_-1_-1_7", 200),
+        ("/search?topic=t&text=a&at=0_9223372036854775807_0_9223372036854775807&searched=18446744073709551615", 200),
+        ("/tail?topic=t&partitions=1-0", 400),
+        ("/tail?topic=t&at=9223372036854775807_-9_4&step=18446744073709551615", 200),
         ("/groups", 200),
+        ("/transactions", 200),
+        ("/migration", 200),
     ] {
         assert_eq!(get(&broker, path).status, status, "{path}");
     }
@@ -178,7 +206,7 @@ fn records_are_found_by_offset_and_time() {
 }
 
 #[test]
-fn uncommitted_records_can_be_hidden() {
+fn uncommitted_records_are_marked_or_hidden() {
     let broker = options().set("transaction.state.log.num.partitions", "1").start();
     run(&broker.bootstrap(), "topic create t");
     let mut producer =
@@ -188,8 +216,52 @@ fn uncommitted_records_can_be_hidden() {
         producer.end(is_commit);
     }
     producer.write("open");
-    assert_eq!(get(&broker, "/records?topic=t").column("records", 3), ["aborted", "committed", "open"]);
+
+    // These transactions end beyond the last stable offset.
+    let mut other = crate::transactions::Producer::new(&Cluster { bootstrap: broker.bootstrap(), broker: None }, "t");
+    for (value, is_commit) in [("late aborted", false), ("late committed", true)] {
+        other.write(value);
+        other.end(is_commit);
+    }
+    wait_until("the last marker is written", || get(&broker, "/topic?name=t").column("partitions", 6) == ["9"]);
+
+    let page = get(&broker, "/records?topic=t");
+    assert_eq!(page.column("records", 3), ["aborted", "committed", "open", "late aborted", "late committed"]);
+    let offsets = ["0 Aborted", "2", "4 Pending", "5 Aborted", "7"];
+    assert_eq!(page.column("records", 0), offsets);
+    assert_eq!(get(&broker, "/records?topic=t&offset=5").column("records", 0), offsets[3..]);
+    assert_eq!(get(&broker, "/records?topic=t&record=0").rows("record")[0], "0 Aborted");
+    assert_eq!(scans::search(&broker, "topic=t&text=aborted").column("records", 1), ["0 Aborted", "5 Aborted"]);
     assert_eq!(get(&broker, "/records?topic=t&committed=on").column("records", 3), ["committed"]);
+    assert_eq!(scans::search(&broker, "topic=t&text=e&committed=on").column("records", 4), ["committed"]);
+    assert_eq!(get(&broker, "/tail?topic=t&committed=on").column("records", 4), ["committed"]);
+
+    let transactions = get(&broker, "/transactions");
+    assert_eq!(transactions.column("transactions", 1)[0], "Ongoing");
+    assert_eq!(transactions.column("transactions", 2)[0], "t-0");
+    assert_eq!(transactions.column("transactions", 5), ["10m", "10m"]);
+    assert_eq!(get(&broker, "/transactions?state=Ongoing").rows("transactions").len(), 1);
+}
+
+#[test]
+fn json_is_formatted() {
+    let broker = options().start();
+    run(&broker.bootstrap(), "topic create t --config retention.ms=-1");
+    let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
+    let attack = serde_json::json!({ATTACK: [ATTACK]}).to_string();
+    let values = [r#"{"a":[1.50]}"#, "{not json}", &deep, &attack];
+    produce(&broker.bootstrap(), "t", Compression::None, &values.map(|it| record(0, it.as_bytes())));
+
+    let value = |path| get(&broker, path).column("records", 3).remove(0).replace("&#34;", "'");
+    assert_eq!(value("/records?topic=t"), "{'a':[1.50]}");
+    assert_eq!(value("/records?topic=t&indent=on"), "{ 'a': [ 1.50 ] }");
+    assert_eq!(value("/records?topic=t&indent=on&raw=on"), "{'a':[1.50]}");
+    assert_eq!(value("/records?topic=t&indent=on&offset=1"), "{not json}");
+    assert!(value("/records?topic=t&indent=on&offset=2").ends_with("start of 200 B"));
+    let page = get(&broker, "/records?topic=t&record=0");
+    assert!(page.body.contains(": [\n    <span class=\"literal\">1.50</span>\n  ]\n}"), "{page:?}");
+    let page = get(&broker, "/records?topic=t&record=3");
+    assert!(page.body.matches(ATTACK_ESCAPED).count() == 2 && !page.body.contains("<img"), "{page:?}");
 }
 
 #[test]
@@ -212,7 +284,11 @@ fn contents_are_escaped_and_bounded() {
     for path in [
         "/records?topic=t&offset=0",
         "/records?topic=t&record=0",
+        "/search?topic=t&text=ATTACK&partitions=0",
+        "/tail?topic=t&text=ATTACK&paused=on&found=0_0",
+        "/configs?topic=ATTACK",
         "/groups",
+        "/groups?topic=t",
         "/group?id=ATTACK",
         "/topics?filter=ATTACK",
         "/topic?name=ATTACK&ATTACK=1",
@@ -232,6 +308,14 @@ fn contents_are_escaped_and_bounded() {
     let page = get(&broker, "/records?topic=t&offset=4");
     assert!(page.body.contains("exceeds the limit") && page.body.contains("offset=5\">Next"), "{page:?}");
     assert_eq!(get(&broker, "/records?topic=t&offset=5").column("records", 3), ["last"]);
+
+    // A search passes unreadable records only on request.
+    let mut page = scans::search(&broker, "topic=t&text=last");
+    for link in ["Skip the batch", "Skip the partition"] {
+        assert!(page.body.contains("Interrupted") && page.body.contains("role=\"alert\""), "{page:?}");
+        page = scans::search(&broker, &page.link(link)[1..]);
+    }
+    assert!(page.body.contains("Finished with gaps"), "{page:?}");
 }
 
 #[test]
@@ -265,11 +349,24 @@ fn groups_of_every_type_have_members_and_lag() {
     }
     let expected = [("classic", 5), ("consumer", 5), ("share", 4), ("streams", 5)];
     assert_eq!(get(&broker, "/groups").rows("groups"), expected.map(|(it, lag)| format!("{it}|{it}|Empty|1|t|{lag}")));
+    assert_eq!(get(&broker, "/groups?sort=lag").column("groups", 0)[0], "share");
     assert_eq!(get(&broker, "/groups?type=share").column("groups", 0), ["share"]);
     assert_eq!(get(&broker, "/groups?filter=SUM").column("groups", 0), ["consumer"]);
-    assert_eq!(get(&broker, "/group?id=classic&by-lag=on").rows("partitions"), ["t|1|–|1|5|4", "t|0|–|4|5|1"]);
+    assert_eq!(get(&broker, "/group?id=classic&sort=-lag").rows("partitions"), ["t|1|–|1|5|4", "t|0|–|4|5|1"]);
     assert!(get(&broker, "/group?id=share").body.contains("<dt>Order</dt><dd>By key</dd>"));
     assert_eq!(get(&broker, "/group?id=share").rows("partitions"), ["t|0|–|3|5|2", "t|1|–|3|5|2"]);
+
+    // The groups of a topic include one that has no offsets yet, and their lag is that in the topic.
+    run("topic create u");
+    fill(&cli, "u", 1, 3);
+    run("group reset-offsets classic --topic u --to 1 --execute");
+    let mut member = connect(&cli.bootstrap, ProducerConfig::default());
+    member.client_mut().0.join_group(GroupConfig::new("new", vec!["u".into()]));
+    member.until(WAIT_MAX, |client| client.is_group_stable().then_some(())).unwrap();
+    assert_eq!(
+        get(&broker, "/groups?topic=u").rows("groups"),
+        ["classic|classic|Empty|1|1|2", "new|classic|Stable|1|1|–"]
+    );
 }
 
 #[test]
@@ -279,7 +376,19 @@ fn pages_stay_small_with_many_partitions() {
     run(&broker.bootstrap(), &format!("topic create wide --partitions {count}"));
     (0..60).for_each(|number| drop(run(&broker.bootstrap(), &format!("topic create t{number:02}"))));
     run(&broker.bootstrap(), "group reset-offsets g --topic wide --to earliest --execute");
-    for path in ["/", "/topics", "/topic?name=wide", "/groups", "/group?id=g", "/records?topic=wide&partition=999"] {
+    for path in [
+        "/",
+        "/topics",
+        "/topic?name=wide",
+        "/groups",
+        "/group?id=g",
+        "/records?topic=wide&partition=999",
+        "/groups?topic=wide",
+        "/topic?name=wide&sort=-end-offset",
+        "/node?id=1",
+        "/configs?node=1",
+        "/migration",
+    ] {
         let page = get(&broker, path);
         assert!(page.status == 200 && page.body.len() < 64 << 10 && !page.body.contains("notice"), "{page:?}");
     }
@@ -288,4 +397,9 @@ fn pages_stay_small_with_many_partitions() {
     assert_eq!(get(&broker, "/group?id=g&page=9999").column("partitions", 1), last);
     assert_eq!(get(&broker, "/topics?page=2").column("topics", 0)[9..], ["t59", "wide", "__consumer_offsets internal"]);
     assert_eq!(get(&broker, "/topics?filter=T5").rows("topics").len(), 10);
+    assert_eq!(get(&broker, "/topics?sort=-partitions").column("topics", 0)[0], "wide");
+
+    assert!(scans::search(&broker, "topic=wide&text=a").body.contains("No matches."));
+    let tail = get(&broker, "/tail?topic=wide");
+    assert!(tail.body.contains("only partitions 0-199") && tail.next_step().unwrap().len() < 1_000, "{tail:?}");
 }

@@ -172,7 +172,12 @@ fn the_console_shows_subjects_and_decoded_records() {
     assert!(values[1].contains(ATTACK_ESCAPED) && values[2].contains("not decoded: "), "{values:?}");
     assert_eq!(values[3], "00 00 00 00 00 00 00 00 binary, 8 B");
     assert!(get(&broker, "/records?topic=t&raw=on").column("records", 3)[0].starts_with("00 00 00 00 02 "));
-    assert!(get(&broker, "/records?topic=t&record=0").body.contains("{\n  &#34;item&#34;: &#34;a&#34;\n}"));
+    assert_eq!(
+        get(&broker, "/records?topic=t&record=0").rows("record")[4],
+        "{ &#34;item&#34;: &#34;a&#34; } PROTOBUF schema 2"
+    );
+    // Only the decoded value has the name of the field.
+    assert_eq!(crate::console::scans::search(&broker, "topic=t&text=item").column("records", 1), ["0"]);
 
     let subjects = get(&broker, "/subjects");
     assert_eq!(subjects.rows("subjects"), ["&#60;i&#62;&#38;=/", "money", "proto"]);

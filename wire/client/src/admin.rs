@@ -15,7 +15,7 @@ use corelog_wire::api::delete_records::{
 use corelog_wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse};
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
+    self, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
 };
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, VOLUME_BYTES_UNKNOWN,
@@ -29,6 +29,7 @@ use corelog_wire::array::Array;
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
+use corelog_wire::header::RequestHeader;
 use corelog_wire::ids::TopicId;
 
 use crate::address::Address;
@@ -400,7 +401,14 @@ pub fn describe_log_dirs(broker: i32) -> Call {
     call.to(Target::Broker(broker))
 }
 
-/// Decodes the response to [`describe_log_dirs`].
+/// Like [`describe_log_dirs`], without the replicas.
+pub fn describe_volumes(broker: i32) -> Call {
+    let encode =
+        |header: &RequestHeader<'_>| encode_request(header, &DescribeLogDirsRequest { topics: Some(Array::EMPTY) });
+    Call::new(ApiKey::DescribeLogDirs, encode).to(Target::Broker(broker))
+}
+
+/// Decodes the response to [`describe_log_dirs`] or [`describe_volumes`].
 pub fn decode_describe_log_dirs(response: &Response) -> Result<Result<Vec<LogDir>, ApiError>, DecodeError> {
     let response: DescribeLogDirsResponse<'_> = response.decode()?;
     if let Err(rejected) = ApiError::read(response.error_code, None) {
@@ -477,6 +485,21 @@ impl ConfigEntry {
             synonyms: synonyms.map(|other| (other.name.to_owned(), owned(other.value), other.source)).collect(),
             documentation: owned(setting.documentation).filter(|text| !text.is_empty()),
         }
+    }
+}
+
+/// Returns the name of a config source code, such as `topic` or `default`.
+pub fn source_name(source: i8) -> &'static str {
+    match source {
+        describe_configs::TOPIC_SOURCE => "topic",
+        describe_configs::DYNAMIC_BROKER_SOURCE => "broker",
+        describe_configs::DYNAMIC_DEFAULT_BROKER_SOURCE => "all brokers",
+        describe_configs::STATIC_BROKER_SOURCE => "static",
+        describe_configs::GROUP_SOURCE => "group",
+        describe_configs::DYNAMIC_BROKER_LOGGER_SOURCE => "logger",
+        describe_configs::CLIENT_METRICS_SOURCE => "subscription",
+        describe_configs::DEFAULT_SOURCE => "default",
+        _ => "unknown",
     }
 }
 

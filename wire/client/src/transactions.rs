@@ -20,6 +20,10 @@ use corelog_wire::frame::encode_request;
 use crate::call::{Call, Target};
 use crate::connection::Response;
 
+/// Transaction states as spelled in the protocol.
+pub const STATES: [&str; 7] =
+    ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "PrepareEpochFence"];
+
 /// The result of an operation whose response may carry an error code.
 pub type Reply<T> = Result<T, ErrorCode>;
 

@@ -330,7 +330,8 @@ impl Generator<'_> {
             self.out.extend(body);
         }
         if self.unknown_tags {
-            self.out.extend([99, 0, 0xe8, 0x07, 3, 1, 2, 3]);
+            // Tags 16,000 and 20,000, which follow those of Corelog's extensions.
+            self.out.extend([0x80, 0x7d, 0, 0xa0, 0x9c, 0x01, 3, 1, 2, 3]);
         }
     }
 

@@ -12,6 +12,8 @@ use corelog_wire::field::{FieldSchema, FieldType};
 use corelog_wire::version::VersionRange;
 
 const MESSAGES_PER_VERSION: u64 = 50;
+/// Tagged fields from this tag on are Corelog's extensions. Kafka has no schema for them, but must still read the messages.
+const FIRST_EXTENSION_TAG: u32 = 10_000;
 
 fn type_name(ty: FieldType) -> String {
     match ty {
@@ -36,7 +38,7 @@ fn range(versions: VersionRange) -> String {
 }
 
 fn describe_fields(path: &str, fields: &[FieldSchema], lines: &mut Vec<String>) {
-    for field in fields {
+    for field in fields.iter().filter(|field| field.tag < Some(FIRST_EXTENSION_TAG)) {
         let name = field.name.split_once('.').map_or(field.name, |(_, name)| name);
         let tag = field.tag.map_or("none".into(), |tag| tag.to_string());
         let default = if field.default.is_empty() { "none" } else { field.default };

@@ -8,7 +8,7 @@ use alloc::sync::Arc;
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::io::{Action, LogLevel};
-use corelog_base::metrics::{RequestStats, ShareRequestCounts};
+use corelog_base::metrics::{LoadSource, RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 use corelog_coordinator::group::{GroupCoordinator, Reply};
 use corelog_coordinator::schedule::Schedules;
@@ -51,6 +51,8 @@ pub(crate) struct Services {
     pub(crate) schedules: Schedules,
     pub(crate) telemetry: Telemetry,
     pub(crate) high_watermarks: RemoteHighWatermarks,
+    /// `None` if the node takes no samples.
+    pub(crate) load: Option<Arc<dyn LoadSource>>,
     pub(crate) entropy: Entropy,
     pub(crate) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
@@ -78,6 +80,7 @@ impl Services {
             share_sessions: ShareSessions::default(),
             schedules: Schedules::default(),
             telemetry: Telemetry::new(seed),
+            load: None,
             entropy,
             clients: BTreeMap::new(),
             outbox: Outbox::default(),

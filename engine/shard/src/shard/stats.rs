@@ -4,11 +4,12 @@
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use alloc::sync::Arc;
 
-use corelog_base::metrics::ReplicationStats;
 use corelog_base::metrics::{
     ClusterStats, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
 };
+use corelog_base::metrics::{LoadSource, ReplicationStats};
 use corelog_base::types::Now;
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::{ReplicaHandle, high_watermark, last_stable_offset};
@@ -28,6 +29,11 @@ const LATE_TRANSACTION_MARGIN_MS: i64 = 300_000;
 const GROUP_NAME_BYTES_MAX: usize = 256;
 
 impl Shard {
+    /// Sets the source of the load samples that DescribeCluster returns.
+    pub fn set_load_source(&mut self, source: Arc<dyn LoadSource>) {
+        self.services.load = Some(source);
+    }
+
     /// Starts to fetch the values that the next snapshot needs from other nodes. [`Self::poll`] does the work.
     pub fn prepare_metrics(&mut self, now: Now) {
         self.scraped_at_ms = now.wall_ms;

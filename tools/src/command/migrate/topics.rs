@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, NewTopic, Resource, TopicDescription};
 use corelog_client::log_copy::Partition;
+use corelog_client::migration::MigrationState;
 use corelog_wire::api::create_topics::CreateTopicsResponse;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
@@ -101,17 +102,9 @@ fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
     entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
 }
 
-/// Splits a value of [`SOURCE_CONFIG`] into the source topic's identity and the offsets that its cutover has appended.
-fn split_source_config(value: &str) -> (&str, Option<EndOffsets>) {
-    match value.rsplit_once('@') {
-        Some((identity, ends)) => (identity, EndOffsets::parse(ends)),
-        None => (value, None),
-    }
-}
-
 /// Returns whether none of these topics of the target is cut over.
 pub(super) fn are_read_only(target: &mut Remote, names: &[&str]) -> Result<bool> {
-    Ok(target.configs(TOPIC_RESOURCE, names)?.values().all(|entries| value_of(entries, ACTIVE_CONFIG) == "true"))
+    Ok(target.configs(TOPIC_RESOURCE, names)?.values().all(|entries| MigrationState::of(entries).is_active))
 }
 
 fn change(name: &str, value: Option<&str>) -> ConfigChange {
@@ -181,18 +174,18 @@ impl Planner {
             let entries = &source_configs[&source.name];
             let existing = targets.remove(&source.name);
             let current = target_configs.get(&source.name).map_or(&[][..], Vec::as_slice);
-            let (identity, cutover_ends) = split_source_config(value_of(current, SOURCE_CONFIG));
+            let migration = MigrationState::of(current);
             let state = match &existing {
                 None => State::Missing,
-                Some(_) if identity != plan.identity(&source) => State::Empty,
-                Some(_) if value_of(current, ACTIVE_CONFIG) == "true" => State::Copying,
+                Some(_) if migration.source != plan.identity(&source) => State::Empty,
+                Some(_) if migration.is_active => State::Copying,
                 Some(_) => State::CutOver,
             };
             if let Some(existing) = &existing
                 && state != State::CutOver
             {
                 if state == State::Empty && target.bounds(&partitions_of(existing))?.iter().any(|it| it.end > 0) {
-                    conflicts.push(match value_of(current, SOURCE_CONFIG) {
+                    conflicts.push(match migration.source {
                         "" => format!("{} is not empty", source.name),
                         _ => format!("{} is not empty: it is the copy of another or a deleted topic", source.name),
                     });
@@ -214,7 +207,7 @@ impl Planner {
                 source,
                 target: existing,
                 state,
-                cutover_ends,
+                cutover_ends: migration.cutover_ends.and_then(EndOffsets::parse),
                 configs,
             });
         }
@@ -223,8 +216,8 @@ impl Planner {
             return Err(target.fatal(format_args!("topic {}; {remedy}", conflicts.join("; topic "))));
         }
         for name in targets.keys() {
-            let value = |key| value_of(&target_configs[name], key);
-            if value(ACTIVE_CONFIG) == "true" && value(SOURCE_CONFIG).starts_with(&plan.source_cluster) {
+            let migration = MigrationState::of(&target_configs[name]);
+            if migration.is_active && migration.source.starts_with(&plan.source_cluster) {
                 plan.omitted.insert(format!("the deletion of topic {name}, whose copy stays read-only"));
             }
         }

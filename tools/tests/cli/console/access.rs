@@ -9,6 +9,10 @@ use crate::tls::Certificates;
 
 const PATHS: [&str; 6] = ["/", "/topics", "/topic?name=open", "/records?topic=open", "/groups", "/group?id=open"];
 
+/// Pages that an anonymous visitor sees only on loopback, and a user only with ACLs beyond those of a consumer.
+const PRIVILEGED_PATHS: [&str; 4] = ["/configs?node=1", "/acls", "/users", "/quotas"];
+const SCAN_PATHS: [&str; 2] = ["/search?text=c&topic=", "/tail?topic="];
+
 fn statuses(broker: &Broker, headers: &str) -> [u16; 6] {
     PATHS.map(|path| get_with(broker, path, headers).status)
 }
@@ -28,6 +32,12 @@ fn without_authentication_records_need_a_local_visitor() {
     assert_eq!(statuses(&broker, "Host: localhost:1\r\n"), [200; 6]);
     assert_eq!(statuses(&broker, "Host: rebound.example\r\n"), [403; 6]);
     assert_eq!(statuses(&broker, "X-Forwarded-For: 10.0.0.1\r\n"), [200, 200, 200, 403, 200, 200]);
+    for path in PRIVILEGED_PATHS.map(str::to_owned).into_iter().chain(SCAN_PATHS.map(|it| format!("{it}open"))) {
+        let statuses = ["", "X-Forwarded-For: 10.0.0.1\r\n"].map(|headers| get_with(&broker, &path, headers).status);
+        assert_eq!(statuses, [200, 403], "{path}");
+    }
+    assert_eq!(get_with(&broker, "/node?id=1", "X-Forwarded-For: 10.0.0.1\r\n").column("log-dirs", 0), ["–"]);
+    assert!(get(&broker, "/acls").body.contains("no authorizer"));
     assert_eq!(get_with(&broker, "/healthz", "Host: rebound.example\r\n").status, 200);
 
     assert!(broker.stop().success());
@@ -101,10 +111,16 @@ fn sasl_users_are_subject_to_the_acls() {
     assert!(PATHS.map(get).iter().all(|page| page.status == 200 && !page.body.contains("secret")));
     let denied = ["/topic?name=secret", "/topic?name=missing", "/records?topic=secret", "/group?id=secret"];
     assert_eq!(denied.map(|path| get(path).status), [403, 403, 403, 404]);
-    assert!(!get("/").body.contains("<svg") && !get("/topic?name=open").body.contains("retention.ms"));
+    assert!(!get("/").body.contains("<svg") && get("/configs?topic=open").status == 403);
+    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403; 4]);
+    assert!(get("/quotas").body.contains("needs DescribeConfigs on the cluster"));
     run("acl add --principal alice --operation describe --cluster --topic secret");
     assert!(get("/").body.contains("<svg"));
     assert_eq!(denied.map(|path| get(path).status), [200, 403, 403, 403]);
+    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403, 200, 200, 403]);
+    assert_eq!(SCAN_PATHS.map(|path| get(&format!("{path}open")).column("records", 4)), [["contents"]; 2]);
+    assert_eq!(SCAN_PATHS.map(|path| get(&format!("{path}secret")).status), [403; 2]);
+    assert_eq!(get("/tail?topic=secret&paused=on&found=0_0").status, 403);
 
     // The console connects from 127.0.0.1, but the visitor could be anywhere.
     run("acl add --principal alice --operation read --topic secret --host 127.0.0.1");

@@ -1,4 +1,4 @@
-//! The console in headless Chromium, driven over WebDriver, while one of three nodes is killed.
+//! The console in headless Chromium, driven over WebDriver.
 
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -70,14 +70,32 @@ impl Browser {
     fn click(&self, text: &str) {
         self.evaluate("window.isOld = true");
         self.post(&format!("{}/click", self.element(&format!("//*[self::a or self::button][.='{text}']"))), json!({}));
-        let script = json!({"script": "return !window.isOld && document.readyState", "args": []}).to_string();
-        // A script fails if the navigation interrupts it.
-        wait_until("the page has loaded", || {
+        self.wait_for("!window.isOld && document.readyState == 'complete'");
+        self.expect(&[]);
+    }
+
+    /// Evaluates an expression until it is true, also while the browser goes from page to page.
+    fn wait_for(&self, condition: &str) {
+        let script = json!({"script": format!("return {condition}"), "args": []}).to_string();
+        // A script fails if a navigation interrupts it.
+        wait_until(condition, || {
             let response = exchange(self.address, &format!("POST {}/execute/sync", self.session), "", &script);
             assert!(!response.body.contains("unexpected alert"), "{}", response.body);
-            response.status == 200 && response.body.contains("\"complete\"")
+            response.status == 200 && response.body.contains(":true")
         });
-        self.expect(&[]);
+    }
+
+    fn open(&self, broker: &Broker, path: &str) {
+        self.post("/url", json!({"url": format!("http://{}{path}", broker.metrics())}));
+    }
+
+    /// Fails on violations of the content security policy, and on missing resources. A page may fail during a fail-over.
+    fn check_log(&self) {
+        let log = self.post("/se/log", json!({"type": "browser"}));
+        assert!(
+            log.as_array().unwrap().iter().all(|entry| entry["message"].as_str().unwrap().contains("503")),
+            "{log}"
+        );
     }
 
     fn enter(&self, name: &str, text: &str) {
@@ -122,7 +140,7 @@ fn every_page_works_while_a_node_is_dead() {
     let mut nodes = Nodes::start_with(3, options().set("broker.session.timeout.ms", "60000"));
     let browser = Browser::start();
     let bootstrap = nodes.bootstrap();
-    browser.post("/url", json!({"url": format!("http://{}/", nodes.node(1).metrics())}));
+    browser.open(nodes.node(1), "/");
     browser.expect(&["Healthy", "Brokers up 3 of 3"]);
     wait_until("all nodes vote", || get(nodes.node(1), "/").body.matches("Voter").count() == 2);
     run(&bootstrap, "topic create orders --partitions 60 --replication-factor 3 --config retention.ms=-1");
@@ -142,9 +160,16 @@ fn every_page_works_while_a_node_is_dead() {
     ]);
     wait_until("the charts have lines", || get(nodes.node(1), "/").body.matches("stroke=\"#2F6FED\"").count() >= 3);
     browser.click("15 min");
-    browser.expect(&["Produce latency", "−10 min"]);
+    browser.expect(&["Produce latency", "−10 min", "no samples from broker 3"]);
     assert_eq!(browser.evaluate("getComputedStyle(document.querySelector('header')).display"), "flex");
     browser.screenshot("overview");
+
+    browser.click("2");
+    browser.expect(&["Node 2", "Online", "CPU per core"]);
+    browser.screenshot("node");
+    browser.click("Configuration");
+    browser.expect(&["node.id 2 static"]);
+    browser.screenshot("node-configs");
 
     browser.click("Topics");
     browser.expect(&["orders Under-replicated 60 3 60 0", "single Offline 3 1 0 1"]);
@@ -170,6 +195,19 @@ fn every_page_works_while_a_node_is_dead() {
     browser.expect(&[&format!("Value {ATTACK}")]);
     assert_eq!(browser.evaluate("document.querySelectorAll('img, script').length"), 0);
 
+    browser.click("Consumers");
+    browser.expect(&["billing classic Empty", "60 32"]);
+    browser.screenshot("consumers");
+    browser.click("Configuration");
+    browser.expect(&["retention.ms -1 topic"]);
+    browser.screenshot("topic-configs");
+
+    browser.open(nodes.node(1), "/search?topic=single&text=a");
+    browser.expect(&["Interrupted", "is offline"]);
+    browser.screenshot("search-interrupted");
+    browser.click("Skip the partition");
+    browser.expect(&["Finished with gaps"]);
+
     browser.click("Groups");
     browser.expect(&["billing classic Empty", "orders 32"]);
     browser.screenshot("groups");
@@ -177,9 +215,7 @@ fn every_page_works_while_a_node_is_dead() {
     browser.expect(&["Lag 32", "orders 0 – 0 32 32"]);
     browser.screenshot("group");
 
-    // Violations of the content security policy, and resources that are missing. A page may fail during the fail-over.
-    let log = browser.post("/se/log", json!({"type": "browser"}));
-    assert!(log.as_array().unwrap().iter().all(|entry| entry["message"].as_str().unwrap().contains("503")), "{log}");
+    browser.check_log();
     browser.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'}))");
     assert_eq!(browser.evaluate("window.ran"), Value::Null, "the policy blocks scripts");
 
@@ -188,4 +224,75 @@ fn every_page_works_while_a_node_is_dead() {
     browser.click("Overview");
     browser.expect(&["Brokers up 1 of 3", "Active controller None", "2 Unreachable"]);
     browser.screenshot("no-quorum");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn scans_advance_without_scripts_and_tables_are_sorted() {
+    let source = options().start();
+    let broker = options()
+        .set("transaction.state.log.num.partitions", "1")
+        .set("authorizer.class.name", AUTHORIZER)
+        .set("super.users", "User:ANONYMOUS")
+        .start();
+    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let order =
+        |number| format!(r#"{{"order":{number},"customer":"Zoë","items":[{{"sku":"A-17","count":2}}],"paid":true}}"#);
+    run(&cli.bootstrap, "topic create orders --partitions 3");
+    let lines: String = (1_000..1_200).map(|number| format!("c-{}={}\n", number % 17, order(number))).collect();
+    cli.run_ok_with(&["produce", "orders", "-k", "=", "-H", "source=web"], lines.as_bytes());
+    let mut producer = crate::transactions::Producer::new(&cli, "orders");
+    producer.write(&order(2_107));
+    producer.end(false);
+    producer.write(&order(3_107));
+
+    let browser = Browser::start();
+    browser.open(&broker, "/topic?name=orders");
+    browser.click("Search");
+    browser.screenshot("search-form");
+    browser.enter("text", "107");
+    browser.click("Find");
+    browser.wait_for("document.querySelector('#status').innerText.includes('Finished')");
+    browser.expect(&["Matches: 13", "Aborted", "Pending"]);
+    browser.screenshot("search");
+    browser.open(&broker, "/records?topic=orders&partition=1&indent=on");
+    browser.screenshot("indented");
+
+    // Nothing reloads the page but the page itself.
+    browser.open(&broker, "/tail?topic=orders");
+    cli.run_ok_with(&["produce", "orders"], b"just arrived\n");
+    browser.wait_for("document.querySelector('#records .value').innerText.includes('just arrived')");
+    browser.wait_for("location.search.includes('paused') || document.querySelector('#status a').click()");
+    browser.expect(&["Paused", "just arrived"]);
+    browser.screenshot("tail");
+
+    browser.click("Transactions");
+    browser.expect(&["Ongoing orders-0"]);
+    browser.screenshot("transactions");
+
+    run(&cli.bootstrap, "acl add --principal billing --consumer --topic orders --group billing");
+    run(&cli.bootstrap, "acl add --principal shop --deny --operation delete --topic logs. --prefixed");
+    cli.run_ok_with(&["user", "create", "billing"], b"password\n");
+    run(&cli.bootstrap, "quota set user:billing consumer_byte_rate=10MiB request_percentage=50");
+    browser.click("Security");
+    browser.click("Permission");
+    browser.expect(&["Host User:shop Deny Delete Topic logs. prefix"]);
+    browser.screenshot("acls");
+    browser.click("Permission");
+    browser.expect(&["Host User:billing Allow"]);
+    for (tab, expected) in
+        [("Users", "billing SCRAM-SHA-256"), ("Quotas", "user:billing consumer_byte_rate 10.0 MiB/s")]
+    {
+        browser.click(tab);
+        browser.expect(&[expected]);
+        browser.screenshot(&tab.to_lowercase());
+    }
+
+    run(&source.bootstrap(), "topic create payments --config retention.ms=-1");
+    produce(&source.bootstrap(), "payments", Compression::None, &[record(1_767_225_600_000, b"1")]);
+    run(&cli.bootstrap, &format!("migrate --from {} --verify --skip-acls", source.bootstrap()));
+    browser.click("Migration");
+    browser.expect(&["payments Copying", "2026-01-01 00:00:00.000"]);
+    browser.screenshot("migration");
+    browser.check_log();
 }

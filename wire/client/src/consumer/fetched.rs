@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_wire::api::fetch::PartitionData;
-use corelog_wire::record_batch::{ControlRecord, ControlType, Record, batches};
+use corelog_wire::record_batch::{ControlRecord, ControlType, Record, RecordBatch, batches};
 
 use crate::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
@@ -101,6 +101,19 @@ impl Fetched {
         &self,
         mut visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, RecordsError> {
+        self.walk(false, |record, _, _| visit(record))
+    }
+
+    /// Like [`Self::records`], but also visits the records of aborted transactions if `includes_aborted` is set. `visit`
+    /// also gets the record's batch, and whether it is aborted, which only a read_committed fetch can tell.
+    ///
+    /// # Errors
+    /// If a batch is corrupt. All earlier records have been visited.
+    pub fn walk<B>(
+        &self,
+        includes_aborted: bool,
+        mut visit: impl FnMut(&Record<'_>, &RecordBatch<'_>, bool) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>, RecordsError> {
         // In descending order, so that the transaction that starts next is the last element.
         let mut aborted = self.aborted.clone();
         aborted.sort_unstable_by(|a, b| b.cmp(a));
@@ -123,7 +136,7 @@ impl Fetched {
             // The marker of an aborted transaction is read, because it ends the transaction.
             let attributes = batch.attributes();
             let is_aborted = attributes.is_transactional() && aborting.contains(&batch.producer_id());
-            if (is_aborted && !attributes.is_control()) || batch.last_offset() < self.from {
+            if (is_aborted && !includes_aborted && !attributes.is_control()) || batch.last_offset() < self.from {
                 continue;
             }
 
@@ -137,7 +150,7 @@ impl Fetched {
                         aborting.remove(&batch.producer_id());
                     }
                 } else if record.offset >= self.from
-                    && let ControlFlow::Break(value) = visit(&record)
+                    && let ControlFlow::Break(value) = visit(&record, &batch, is_aborted)
                 {
                     return Ok(ControlFlow::Break(value));
                 }

@@ -1,7 +1,8 @@
 //! DescribeCluster handler.
 //!
 //! A client listener lists the brokers to anyone, and the fenced ones on request (KIP-1073). The controller listener lists the
-//! controllers to clients that may alter the cluster (KIP-919).
+//! controllers to clients that may alter the cluster (KIP-919). The load of the broker, which is Corelog's extension, needs Describe
+//! on the cluster.
 
 use alloc::format;
 use alloc::string::String;
@@ -61,12 +62,21 @@ pub(crate) fn handle(
             is_fenced: broker.is_fenced,
         })
         .collect();
+
+    let includes_load =
+        request.load_window_ms > 0 && request_cx.is_allowed(cx, AclOperation::Describe, Resource::Cluster);
+    let (load_samples, shard_loads) = match &services.load {
+        Some(source) if includes_load => source.recent(request.load_window_ms),
+        Some(_) | None => Default::default(),
+    };
     Ok(request_cx.to.respond(&DescribeClusterResponse {
         endpoint_type: BROKER_ENDPOINTS,
         cluster_id: &identity.cluster_id,
         controller_id: controller_id(image, listener),
         brokers: (&brokers).into(),
         cluster_authorized_operations: operations,
+        load_samples: (&load_samples).into(),
+        shard_loads: (&shard_loads).into(),
         ..DescribeClusterResponse::default()
     }))
 }
@@ -149,6 +159,7 @@ mod tests {
                     include_cluster_authorized_operations: include,
                     endpoint_type: BROKER_ENDPOINTS,
                     include_fenced_brokers: include && version >= 2,
+                    load_window_ms: 0,
                 };
                 let reply = host.round_trip(id, version, &request);
                 let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, version, &reply);

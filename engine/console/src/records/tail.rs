@@ -1,0 +1,163 @@
+//! The live tail: the newest records of several partitions, the latest at the top.
+//!
+//! It never falls behind. If a step cannot read all new records, it skips the rest, and the page counts them.
+
+use std::cmp::Reverse;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use corelog_client::admin::PartitionDescription;
+use corelog_wire::api::list_offsets::LATEST_TIMESTAMP;
+
+use super::FETCH_BYTES;
+use super::filter::Filter;
+use super::reader::{Budget, Stop};
+use super::scan::{self, ScanLimiter, ScanPage, Status};
+use super::view::{self, RECORDS, Row, View};
+use crate::page::{Badge, Markup, PageError, PageResult, Query};
+use crate::schemas::SchemaSource;
+use crate::session::{Session, leaders, lookup};
+use crate::{format, topics};
+
+/// The URL has an offset for each partition, and a request's head is limited to 8 KiB.
+const PARTITIONS_MAX: usize = 200;
+const STEP_BYTES: usize = 32 << 20;
+const STEP_TIME: Duration = Duration::from_secs(1);
+/// Steps after which the tail pauses, in case nobody is watching.
+const STEPS_MAX: u64 = 600;
+/// The position in a partition that the tail has not reached yet.
+const UNKNOWN: i64 = -1;
+
+struct Tail<'a> {
+    filter: Option<Filter<'a>>,
+    partitions: &'a [PartitionDescription],
+    /// The next offset in each of them.
+    positions: Vec<i64>,
+    step: u64,
+    /// Offsets by which the positions have advanced in all steps.
+    appended: u64,
+    /// Of those, the ones that were not compared with the filter.
+    skipped: u64,
+    /// The newest records of this step, the latest first.
+    rows: Vec<Row>,
+}
+
+impl Tail<'_> {
+    fn step(&mut self, session: &mut Session, view: &mut View<'_>) -> Result<(), PageError> {
+        let topic = &view.topic.name;
+        let is_read_committed = view.query.has("committed");
+        let ends =
+            session.list_offsets(leaders(topic, self.partitions), LATEST_TIMESTAMP, is_read_committed, |it| it.offset);
+
+        let mut budget = Budget::new(FETCH_BYTES, STEP_BYTES, STEP_TIME);
+        let count = self.partitions.len();
+        // Each step begins with another partition, so that the budget does not always end before the same ones.
+        for slot in (0..count).map(|it| (it + self.step as usize % count) % count) {
+            let partition = &self.partitions[slot];
+            let Some(mut reader) = view.reader(session, partition, 0) else { continue };
+            let Some(end) = lookup(&ends, topic, partition.index) else { continue };
+
+            let position = self.positions[slot].min(end);
+            let last_page = (end - RECORDS as i64).max(0);
+            reader.next = match (position, &self.filter) {
+                (..0, _) => last_page,
+                (_, Some(_)) => position,
+                (_, None) => position.max(last_page),
+            };
+            let stop = reader.read(session, end, &mut budget, |session, record, outcome| {
+                let rank = self
+                    .rows
+                    .partition_point(|row| order(row.timestamp, row.offset) <= order(record.timestamp, record.offset));
+                if rank < RECORDS && self.filter.as_ref().is_none_or(|it| it.matches(session, view, record)) {
+                    self.rows.insert(rank, view.row(session, partition.index, record, outcome));
+                    self.rows.truncate(RECORDS);
+                }
+                ControlFlow::Continue(())
+            })?;
+
+            if stop != Stop::End {
+                self.skipped = self.skipped.saturating_add(end.abs_diff(reader.next));
+            }
+            if position >= 0 {
+                self.appended = self.appended.saturating_add(end.abs_diff(position));
+            }
+            self.positions[slot] = end;
+        }
+        Ok(())
+    }
+
+    /// Describes the state after a step, and schedules the next one. `found` are the records on the page.
+    fn status(&self, session: &mut Session, query: &Query, found: &[[i64; 2]]) -> Status {
+        let url = |step: &str, paused: &str| {
+            query.with_all(&[
+                ("at", &format::list(self.positions.iter().copied())),
+                ("found", &scan::found_parameter(found)),
+                ("appended", &self.appended.to_string()),
+                ("skipped", &self.skipped.to_string()),
+                ("step", step),
+                ("paused", paused),
+            ])
+        };
+        let (state, link) = if query.has("paused") || self.step >= STEPS_MAX {
+            (Badge::neutral("Paused"), ("Continue", url("", "")))
+        } else {
+            session.next_step = Some(url(&(self.step + 1).to_string(), ""));
+            (Badge::active("Live"), ("Pause", url("", "on")))
+        };
+
+        let mut summary = format!("Newest first · Offsets appended since the start: {}", format::count(self.appended));
+        if self.filter.is_some() && self.skipped > 0 {
+            summary += &format!(" · Not searched, in order to keep up: {}", format::count(self.skipped));
+        }
+        Status { state, progress: None, summary, links: vec![link], empty: "Waiting for records." }
+    }
+}
+
+/// Returns a key that puts the latest record first.
+fn order(timestamp: i64, offset: i64) -> Reverse<(i64, i64)> {
+    Reverse((timestamp, offset))
+}
+
+pub(crate) fn show(
+    session: &mut Session,
+    query: &Query,
+    schemas: Option<&dyn SchemaSource>,
+    limiter: &ScanLimiter,
+) -> PageResult {
+    let topic = view::admit(session, query)?;
+    let mut view = View::new(session, query, &topic, schemas);
+    let mut partitions = scan::selected_partitions(&view)?;
+    if partitions.len() > PARTITIONS_MAX {
+        partitions = &partitions[..PARTITIONS_MAX];
+        let [first, last] = [0, PARTITIONS_MAX - 1].map(|slot| partitions[slot].index);
+        session.warn(format!("The tail follows only partitions {first}-{last}. Pause it to select others."));
+    }
+
+    let mut positions = query.numbers("at")?;
+    positions.resize(partitions.len(), UNKNOWN);
+    let mut tail = Tail {
+        filter: Filter::parse(query)?,
+        partitions,
+        positions,
+        step: scan::counter(query, "step")?,
+        appended: scan::counter(query, "appended")?,
+        skipped: scan::counter(query, "skipped")?,
+        rows: Vec::new(),
+    };
+    let permit = if query.has("paused") { None } else { limiter.try_acquire() };
+    if permit.is_some() {
+        tail.step(session, &mut view)?;
+    }
+
+    // New records go above the earlier ones, whatever their timestamps.
+    let mut rows = std::mem::take(&mut tail.rows);
+    let mut earlier = scan::found(query)?;
+    earlier.truncate(RECORDS - rows.len());
+    let found: Vec<_> = rows.iter().map(scan::position).chain(earlier.iter().copied()).collect();
+    rows.extend(scan::refetch(session, &mut view, &earlier)?);
+
+    let status = Some(tail.status(session, query, &found));
+    let heading = topics::heading(&topic.name, "Live tail");
+    let is_running = session.next_step.is_some();
+    Ok(Markup::of(&ScanPage { heading, view: &view, is_search: false, is_running, status, rows }))
+}

@@ -1,0 +1,37 @@
+//! The state of a migration, which `corelog migrate` keeps in the configs of the target's topics.
+
+use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
+
+use crate::admin::ConfigEntry;
+
+/// The topic configs that hold the state.
+pub const CONFIGS: [&str; 2] = [ACTIVE_CONFIG, SOURCE_CONFIG];
+
+/// The migration state of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MigrationState<'a> {
+    /// Whether the topic accepts only imports.
+    pub is_active: bool,
+    /// `CLUSTER_ID:TOPIC_ID` of the source topic. Empty if the topic is not a copy.
+    pub source: &'a str,
+    /// The source's end offsets at the cutover, as text.
+    pub cutover_ends: Option<&'a str>,
+}
+
+impl<'a> MigrationState<'a> {
+    /// Reads the state from the configs of a topic.
+    pub fn of(configs: &'a [ConfigEntry]) -> Self {
+        let value =
+            |key| configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref()).unwrap_or_default();
+        let (source, cutover_ends) = match value(SOURCE_CONFIG).rsplit_once('@') {
+            Some((source, ends)) => (source, Some(ends)),
+            None => (value(SOURCE_CONFIG), None),
+        };
+        Self { is_active: value(ACTIVE_CONFIG) == "true", source, cutover_ends }
+    }
+
+    /// Returns the id of the source cluster.
+    pub fn source_cluster(&self) -> &'a str {
+        self.source.rsplit_once(':').map_or(self.source, |(cluster, _)| cluster)
+    }
+}
