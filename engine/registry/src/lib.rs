@@ -10,6 +10,7 @@
 mod api;
 mod definition;
 mod error;
+mod footprint;
 mod operation;
 mod record;
 mod request;

@@ -7,10 +7,13 @@ use serde::de::DeserializeOwned;
 
 use crate::definition::{Document, Object};
 use crate::error::{Code, Result};
+use crate::footprint::structure_bytes;
 use crate::subject::{DEFAULT_CONTEXT, Subject};
 
 /// Limit on the body of a config or mode.
 const SETTINGS_BYTES_MAX: usize = 64 << 10;
+/// Limit on the [`structure_bytes`] of a body. The most references that a schema may have take about a third.
+const STRUCTURE_BYTES_MAX: usize = 4 << 20;
 
 /// A version in a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +209,9 @@ fn body<T: DeserializeOwned, B: AsRef<[u8]>>(request: &http::Request<B>, bytes_m
     let body = request.body().as_ref();
     if body.len() > bytes_max {
         return Err(Code::TooLarge.with(format_args!("The body may have at most {bytes_max} bytes.")));
+    }
+    if structure_bytes(body) > STRUCTURE_BYTES_MAX {
+        return Err(Code::TooLarge.with("The body has too many objects, members and items."));
     }
     serde_json::from_slice(body).map_err(|error| Code::BadRequest.with(format_args!("Invalid body: {error}")))
 }

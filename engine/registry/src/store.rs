@@ -14,11 +14,14 @@ use serde_json::Value;
 
 use crate::definition::{Definition, Object};
 use crate::error::Result;
+use crate::footprint::structure_bytes;
 use crate::record::{Key, Record, SchemaValue, decode_object};
 use crate::subject::Subject;
 
-/// The memory that is charged for a key, besides its text and value.
+/// The least memory that is charged for a key, besides the text of its record.
 const KEY_OVERHEAD_BYTES: usize = 1024;
+/// Limit on the [`structure_bytes`] of a value. No series of requests reaches it.
+const STRUCTURE_BYTES_MAX: usize = 32 << 20;
 
 /// A schema with its id.
 #[derive(Debug)]
@@ -111,12 +114,6 @@ impl Store {
         self.subjects.keys()
     }
 
-    /// Returns the subjects in the context of `prefix` whose names start with its name.
-    pub(crate) fn subjects_with_prefix<'a>(&'a self, prefix: &'a Subject) -> impl Iterator<Item = &'a Subject> {
-        let following = self.subjects.range(prefix..).map(|(subject, _)| subject);
-        following.take_while(|subject| subject.context == prefix.context && subject.name.starts_with(&*prefix.name))
-    }
-
     /// Returns the versions of a subject in ascending order.
     pub(crate) fn versions<'a>(
         &'a self,
@@ -195,11 +192,15 @@ impl Store {
             return Ok(());
         }
 
+        let structure_bytes = structure_bytes(value);
+        if structure_bytes > STRUCTURE_BYTES_MAX {
+            return Err("the value has too many objects, members and items".to_owned());
+        }
         self.set(&key, value)?;
         if record.key != key.encode() && self.spellings.0.entry(key.clone()).or_default().insert(record.key.clone()) {
             self.bytes += record.key.len();
         }
-        let size = KEY_OVERHEAD_BYTES + record.key.len() + value.len();
+        let size = structure_bytes.max(KEY_OVERHEAD_BYTES) + record.key.len() + value.len();
         self.bytes += size;
         self.bytes -= self.sizes.insert(key, size).unwrap_or(0);
         Ok(())

@@ -35,6 +35,8 @@ const LIMITS: Limits = Limits {
 const BODY_MEMORY_BYTES: usize = 64 << 20;
 /// A response up to this size is not counted, so that errors can be sent at any time.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
+/// Limit on the threads for methods other than GET, so that a queue of slow writes does not hold up look-ups.
+const WRITERS_MAX: usize = REQUESTS_MAX * 3 / 4;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY: &str = "The server is busy. Try again shortly.";
 
@@ -66,6 +68,7 @@ impl ServiceServer {
             dispatcher: Dispatcher::new(service, access, is_public),
             memory: Arc::new(Semaphore::new(BODY_MEMORY_BYTES)),
             workers: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            writers: Arc::new(Semaphore::new(WRITERS_MAX)),
         });
         let name = info.client_id.trim_start_matches("corelog-");
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -130,6 +133,7 @@ struct Responder {
     memory: Arc<Semaphore>,
     /// One permit per worker thread. A request that waits here, unlike one in Tokio's queue, ends with its connection.
     workers: Arc<Semaphore>,
+    writers: Arc<Semaphore>,
 }
 
 impl Responder {
@@ -147,8 +151,8 @@ impl Responder {
         let is_read_only = request.method() == Method::GET;
         let received = Instant::now();
 
-        let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, Arc::clone(&self.workers).acquire_owned()).await;
-        let Ok(Ok(worker)) = worker else { return Err(busy()) };
+        let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, self.acquire_worker(is_read_only)).await;
+        let Ok(Some(worker)) = worker else { return Err(busy()) };
         let responder = Arc::clone(&self);
         let response = tokio::task::spawn_blocking(move || {
             let response = responder.dispatcher.respond(&request, client.transport, received);
@@ -170,6 +174,11 @@ impl Responder {
             None => Bytes::from(bytes),
         };
         Ok(Response::from_parts(head, Body::from(body)))
+    }
+
+    async fn acquire_worker(&self, is_read_only: bool) -> Option<[OwnedSemaphorePermit; 2]> {
+        let writer = Arc::clone(&self.writers).acquire_many_owned(u32::from(!is_read_only)).await.ok()?;
+        Some([writer, Arc::clone(&self.workers).acquire_owned().await.ok()?])
     }
 
     fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {

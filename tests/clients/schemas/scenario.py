@@ -18,6 +18,9 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from confluent_kafka import Producer
+
+import built_in
 from processes import CACHE, Failure, Process, free_port, run_scenario, start_cluster, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -226,6 +229,19 @@ class Scenario:
             if len(lists[0]) != count or any(other != lists[0] for other in lists):
                 raise Failure(f"expected {count} versions of {format} on every node, got {lists}")
 
+    def check_built_in_imports(self):
+        text, records = built_in.samples()
+        [added] = corelog(self.target, "schema", "register", "built-in-value", "-", "--format", "PROTOBUF", input=text)
+        corelog(self.target, "topic", "create", "built-in", "--partitions", "1")
+        producer = Producer({"bootstrap.servers": self.target["brokers"]})
+        for payload, _ in records:
+            producer.produce("built-in", b"\0" + added["id"].to_bytes(4, "big") + b"\0" + payload)
+        producer.flush(WAIT_SECONDS)
+
+        values = [record["value"] for record in corelog(self.target, "consume", "built-in", "--exit", "--decode")]
+        if values != [expected for _, expected in records]:
+            raise Failure(f"corelog read the built-in types as {values}, not {records}")
+
     def kill_after_next_write(self, node):
         count = len(self.written[FORMATS[0]])
         wait_until("a client has written", lambda: len(self.written[FORMATS[0]]) > count)
@@ -246,6 +262,8 @@ class Scenario:
         self.check_versions(1, self.urls)
         self.read_all(0)
         print("ok      all clients register the same schemas, and read each other's records in all formats")
+        self.check_built_in_imports()
+        print("ok      the built-in imports agree with the Python client's descriptors")
 
         for notes in [1, 2]:
             victim = self.partitions("_schemas")[0]["leader"] - 1

@@ -1,7 +1,7 @@
 //! The requests of the REST API.
 
 use corelog_schema::framing::SchemaId;
-use corelog_schema::{Budget, COMMON_DIRECTORIES, Dependency, Format, Schema, Validation};
+use corelog_schema::{Budget, Dependency, Format, Schema, Validation};
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -12,8 +12,6 @@ use crate::{Error, Result};
 const REFERENCES_MAX: usize = 1_000;
 const REFERENCE_DEPTH_MAX: usize = 100;
 const REFERENCE_BYTES_MAX: usize = 8 << 20;
-/// Limit on the requests for files that a Protobuf schema imports without a reference.
-const COMMON_IMPORTS_MAX: usize = 32;
 const SUBJECT_NOT_FOUND: u64 = 40401;
 
 /// Carries requests to a registry.
@@ -200,14 +198,8 @@ impl Client<'_> {
         let mut loaded = Loaded::default();
         self.load_references(subject, definition, 0, &mut loaded)?;
 
-        let mut dependencies = Vec::new();
-        if definition.format == Format::Protobuf {
-            dependencies = self.load_common_imports(definition, &loaded.dependencies)?;
-        }
-        dependencies.extend(loaded.dependencies);
-
         let budget = &mut Budget::default();
-        Ok(Schema::parse(definition.format, &definition.text, &dependencies, Validation::Lenient, budget)?)
+        Ok(Schema::parse(definition.format, &definition.text, &loaded.dependencies, Validation::Lenient, budget)?)
     }
 
     fn load_references(&mut self, subject: &str, from: &Definition, depth: usize, loaded: &mut Loaded) -> Result<()> {
@@ -232,29 +224,6 @@ impl Client<'_> {
             loaded.dependencies.push(Dependency { name: reference.name, text: definition.text });
         }
         Ok(())
-    }
-
-    /// Loads files such as `google/type/date.proto`, for which clients send no reference, from the subjects of these names.
-    fn load_common_imports(&mut self, definition: &Definition, referenced: &[Dependency]) -> Result<Vec<Dependency>> {
-        let is_common = |path: &&str| {
-            path.ends_with(".proto")
-                && COMMON_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
-                && referenced.iter().all(|other| other.name != *path)
-        };
-        let texts = referenced.iter().map(|it| &it.text).chain([&definition.text]);
-        let mut paths: Vec<_> = texts.flat_map(|text| text.split('"')).filter(is_common).collect();
-        paths.sort_unstable();
-        paths.dedup();
-
-        let mut files = Vec::new();
-        for path in paths.into_iter().take(COMMON_IMPORTS_MAX) {
-            match self.version(path, None) {
-                Ok(version) => files.push(Dependency { name: path.to_owned(), text: version.definition.text }),
-                Err(Error::Rejected { status: 404, .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(files)
     }
 }
 

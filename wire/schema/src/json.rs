@@ -25,6 +25,22 @@ pub(crate) enum Json {
     Object(Box<Object>),
 }
 
+/// A number that orders integers beyond 2^53 exactly.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+pub(crate) struct Exact {
+    rounded: f64,
+    /// The difference from `rounded`.
+    remainder: i128,
+}
+
+impl Exact {
+    pub(crate) const INFINITY: Self = Self { rounded: f64::INFINITY, remainder: 0 };
+
+    pub(crate) fn times(self, sign: i8) -> Self {
+        Self { rounded: self.rounded * f64::from(sign), remainder: self.remainder * i128::from(sign) }
+    }
+}
+
 impl Json {
     pub(crate) fn parse(text: &[u8]) -> Result<Self> {
         serde_json::from_slice(text).map_err(|error| invalid(format!("invalid JSON: {error}")))
@@ -53,6 +69,15 @@ impl Json {
 
     pub(crate) fn as_f64(&self) -> Option<f64> {
         if let Self::Number(number) = self { number.as_f64() } else { None }
+    }
+
+    pub(crate) fn as_i128(&self) -> Option<i128> {
+        if let Self::Number(number) = self { number.as_i128() } else { None }
+    }
+
+    pub(crate) fn as_exact(&self) -> Option<Exact> {
+        let rounded = self.as_f64()?;
+        Some(Exact { rounded, remainder: self.as_i128().map_or(0, |integer| integer - rounded as i128) })
     }
 
     /// Returns the items of an array or the values of an object.

@@ -14,7 +14,7 @@ use regex::{Regex, RegexBuilder};
 use url::Url;
 pub(crate) use validation::validate;
 
-use crate::json::{Json, Object};
+use crate::json::{Exact, Json, Object};
 use crate::{Budget, Dependency, Result, invalid};
 
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
@@ -25,9 +25,14 @@ const APPLICATORS: &str = "additionalItems additionalProperties allOf anyOf cont
 const SCHEMA_MAPS: &str = "$defs definitions dependencies dependentSchemas patternProperties properties";
 const NUMERIC: &str = "maxContains maxItems maxLength maxProperties maximum minContains minItems minLength \
                        minProperties minimum multipleOf";
+/// The arguments of [`Node::bound`] for each side.
+const BOUNDS: [(&str, &str, i8); 2] = [("maximum", "exclusiveMaximum", 1), ("minimum", "exclusiveMinimum", -1)];
 const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
 /// The base of relative names. Nothing is ever loaded from a URL.
 const BASE_URL: &str = "https://registry.invalid/";
+const PATTERN_BYTES_MAX: usize = 8 << 10;
+/// The steps charged for a class such as `\p{L}`, which expands to hundreds of ranges.
+const UNICODE_CLASS_STEPS: usize = 8 << 10;
 static ANY: Json = Json::Bool(true);
 
 #[derive(Debug)]
@@ -215,16 +220,42 @@ impl Schema {
     }
 }
 
-/// Tries a small limit first, so that only large patterns are charged for their memory.
+/// The size limit of the `regex` crate applies only after it has expanded the classes, so that work is charged beforehand.
 fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(invalid(format!("a pattern may have {PATTERN_BYTES_MAX} bytes")));
+    }
+    let unsupported = || invalid(format!("the pattern {pattern} is not supported"));
+    let translated = with_ascii_classes(pattern);
+    if may_ignore_case(&translated) && may_exceed_ascii(&translated) {
+        return Err(unsupported());
+    }
+
+    // A small limit comes first, so that only large patterns are charged for their memory.
+    let classes = translated.matches("\\p").chain(translated.matches("\\P")).count();
     for bytes_max in [32 << 10, 1 << 20] {
-        budget.spend(bytes_max / 4 + 16 * pattern.len())?;
-        let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
-        if let Ok(regex) = builder.size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
+        budget.spend(bytes_max / 4 + 16 * pattern.len() + UNICODE_CLASS_STEPS * classes)?;
+        if let Ok(regex) = RegexBuilder::new(&translated).size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
             return Ok(regex);
         }
     }
-    Err(invalid(format!("the pattern {pattern} is not supported")))
+    Err(unsupported())
+}
+
+/// Looks for the flag `i`, which ECMA-262 lacks but Java has.
+fn may_ignore_case(pattern: &str) -> bool {
+    pattern.split('?').skip(1).any(|group| {
+        let rest = group.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '-');
+        group[..group.len() - rest.len()].contains('i') && rest.starts_with([')', ':'])
+    })
+}
+
+/// Looks for every way in which a class can get other characters. Folding their case takes time for each one.
+fn may_exceed_ascii(pattern: &str) -> bool {
+    // The flag `x` allows white space and comments between a bracket and its `^`.
+    let has_negation = pattern.trim_start_matches(|char| char != '[').contains('^');
+    let has_escape = ["\\p", "\\P", "\\x", "\\u", "\\U"].iter().any(|escape| pattern.contains(escape));
+    has_negation || has_escape || !pattern.is_ascii()
 }
 
 fn has_valid_shape(keyword: &str, value: &Json) -> bool {
@@ -293,11 +324,13 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the tighter bound on one side, negated for the lower side, and whether it is inclusive.
-    fn bound(self, inclusive: &str, exclusive: &str, sign: f64) -> (f64, bool) {
+    fn bound(self, inclusive: &str, exclusive: &str, sign: i8) -> (Exact, bool) {
+        let number = |keyword| Some(self.json.get(keyword)?.as_exact()?.times(sign));
+
         // In draft 4, the second keyword is a flag.
         let is_inclusive = self.json.get(exclusive) != Some(&Json::Bool(true));
-        let first = (self.number(inclusive).map_or(f64::INFINITY, |it| it * sign), is_inclusive);
-        self.number(exclusive).map(|it| (it * sign, false)).filter(|second| *second < first).unwrap_or(first)
+        let first = (number(inclusive).unwrap_or(Exact::INFINITY), is_inclusive);
+        number(exclusive).map(|it| (it, false)).filter(|second| *second < first).unwrap_or(first)
     }
 
     /// Returns the schemas of the first items of an array, and that of the others.

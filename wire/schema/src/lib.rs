@@ -16,7 +16,6 @@ mod protobuf;
 
 pub use budget::Budget;
 use json::Json;
-pub use protobuf::COMMON_DIRECTORIES;
 
 /// Limit on the text of one schema.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -114,7 +113,7 @@ enum Parsed {
 
 impl Schema {
     /// Parses `text`. Each of the `dependencies` must come after those that it needs itself. A Protobuf schema may also be
-    /// a FileDescriptorProto in base64. A dependency in one of [`COMMON_DIRECTORIES`] is used only if it is imported.
+    /// a FileDescriptorProto in base64.
     ///
     /// # Errors
     /// If the schema is invalid, or too complex.
@@ -204,7 +203,7 @@ impl Schema {
     pub fn encode(&self, json: &[u8], message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
         let budget = &mut Budget::for_record(json.len());
         match (&self.0, message) {
-            (Parsed::Protobuf(schema), _) => schema.check_complete().and_then(|()| schema.encode(json, message, out)),
+            (Parsed::Protobuf(schema), _) => schema.encode(json, message, out),
             (_, Some(_)) => Err(invalid("only a Protobuf schema has messages")),
             (Parsed::Avro(schema), None) => avro::encode(schema, &Json::parse(json)?, budget, out),
             (Parsed::Json(schema), None) => {
@@ -223,7 +222,7 @@ impl Schema {
         let budget = &mut Budget::for_record(framed.payload.len());
         match &self.0 {
             Parsed::Avro(schema) => Ok(avro::decode(schema, framed.payload, budget)?.to_string()),
-            Parsed::Protobuf(schema) => schema.check_complete().and_then(|()| schema.decode(framed, budget)),
+            Parsed::Protobuf(schema) => schema.decode(framed, budget),
             Parsed::Json(_) => {
                 // Printing it anew could round its numbers. Line breaks can only be white space.
                 Json::parse(framed.payload)?;

@@ -10,7 +10,6 @@ mod records;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 pub(crate) use compatibility::compare;
-pub use imports::COMMON_DIRECTORIES;
 use limits::{Limits, check_nesting};
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
 
@@ -24,17 +23,13 @@ const FILE_STEPS: usize = 2000;
 #[derive(Debug)]
 pub(crate) struct Schema {
     file: FileDescriptor,
-    /// An import of which only the names of the types are known.
-    placeholder: Option<String>,
 }
 
 impl Schema {
     pub(crate) fn parse(text: &str, dependencies: &[Dependency], budget: &mut Budget) -> Result<Self> {
-        let (common, others): (Vec<_>, Vec<_>) = dependencies.iter().partition(|it| imports::is_common(&it.name));
-        let mut compiler = Compiler { common, placeholder: None, limits: Limits::default(), budget };
-
+        let mut compiler = Compiler { limits: Limits::default(), budget };
         let mut pool = DescriptorPool::global();
-        for Dependency { name, text } in others {
+        for Dependency { name, text } in dependencies {
             // A reference may supply a file that is already present.
             if pool.get_file_by_name(name).is_none() {
                 compiler.add(&mut pool, name, text).map_err(|error| error.at(format_args!("reference {name}")))?;
@@ -43,13 +38,7 @@ impl Schema {
         if pool.get_file_by_name(FILE_NAME).is_some() {
             return Err(invalid(format!("a reference cannot be named {FILE_NAME}")));
         }
-        Ok(Self { file: compiler.add(&mut pool, FILE_NAME, text)?, placeholder: compiler.placeholder })
-    }
-
-    /// Fails if the fields of an imported type are unknown, so that converting a record would drop them.
-    pub(crate) fn check_complete(&self) -> Result<()> {
-        let Some(path) = &self.placeholder else { return Ok(()) };
-        Err(invalid(format!("converting records needs the import {path}; register it with its path as the subject")))
+        Ok(Self { file: compiler.add(&mut pool, FILE_NAME, text)? })
     }
 
     pub(crate) fn print(&self, normalize: bool) -> Result<String> {
@@ -65,10 +54,6 @@ impl Schema {
 
 /// Compiles the files of one schema.
 struct Compiler<'a> {
-    /// The supplied common files that are not compiled yet. Of two with one name, the later counts.
-    common: Vec<&'a Dependency>,
-    /// The first import that was replaced by a placeholder.
-    placeholder: Option<String>,
     limits: Limits,
     budget: &'a mut Budget,
 }
@@ -80,9 +65,7 @@ impl Compiler<'_> {
 
         // Custom options can be printed only once their definitions are known, which may be in this very file.
         let mut draft = pool.clone();
-        let common = self.common.clone();
         self.compile(&mut draft, name, &printer::print(&decode_descriptor(pool, &descriptor)?, false))?;
-        self.common = common;
 
         let text = printer::print(&decode_descriptor(&draft, &descriptor)?, false);
         self.budget.spend(text.len())?;
@@ -100,30 +83,13 @@ impl Compiler<'_> {
 
         for import in &file.dependency {
             if pool.get_file_by_name(import).is_none() {
-                self.budget.enter()?;
-                let result = self.add_common(pool, import);
-                self.budget.leave();
-                result?;
+                let missing = || invalid(format!("the import {import} has no reference"));
+                self.compile(pool, import, &imports::built_in(import).ok_or_else(missing)?)?;
             }
         }
         self.limits.check(&file, self.budget)?;
         pool.add_file_descriptor_proto(file).map_err(invalid)?;
         Ok(pool.get_file_by_name(name).expect("it was added"))
-    }
-
-    fn add_common(&mut self, pool: &mut DescriptorPool, path: &str) -> Result<FileDescriptor> {
-        // Removing the file ends a cycle of imports.
-        if let Some(Dependency { text, .. }) = self.common.extract_if(.., |it| it.name == path).last() {
-            return self.add(pool, path, text).map_err(|error| error.at(format_args!("import {path}")));
-        }
-
-        let Some(text) = imports::placeholder(path) else {
-            let advice =
-                if imports::is_common(path) { "; register that file with its path as the subject" } else { "" };
-            return Err(invalid(format!("the import {path} has no reference{advice}")));
-        };
-        self.placeholder.get_or_insert_with(|| path.to_owned());
-        self.compile(pool, path, &text)
     }
 }
 

@@ -60,20 +60,16 @@ fn message_indexes_of_all_clients_are_read() {
 
 /// confluent-kafka 2.16.2 and @confluentinc/schemaregistry 1.10.1 send no reference for these imports.
 #[test]
-fn common_imports_need_no_reference_until_a_record_is_converted() {
+fn common_imports_need_no_reference() {
     let text = r#"syntax = "proto3"; import "google/type/latlng.proto"; import "confluent/type/decimal.proto";
         message M { google.type.LatLng place = 1; confluent.type.Decimal amount = 2; }"#;
     let schema = parse(Format::Protobuf, text).unwrap();
     assert_eq!(parse(Format::Protobuf, &schema.descriptor().unwrap()).unwrap().print(false), schema.print(false));
-    assert!(encode(&schema, "{}").unwrap_err().to_string().contains("google/type/latlng.proto"));
-    let record = Framed::parse(b"\0\0\0\0\x01\0", None).unwrap();
-    assert!(schema.decode(&record).unwrap_err().to_string().contains("google/type/latlng.proto"));
+    let record = encode(&schema, r#"{"place":{"longitude":2},"amount":{"scale":3}}"#).unwrap();
+    assert!(record.ends_with(b"\x0a\x09\x11\0\0\0\0\0\0\0\x40\x12\x02\x18\x03"));
 
-    let supplied = [
-        ("google/type/latlng.proto", "package google.type; message LatLng { optional int32 a = 1; }"),
-        ("confluent/type/decimal.proto", "package confluent.type; message Decimal {}"),
-        ("confluent/unused.proto", "message M {}"),
-    ];
+    // A reference takes precedence.
+    let supplied = [("google/type/latlng.proto", "package google.type; message LatLng { optional int32 a = 1; }")];
     let supplied = supplied.map(|(name, text)| Dependency { name: name.to_owned(), text: text.to_owned() });
     for form in [text.to_owned(), schema.descriptor().unwrap()] {
         let schema = Schema::parse(Format::Protobuf, &form, &supplied, Validation::Strict, &mut Budget::default());
@@ -137,12 +133,44 @@ fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
         (r#"{"properties":{"a":{"maximum":3}},"unevaluatedProperties":false}"#, "3", "4", true),
         (r#"{"properties":{"a":{}},"unevaluatedProperties":false}"#, r#""a":{}"#, "", false),
         (r#"{"patternProperties":{"a":{}},"additionalProperties":false}"#, "{}", r#"{},"b":{"const":1}"#, false),
+        (r#"{"maximum":9223372036854775807}"#, "807", "806", false),
+        (r#"{"minimum":-9223372036854775807}"#, "807", "808", true),
+        (r#"{"multipleOf":10000000000000001}"#, "10000000000000001", "2", false),
+        (r#"{"type":"integer"}"#, "}", r#","multipleOf":1}"#, true),
+        (r#"{"type":"number"}"#, "}", r#","multipleOf":1}"#, false),
     ];
     for (text, from, to, is_compatible) in cases {
         let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
         let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap();
         assert_eq!(reasons.is_empty(), is_compatible, "{text}, {to}: {reasons:?}");
     }
+}
+
+/// `p` passes through another branch after `A` has failed. `B` passed meanwhile, but only on the assumption that `A` would.
+#[test]
+fn a_recursive_json_schema_is_not_accepted_on_a_refuted_assumption() {
+    let [old, new] = [(r##"{"$ref":"#/$defs/A"}"##, "string"), (r##"{"anyOf":[{"$ref":"#/$defs/A"},{}]}"##, "null")]
+        .map(|(p, v)| {
+            let text = r##"{"properties":{"p":P,"q":{"$ref":"#/$defs/B"}},"$defs":{
+            "A":{"properties":{"b":{"$ref":"#/$defs/B"},"v":{"type":"V"}}},
+            "B":{"properties":{"a":{"$ref":"#/$defs/A"}}}}}"##;
+            parse(Format::Json, &text.replace('P', p).replace('V', v)).unwrap()
+        });
+    assert!(new.incompatibilities(&old, &mut Budget::default()).unwrap().concat().contains("#/q/a/v"));
+}
+
+#[test]
+fn patterns_are_bounded() {
+    let check = |pattern: &str, text: &str| {
+        let schema = parse(Format::Json, &serde_json::json!({"pattern": pattern}).to_string()).unwrap();
+        encode(&schema, &format!("\"{text}\"")).map(drop).map_err(|error| error.to_string())
+    };
+    assert_eq!([check(r"(?i)^[a-z]+\d$", "Ab1"), check(r"^\p{Lu}\p{Ll}+[^a]$", "Éé!")], [Ok(()), Ok(())]);
+    for pattern in [r"(?i)\p{Greek}", "(?si:é)", "(?i)[^a]", r"(?i)\D"] {
+        assert!(check(pattern, "é").unwrap_err().contains("not supported"), "{pattern}");
+    }
+    assert!(check(&"a".repeat(8193), "").unwrap_err().contains("8192 bytes"));
+    assert_eq!(check(&r"\p{Ogham}".repeat(200), ""), Err(Error::TooComplex.to_string()));
 }
 
 /// As in Confluent 8.4. Draft 2020-12 would apply the keyword beside the reference, and has no array of items.

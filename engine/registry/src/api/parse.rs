@@ -2,20 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use corelog_schema::{Budget, COMMON_DIRECTORIES, Dependency, Format, Schema, Validation};
+use corelog_schema::{Budget, Dependency, Format, Schema, Validation};
 
 use crate::definition::Definition;
 use crate::error::{Code, Result};
 use crate::store::{Store, VersionKey};
-use crate::subject::{DEFAULT_CONTEXT, Subject};
 
 /// Limit on the direct and indirect references of a schema.
 pub(super) const REFERENCES_MAX: usize = 1000;
 /// Limit on the length of a chain of references.
 const DEPTH_MAX: usize = 100;
-/// Limits on the files in [`COMMON_DIRECTORIES`], which are passed along with every Protobuf schema.
-const COMMON_FILES_MAX: usize = 32;
-const COMMON_FILE_BYTES_MAX: usize = 16 << 10;
 
 /// Parses a schema of `context`.
 pub(super) fn parse(
@@ -26,9 +22,6 @@ pub(super) fn parse(
     budget: &mut Budget,
 ) -> Result<Schema> {
     let mut collector = Collector { store, budget, seen: BTreeSet::new(), dependencies: Vec::new() };
-    if definition.format == Format::Protobuf {
-        collector.add_common_files();
-    }
     collector.visit(context, definition, 0)?;
     Ok(Schema::parse(definition.format, &definition.text, &collector.dependencies, validation, collector.budget)?)
 }
@@ -42,19 +35,6 @@ struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    /// Adds the files that clients import without a reference, from the subjects that are named after them.
-    fn add_common_files(&mut self) {
-        let store = self.store;
-        let prefixes = COMMON_DIRECTORIES.map(|directory| Subject::parse(directory, DEFAULT_CONTEXT));
-        for subject in prefixes.iter().flat_map(|prefix| store.subjects_with_prefix(prefix)).take(COMMON_FILES_MAX) {
-            let Some(latest) = store.versions(subject, false).next_back() else { continue };
-            let Definition { format, text, .. } = &*latest.schema.definition;
-            if *format == Format::Protobuf && text.len() <= COMMON_FILE_BYTES_MAX {
-                self.dependencies.push(Dependency { name: subject.to_string(), text: text.clone() });
-            }
-        }
-    }
-
     fn visit(&mut self, context: &str, definition: &'a Definition, depth: usize) -> Result<()> {
         for reference in &definition.references {
             self.budget.spend(64 + reference.name.len() + reference.subject.len())?;

@@ -62,13 +62,13 @@ fn common_imports_need_no_reference() {
         message M { google.protobuf.Timestamp time = 1; google.type.DayOfWeek day = 2; }";
     node.register("s", &protobuf(text));
 
-    // An option has no placeholder, because it could not be printed.
-    let annotated = protobuf("import 'confluent/meta.proto'; option (confluent.note) = 'n';");
-    assert!(node.refuse("POST /subjects/t/versions", &annotated, 42201).contains("register that file"));
-    let file = "package confluent; import 'google/protobuf/descriptor.proto';
-        extend google.protobuf.FileOptions { optional string note = 5000; }";
-    assert_eq!([(); 2].map(|()| node.register("confluent%2Fmeta.proto", &protobuf(file))), [2, 2]);
-    node.register("t", &annotated);
+    let annotated = "syntax='proto3'; import 'confluent/meta.proto'; message M { int32 n = 1
+        [(confluent.field_meta) = { params: [{ key: 'connect.type', value: 'int16' }] }]; }";
+    let id = node.register("t", &protobuf(annotated));
+    assert!(node.ok(&format!("GET /schemas/ids/{id}"))["schema"].as_str().unwrap().contains("connect.type"));
+
+    let unknown = protobuf("import 'google/type/unknown.proto';");
+    assert!(node.refuse("POST /subjects/u/versions", &unknown, 42201).contains("has no reference"));
 }
 
 /// With ids in headers, Python fails unless the registration returns a GUID. Confluent's is the MD5 of the printed schema,

@@ -235,6 +235,10 @@ fn chains_of_references_and_sizes_are_bounded() {
     node.refuse("POST /subjects/s/versions", &documented("x".repeat(1 << 20)), 42201);
     let metadata = json!({"metadata": {"properties": {"a": "x".repeat(64 << 10)}}});
     node.refuse("POST /subjects/s/versions", &with(documented(1), metadata), 42209);
+    let objects = |count: usize| json!({"sensitive": vec![json!({}); count]});
+    node.send("PUT /config/s", &json!({"defaultMetadata": objects(1_000)}));
+    let many = node.refuse("PUT /config/s", &json!({"defaultMetadata": objects(5_000)}), 42209);
+    assert_eq!(node.refuse("POST /subjects/s", &with(documented(1), json!({"metadata": objects(5_000)})), 42209), many);
     node.refuse(&format!("POST /subjects/{}/versions", "s".repeat(1025)), &documented(1), 42208);
 }
 

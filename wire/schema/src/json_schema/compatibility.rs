@@ -2,10 +2,12 @@
 //!
 //! There are two concessions, as in other registries: `oneOf` counts as `anyOf`, and a property with a default may become required.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
+
+use indexmap::IndexMap;
 
 use super::validation::{is_multiple, passes};
-use super::{ANY, Node, Schema, TYPES};
+use super::{ANY, BOUNDS, Node, Schema, TYPES};
 use crate::json::Json;
 use crate::{Budget, Result};
 
@@ -43,7 +45,8 @@ const CONTEXT: [(&str, &str); 3] = [
 type Verdict = Option<(String, String)>;
 
 pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> Result<Vec<String>> {
-    let verdict = Comparison { known: HashMap::new(), budget }.all_types(reader.root(), writer.root())?;
+    let verdict = Comparison { known: IndexMap::new(), assumed: HashSet::new(), budget }
+        .all_types(reader.root(), writer.root())?;
     Ok(verdict.into_iter().map(|(path, reason)| format!("#{path}: {reason}")).collect())
 }
 
@@ -110,9 +113,14 @@ macro_rules! require {
     };
 }
 
+/// The addresses of the reader's and the writer's subschemas, and a type.
+type Pair = (*const Json, *const Json, &'static str);
+
 struct Comparison<'a> {
-    /// By the addresses of the subschemas and the type. A pair that is being compared has no problem, which ends a recursion.
-    known: HashMap<(*const Json, *const Json, &'static str), Verdict>,
+    /// In the order in which the comparisons began. One in progress is assumed to have no problem, which ends a recursion.
+    known: IndexMap<Pair, Verdict>,
+    /// The pairs whose verdict was used by another.
+    assumed: HashSet<Pair>,
     budget: &'a mut Budget,
 }
 
@@ -136,9 +144,10 @@ impl Comparison<'_> {
         }
         let key = (std::ptr::from_ref(reader.json), std::ptr::from_ref(writer.json), kind);
         if let Some(verdict) = self.known.get(&key) {
+            self.assumed.insert(key);
             return Ok(verdict.clone());
         }
-        self.known.insert(key, None);
+        let (index, _) = self.known.insert_full(key, None);
 
         self.budget.enter()?;
         let mut verdict = self.split_writer(reader, writer, kind)?;
@@ -148,6 +157,13 @@ impl Comparison<'_> {
             verdict = None;
         }
         self.budget.leave();
+
+        // The pairs that have passed since may have relied on an assumption that is now refuted.
+        if verdict.is_some() && self.assumed.contains(&key) {
+            let later = self.known.split_off(index + 1);
+            self.budget.spend(8 * later.len())?;
+            self.known.extend(later.into_iter().filter(|(_, verdict)| verdict.is_some()));
+        }
         self.budget.spend(64 + verdict.as_ref().map_or(0, |(path, reason)| path.len() + reason.len()))?;
         self.known.insert(key, verdict.clone());
         Ok(verdict)
@@ -224,7 +240,7 @@ impl Comparison<'_> {
         }
 
         match kind {
-            "integer" | "number" => numbers(reader, writer),
+            "integer" | "number" => numbers(reader, writer, kind),
             "string" => sizes(reader, writer, "Length"),
             "array" => self.arrays(reader, writer),
             "object" => self.objects(reader, writer),
@@ -332,14 +348,17 @@ fn sizes(reader: Node<'_>, writer: Node<'_>, suffix: &str) -> Result<Verdict> {
     Ok(None)
 }
 
-fn numbers(reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
-    for (inclusive, exclusive, sign) in [("maximum", "exclusiveMaximum", 1.0), ("minimum", "exclusiveMinimum", -1.0)] {
+fn numbers(reader: Node<'_>, writer: Node<'_>, kind: &str) -> Result<Verdict> {
+    for (inclusive, exclusive, sign) in BOUNDS {
         if reader.bound(inclusive, exclusive, sign) < writer.bound(inclusive, exclusive, sign) {
             return refuse(format!("the reader's \"{inclusive}\" is tighter"));
         }
     }
-    match reader.number("multipleOf") {
-        Some(divisor) if !writer.number("multipleOf").is_some_and(|it| is_multiple(it, divisor)) => {
+
+    let one = Json::Number(1.into());
+    let written = writer.json.get("multipleOf").or((kind == "integer").then_some(&one));
+    match reader.json.get("multipleOf") {
+        Some(divisor) if !written.is_some_and(|it| is_multiple(it, divisor)) => {
             refuse("the reader's \"multipleOf\" does not divide the writer's")
         }
         _ => Ok(None),

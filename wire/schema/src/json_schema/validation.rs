@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::{ANY, Node, Schema};
+use super::{ANY, BOUNDS, Node, Schema};
 use crate::json::{Json, Object};
 use crate::{Budget, Error, Result, invalid};
 
@@ -19,7 +19,11 @@ fn require(holds: bool, keyword: &str, value: &Json) -> Result<()> {
 }
 
 /// Tolerates the rounding of decimal fractions.
-pub(super) fn is_multiple(number: f64, divisor: f64) -> bool {
+pub(super) fn is_multiple(number: &Json, divisor: &Json) -> bool {
+    if let (Some(number), Some(divisor)) = (number.as_i128(), divisor.as_i128()) {
+        return number.checked_rem(divisor) == Some(0);
+    }
+    let (Some(number), Some(divisor)) = (number.as_f64(), divisor.as_f64()) else { return false };
     let quotient = number / divisor;
     (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
 }
@@ -55,11 +59,12 @@ fn check_assertions(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result
 
     match value {
         Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => {}
-        Json::Number(number) => {
-            let number = number.as_f64().unwrap_or_default();
-            require((number, true) <= node.bound("maximum", "exclusiveMaximum", 1.0), "maximum", value)?;
-            require((-number, true) <= node.bound("minimum", "exclusiveMinimum", -1.0), "minimum", value)?;
-            require(node.number("multipleOf").is_none_or(|it| is_multiple(number, it)), "multipleOf", value)?;
+        Json::Number(_) => {
+            for (inclusive, exclusive, sign) in BOUNDS {
+                let bound = node.bound(inclusive, exclusive, sign);
+                require(value.as_exact().is_some_and(|it| (it.times(sign), true) <= bound), inclusive, value)?;
+            }
+            require(node.json.get("multipleOf").is_none_or(|it| is_multiple(value, it)), "multipleOf", value)?;
         }
         Json::String(text) => {
             if let Some(pattern) = node.json.get("pattern").and_then(Json::as_str) {
