@@ -46,4 +46,4 @@ def samples():
 
     text = "syntax = 'proto3';" + "".join(f"import '{name}';" for name in imports)
     text += "message All {" + "".join("repeated {type_name} {name} = {number};".format(**field) for field in fields) + "}"
-    return text, [(message.SerializeToString(), json_format.MessageToDict(message)) for message in messages]
+    return text, [(message.SerializeToString(), json_format.MessageToDict(message, preserving_proto_field_name=True)) for message in messages]
