@@ -18,8 +18,6 @@ pub const SAMPLES_MAX: usize = 3_600 / SAMPLE_INTERVAL.as_secs() as usize;
 /// The selectable time ranges, in minutes.
 const RANGES: [u64; 4] = [1, 5, 15, 60];
 const DEFAULT_RANGE: u64 = 5;
-/// The greatest distance at which a sample stands for a point in time. Nodes sample independently, and a scrape can add a second.
-const SAMPLE_REACH: Duration = Duration::from_secs(7);
 
 const SIZE: (u32, u32) = (560, 150);
 /// The colours of the two series. The style sheet repeats them for the legend.
@@ -68,13 +66,15 @@ const CHARTS: [(&str, Unit, [&str; 2]); 4] = [
 /// One value for each series of each chart.
 type Values = [[Option<f64>; 2]; CHARTS.len()];
 
-/// Returns the sample of a broker that is closest to the time `age` ago, if it has one near enough.
+/// Returns the sample of a broker that was the latest at the time `age` ago, give or take an interval.
+///
+/// Nodes sample independently, and a slow scrape prolongs an interval.
 pub(crate) fn sample_at(load: &Load, age: Duration) -> Option<&LoadSample> {
-    let age_ms = age.as_millis() as i64;
+    let age_ms = (age + SAMPLE_INTERVAL / 2).as_millis() as i64;
     let distance = |sample: &LoadSample| i64::from(sample.age_ms).abs_diff(age_ms);
     let newer = load.samples.partition_point(|sample| i64::from(sample.age_ms) > age_ms);
     let neighbours = load.samples.iter().skip(newer.saturating_sub(1)).take(2);
-    neighbours.min_by_key(|it| distance(it)).filter(|it| u128::from(distance(it)) <= SAMPLE_REACH.as_millis())
+    neighbours.min_by_key(|it| distance(it)).filter(|it| u128::from(distance(it)) <= SAMPLE_INTERVAL.as_millis())
 }
 
 /// Combines simultaneous samples of several brokers. Percentiles cannot be added, so the latency is that of the slowest.
@@ -126,7 +126,7 @@ impl<'a> Charts<'a> {
 
     /// Returns the age of the oldest sample that is needed.
     pub(crate) fn window(&self) -> Duration {
-        Duration::from_secs(self.minutes * 60) + SAMPLE_REACH
+        Duration::from_secs(self.minutes * 60) + 2 * SAMPLE_INTERVAL
     }
 
     /// Draws the combined load of brokers.

@@ -29,6 +29,7 @@ struct Node {
     rack: String,
     /// `None` for a dedicated controller.
     state: Option<Badge>,
+    is_up: bool,
     quorum_role: &'static str,
     leaders: usize,
     replicas: usize,
@@ -41,7 +42,7 @@ struct Node {
 fn node_table(query: &Query, nodes: &[Node], may_describe: bool) -> PageResult {
     let throughput =
         |rate: Option<f64>| Cell::formatted(rate.map(|it| it as i64), |rate| Unit::BytesPerSecond.format(rate as f64));
-    let has_page = |node: &Node| may_describe && !node.address.is_empty();
+    let has_page = |node: &Node| may_describe && node.is_up;
     let mut table = Table::new("nodes", query, "No nodes.")
         .text(
             "Node",
@@ -106,7 +107,8 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
 
     let mut nodes: BTreeMap<i32, Node> = BTreeMap::new();
     for broker in &cluster.brokers {
-        let state = match (broker.is_fenced, up.contains_key(&broker.id)) {
+        let is_up = up.contains_key(&broker.id);
+        let state = match (broker.is_fenced, is_up) {
             (true, _) => Badge::bad("Fenced"),
             (false, false) => Badge::bad("Unreachable"),
             (false, true) => Badge::good("Up"),
@@ -115,7 +117,7 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
         let rack = broker.rack.clone().unwrap_or_default();
         let load = up.get(&broker.id).and_then(|load| charts::sample_at(load, Duration::ZERO)).copied();
         let disk = disks.get(&broker.id).copied();
-        nodes.insert(broker.id, Node { address, rack, state: Some(state), load, disk, ..Node::default() });
+        nodes.insert(broker.id, Node { address, rack, state: Some(state), is_up, load, disk, ..Node::default() });
     }
     // A replaced disk can appear as both an observer and a voter.
     for member in quorum.iter().flat_map(|quorum| &quorum.members) {

@@ -224,7 +224,11 @@ impl Session {
         select: fn(&ListOffsetsPartitionResponse) -> i64,
     ) -> ByPartition<i64> {
         let mut by_leader: BTreeMap<i32, Vec<(String, Vec<ListOffsetsPartition>)>> = BTreeMap::new();
-        for (topic, partition_index, leader) in partitions.into_iter().take(POSITIONS_MAX) {
+        for (count, (topic, partition_index, leader)) in partitions.into_iter().enumerate() {
+            if count == POSITIONS_MAX {
+                self.warn("Some offsets are missing, because there are too many partitions for one page.");
+                break;
+            }
             let Some(leader) = leader else { continue };
             let entry = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
             let topics = by_leader.entry(leader).or_default();

@@ -234,7 +234,7 @@ fn uncommitted_records_are_marked_or_hidden() {
     assert_eq!(scans::search(&broker, "topic=t&text=aborted").column("records", 1), ["0 Aborted", "5 Aborted"]);
     assert_eq!(get(&broker, "/records?topic=t&committed=on").column("records", 3), ["committed"]);
     assert_eq!(scans::search(&broker, "topic=t&text=e&committed=on").column("records", 4), ["committed"]);
-    assert_eq!(get(&broker, "/tail?topic=t&committed=on").column("records", 4), ["committed"]);
+    assert_eq!(scans::tail(&broker, "?topic=t&committed=on").column("records", 4), ["committed"]);
 
     let transactions = get(&broker, "/transactions");
     assert_eq!(transactions.column("transactions", 1)[0], "Ongoing");

@@ -81,7 +81,7 @@ impl Reader<'_> {
         )
     }
 
-    /// Passes the records below `end` to `visit`, until it breaks.
+    /// Passes the records below `end` to `visit`, until it breaks. Fetches once even if the budget is spent.
     ///
     /// # Errors
     /// If the visitor may not read the topic.
@@ -95,9 +95,6 @@ impl Reader<'_> {
         let mut is_stable = true;
         let mut wait = Duration::ZERO;
         while self.next < end {
-            if budget.is_spent() {
-                return Ok(Stop::Limit);
-            }
             let mut fetched = match self.fetch(session, budget.fetch_bytes, wait, is_stable)? {
                 ControlFlow::Continue(fetched) => fetched,
                 ControlFlow::Break(stop) => return Ok(stop),
@@ -141,7 +138,13 @@ impl Reader<'_> {
                 if self.is_read_committed || self.next >= fetched.high_watermark {
                     break;
                 }
-                is_stable = false;
+                // A read that starts beyond the last stable offset has made no progress yet.
+                if std::mem::replace(&mut is_stable, false) && fetched.records.is_empty() {
+                    continue;
+                }
+            }
+            if self.next < end && budget.is_spent() {
+                return Ok(Stop::Limit);
             }
         }
         Ok(Stop::End)

@@ -109,8 +109,10 @@ impl Search<'_> {
     /// Searches until the page is full or the step's budget is spent.
     fn step(&mut self, session: &mut Session, view: &mut View<'_>) -> Result<Stop, PageError> {
         let mut budget = Budget::new(FETCH_BYTES, STEP_BYTES, STEP_TIME);
+        let first = self.cursor.finished;
         while let Some(partition) = self.partitions.get(self.cursor.finished) {
-            if self.rows.len() == self.room || budget.is_spent() {
+            // Even on an overloaded node, each step makes progress.
+            if self.rows.len() == self.room || (self.cursor.finished > first && budget.is_spent()) {
                 return Ok(Stop::Limit);
             }
             let Some(mut reader) = view.reader(session, partition, 0) else { return Ok(Stop::Failed) };

@@ -1,17 +1,17 @@
 //! The live tail: the newest records of several partitions, the latest at the top.
 //!
-//! It never falls behind. If a step cannot read all new records, it skips the rest, and the page counts them.
+//! It stays close to the end. If records arrive faster than it reads them, it skips the older ones, and the page counts them.
 
-use std::cmp::Reverse;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use corelog_client::admin::PartitionDescription;
 use corelog_wire::api::list_offsets::LATEST_TIMESTAMP;
+use corelog_wire::record_batch::Record;
 
 use super::FETCH_BYTES;
 use super::filter::Filter;
-use super::reader::{Budget, Stop};
+use super::reader::{Budget, Outcome, Stop};
 use super::scan::{self, ScanLimiter, ScanPage, Status};
 use super::view::{self, RECORDS, Row, View};
 use crate::page::{Badge, Markup, PageError, PageResult, Query};
@@ -25,6 +25,8 @@ const STEP_BYTES: usize = 32 << 20;
 const STEP_TIME: Duration = Duration::from_secs(1);
 /// Steps after which the tail pauses, in case nobody is watching.
 const STEPS_MAX: u64 = 600;
+/// The offsets of a partition that a step may leave for the next one.
+const BACKLOG_MAX: i64 = 10_000;
 /// The position in a partition that the tail has not reached yet.
 const UNKNOWN: i64 = -1;
 
@@ -38,6 +40,8 @@ struct Tail<'a> {
     appended: u64,
     /// Of those, the ones that were not compared with the filter.
     skipped: u64,
+    /// Whether this step has left records for the next one.
+    is_behind: bool,
     /// The newest records of this step, the latest first.
     rows: Vec<Row>,
 }
@@ -52,7 +56,8 @@ impl Tail<'_> {
         let mut budget = Budget::new(FETCH_BYTES, STEP_BYTES, STEP_TIME);
         let count = self.partitions.len();
         // Each step begins with another partition, so that the budget does not always end before the same ones.
-        for slot in (0..count).map(|it| (it + self.step as usize % count) % count) {
+        for turn in 0..count {
+            let slot = (turn + self.step as usize % count) % count;
             let partition = &self.partitions[slot];
             let Some(mut reader) = view.reader(session, partition, 0) else { continue };
             let Some(end) = lookup(&ends, topic, partition.index) else { continue };
@@ -64,26 +69,46 @@ impl Tail<'_> {
                 (_, Some(_)) => position,
                 (_, None) => position.max(last_page),
             };
-            let stop = reader.read(session, end, &mut budget, |session, record, outcome| {
-                let rank = self
-                    .rows
-                    .partition_point(|row| order(row.timestamp, row.offset) <= order(record.timestamp, record.offset));
-                if rank < RECORDS && self.filter.as_ref().is_none_or(|it| it.matches(session, view, record)) {
-                    self.rows.insert(rank, view.row(session, partition.index, record, outcome));
-                    self.rows.truncate(RECORDS);
-                }
-                ControlFlow::Continue(())
-            })?;
+            let stop = if turn > 0 && reader.next < end && budget.is_spent() {
+                Stop::Limit
+            } else {
+                reader.read(session, end, &mut budget, |session, record, outcome| {
+                    self.offer(session, view, partition.index, record, outcome);
+                    ControlFlow::Continue(())
+                })?
+            };
 
+            let next = match stop {
+                Stop::End => end,
+                Stop::BadBatch(next) => next.min(end),
+                Stop::Limit | Stop::Failed => reader.next.max(end - BACKLOG_MAX).min(end),
+            };
             if stop != Stop::End {
-                self.skipped = self.skipped.saturating_add(end.abs_diff(reader.next));
+                self.is_behind |= next < end;
+                self.skipped = self.skipped.saturating_add(next.abs_diff(reader.next));
             }
             if position >= 0 {
-                self.appended = self.appended.saturating_add(end.abs_diff(position));
+                self.appended = self.appended.saturating_add(next.abs_diff(position));
             }
-            self.positions[slot] = end;
+            self.positions[slot] = next;
         }
         Ok(())
+    }
+
+    /// Keeps a record if it matches and is among the newest of this step.
+    fn offer(
+        &mut self,
+        session: &mut Session,
+        view: &mut View<'_>,
+        partition: i32,
+        record: &Record<'_>,
+        outcome: Outcome,
+    ) {
+        let rank = self.rows.partition_point(|row| (row.timestamp, row.offset) >= (record.timestamp, record.offset));
+        if rank < RECORDS && self.filter.as_ref().is_none_or(|it| it.matches(session, view, record)) {
+            self.rows.insert(rank, view.row(session, partition, record, outcome));
+            self.rows.truncate(RECORDS);
+        }
     }
 
     /// Describes the state after a step, and schedules the next one. `found` are the records on the page.
@@ -102,20 +127,15 @@ impl Tail<'_> {
             (Badge::neutral("Paused"), ("Continue", url("", "")))
         } else {
             session.next_step = Some(url(&(self.step + 1).to_string(), ""));
-            (Badge::active("Live"), ("Pause", url("", "on")))
+            (Badge::active(if self.is_behind { "Catching up" } else { "Live" }), ("Pause", url("", "on")))
         };
 
-        let mut summary = format!("Newest first · Offsets appended since the start: {}", format::count(self.appended));
+        let mut summary = format!("Newest first · New offsets: {}", format::count(self.appended));
         if self.filter.is_some() && self.skipped > 0 {
             summary += &format!(" · Not searched, in order to keep up: {}", format::count(self.skipped));
         }
         Status { state, progress: None, summary, links: vec![link], empty: "Waiting for records." }
     }
-}
-
-/// Returns a key that puts the latest record first.
-fn order(timestamp: i64, offset: i64) -> Reverse<(i64, i64)> {
-    Reverse((timestamp, offset))
 }
 
 pub(crate) fn show(
@@ -142,6 +162,7 @@ pub(crate) fn show(
         step: scan::counter(query, "step")?,
         appended: scan::counter(query, "appended")?,
         skipped: scan::counter(query, "skipped")?,
+        is_behind: false,
         rows: Vec::new(),
     };
     let permit = if query.has("paused") { None } else { limiter.try_acquire() };

@@ -74,7 +74,7 @@ fn the_broker_withholds_its_load_without_describe() {
 fn acls_users_and_quotas_are_listed() {
     let broker = options().set("authorizer.class.name", AUTHORIZER).set("super.users", "User:ANONYMOUS").start();
     let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
-    let files = Certificates::new(&[]);
+    let files = Certificates::new(&["broker"]);
     let password = files.write("password", "p");
     cli.run_ok(&["user", "create", ATTACK, "--mechanism", "SCRAM-SHA-512", "--password-file", &password]);
     cli.run_ok(&["acl", "add", "--principal", ATTACK, "--operation", "read", "--group", ATTACK]);

@@ -11,6 +11,15 @@ pub(crate) fn search(broker: &Broker, parameters: &str) -> Page {
     page
 }
 
+/// Loads a step of a tail, and the following ones until it has caught up.
+pub(super) fn tail(broker: &Broker, url: &str) -> Page {
+    let mut page = get(broker, &format!("/tail{url}"));
+    while page.body.contains("Catching up") {
+        page = get(broker, &format!("/tail{}", page.next_step().unwrap()));
+    }
+    page
+}
+
 /// Writes lines of the form `KEY=VALUE`. `options` start with the topic.
 fn write(broker: &Broker, options: &str, lines: &str) {
     let line = format!("produce {options} -k =");
@@ -89,16 +98,17 @@ fn a_long_search_proceeds_in_steps_and_can_be_paused() {
     let unattended = get(&broker, "/search?topic=t&text=first&in=key&step=99");
     assert!(unattended.next_step().is_none() && unattended.body.contains("Paused"), "{unattended:?}");
 
-    // A tail skips what it cannot read in one step.
-    let tail = get(&broker, "/tail?topic=t&text=none&in=key&at=0_0");
-    assert!(tail.body.contains("Not searched") && tail.next_step().unwrap().contains("at=281_1&"), "{tail:?}");
+    // A tail skips records in order to stay close to the end.
+    write(&broker, "t -p 0", &format!("{}last=\n", "k=\n".repeat(10_000)));
+    let page = tail(&broker, "?topic=t&text=last&in=key&at=0_0");
+    assert!(page.body.contains("Not searched") && page.column("records", 1) == ["10281"], "{page:?}");
 }
 
 #[test]
 fn the_tail_shows_each_new_record_once() {
     let broker = options().start();
     run(&broker.bootstrap(), "topic create t --partitions 2 --config retention.ms=-1");
-    let follow = |url: String| get(&broker, &format!("/tail{url}"));
+    let follow = |url: String| tail(&broker, &url);
     let all = get(&broker, "/tail?topic=t");
     let filtered = get(&broker, "/tail?topic=t&text=rare");
     assert!(all.body.contains("Waiting for records"), "{all:?}");
@@ -114,7 +124,7 @@ fn the_tail_shows_each_new_record_once() {
     assert_eq!((paused.rows("records"), paused.next_step()), (all.rows("records"), None));
     let all = follow(paused.link("Continue"));
     assert_eq!(all.column("records", 4), Vec::from_iter((75..100).rev().map(|it| it.to_string())));
-    assert!(all.body.contains("appended since the start: 104"), "{all:?}");
+    assert!(all.body.contains("New offsets: 104"), "{all:?}");
     assert_eq!(follow(filtered.next_step().unwrap()).column("records", 4), ["rare"]);
     assert_eq!(get(&broker, "/tail?topic=t&step=600").next_step(), None);
 }
