@@ -381,6 +381,12 @@ impl Follower {
         self.check_compaction(log, image, broker_epoch, subscription)?;
         check_prefix(log, subscription)?;
         self.hold = Some(CompactionHold { offset: subscription.fetch_offset, renewed_at: now });
+
+        // An older target may be far below the log end. Reaching it would count as having caught up, which lifts the
+        // throttles and makes the high watermark wait. The lag timer of an ISR member must keep running.
+        if matches!(self.state, SyncState::OutOfSync | SyncState::Joining) {
+            self.set_target(now, log.log_end());
+        }
         Ok(())
     }
 

@@ -64,7 +64,7 @@ fn a_node_that_catches_up_holds_back_the_rolling_restart() {
     let sides = ["leader", "follower"];
     for side in sides {
         cli.run_ok(&words(&format!("config set topic:orders {side}.replication.throttled.replicas=*")));
-        cli.run_ok(&words(&format!("config set broker:1 broker:2 {side}.replication.throttled.rate=1024")));
+        cli.run_ok(&words(&format!("config set broker {side}.replication.throttled.rate=1024")));
     }
     cli.run_ok_with(&["produce", "orders"], format!("{}\n", "x".repeat(9_999)).repeat(1_000).as_bytes());
     nodes.restart(3);
@@ -78,7 +78,7 @@ fn a_node_that_catches_up_holds_back_the_rolling_restart() {
     assert!(result.status == 1 && result.err.contains("waiting: "), "{}", result.err);
 
     for side in sides {
-        cli.run_ok(&words(&format!("config set broker:1 broker:2 --unset {side}.replication.throttled.rate")));
+        cli.run_ok(&words(&format!("config set broker --unset {side}.replication.throttled.rate")));
     }
     await_health(&cli);
     await_page(&nodes, 3, "/in-sync", 200, "in sync");

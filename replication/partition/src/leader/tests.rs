@@ -341,6 +341,31 @@ proptest! {
     }
 }
 
+/// A joining follower is not throttled, and commits wait for it.
+#[test]
+fn follower_that_returns_after_a_burst_does_not_join_before_copying_it() {
+    let mut model = Model::new(1);
+    model.settle(FOLLOWERS);
+    for step in [Step::Disconnect(2), Step::Fence(2), Step::Unfence(2)] {
+        model.run(step);
+    }
+    while !model.unknown.is_empty() {
+        model.run(Step::Learn);
+    }
+    for _ in 0..100 {
+        model.run(Step::Append);
+    }
+
+    model.run(Step::Subscribe(2));
+    model.run(Step::Copy(2, 1));
+    assert_eq!(model.follower(2).state, SyncState::OutOfSync);
+
+    // Under sustained load, it need not reach the log end.
+    model.run(Step::Append);
+    model.run(Step::Copy(2, 99));
+    assert_ne!(model.follower(2).state, SyncState::OutOfSync);
+}
+
 #[test]
 fn follower_below_the_compacted_end_starts_over() {
     let mut model = Model::with_absent_follower();
