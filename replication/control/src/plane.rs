@@ -28,6 +28,7 @@ mod sessions;
 mod shards;
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -188,11 +189,14 @@ impl ControlPlane {
     /// If `config` is that of a standalone node.
     pub fn new(
         topology: ShardTopology,
-        config: BrokerConfig,
+        mut config: BrokerConfig,
         log: MetadataLog,
         registration: Option<Vec<u8>>,
         needs_repair: bool,
     ) -> Self {
+        // The controller reads dynamic values from the image. A copy from this start would outlive their deletion.
+        config.set_dynamic(&BTreeMap::new(), &BTreeMap::new());
+
         let cluster = config.cluster.clone().expect("only a cluster node has a control plane");
         let local = log.local();
         let image = log.image();
@@ -817,7 +821,7 @@ impl Node {
 
         // The effects of a shutdown are news only to the nodes that keep running.
         if self.phase == Phase::Running && (self.member.has_joined() || self.controller.is_some()) {
-            self.change_log.handle_changes(cx.now, changes, cx.actions);
+            self.change_log.handle_changes(cx.now, changes, !self.member.is_ready(), cx.actions);
         }
     }
 

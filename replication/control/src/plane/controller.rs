@@ -322,7 +322,7 @@ impl Controller {
                 batches.push(expand_initial_users(image, cx.config.initial_user_records.clone()));
             }
             batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
-            batches.push(elect_unclean_leaders(image, config.unclean_election_default));
+            batches.push(elect_unclean_leaders(image, BrokerId(cx.config.node_id), config.unclean_election_default));
             batches.push(cx.config.controller_fact_changes(image));
             for (topic, factor) in cx.config.internal_replication_factors(image) {
                 batches.push(grow_internal_topic(image, topic, factor));

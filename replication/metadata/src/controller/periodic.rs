@@ -32,11 +32,18 @@ pub fn balance_leaders(image: &MetadataImage, excluded: &[BrokerId]) -> Vec<Meta
 
 /// Elects out-of-sync replicas for offline partitions of topics with `unclean.leader.election.enable`.
 ///
-/// `enabled_by_default` applies if neither the topic nor the cluster-wide configs have a value.
+/// As in Kafka, the precedence is the topic, the dynamic configs of the active `controller`, the cluster-wide configs, and
+/// then `enabled_by_default`.
 #[must_use]
-pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) -> Vec<MetadataRecord> {
+pub fn elect_unclean_leaders(
+    image: &MetadataImage,
+    controller: BrokerId,
+    enabled_by_default: bool,
+) -> Vec<MetadataRecord> {
+    let own = image.configs_of_broker(controller);
+    let dynamic_default = own.get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
     let is_enabled = |topic: &TopicImage| {
-        let value = topic.configs().get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
+        let value = topic.configs().get(UNCLEAN_ELECTION).or(dynamic_default);
         value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
     };
     let topics = image.topics().filter(|topic| is_enabled(topic));

@@ -319,13 +319,15 @@ fn periodic_tasks_elect_preferred_and_unclean_leaders() {
 
     cluster.alter_isr(0, &[], &[2]);
     cluster.fence(&[1]);
-    let is_due = |it: &Cluster| [false, true].map(|on| !controller::elect_unclean_leaders(&it.image, on).is_empty());
+    let is_due = |it: &Cluster| {
+        [false, true].map(|on| !controller::elect_unclean_leaders(&it.image, BrokerId(1), on).is_empty())
+    };
     assert_eq!(is_due(&cluster), [false, true]);
     for is_enabled in [false, true] {
         cluster.configure("unclean.leader.election.enable", &is_enabled.to_string());
         assert_eq!(is_due(&cluster), [is_enabled; 2]);
     }
-    cluster.apply(&controller::elect_unclean_leaders(&cluster.image, false));
+    cluster.apply(&controller::elect_unclean_leaders(&cluster.image, BrokerId(1), false));
     cluster.expect(2, 4, &[2], &[]);
     assert_eq!(is_due(&cluster), [false; 2]);
 }
@@ -418,7 +420,7 @@ fn replica_in_an_offline_directory_is_not_elected() {
     // The replica stays eligible, because the directory may come back.
     restart(&mut cluster, 1, &[((TOPIC, 0), 0)]);
     cluster.expect(-1, 1, &[], &[1, 2]);
-    assert!(controller::elect_unclean_leaders(&cluster.image, true).is_empty());
+    assert!(controller::elect_unclean_leaders(&cluster.image, BrokerId(1), true).is_empty());
     cluster.elect(true);
     cluster.expect(-1, 1, &[], &[1, 2]);
 

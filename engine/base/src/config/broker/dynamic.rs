@@ -330,6 +330,25 @@ mod tests {
     }
 
     #[test]
+    fn deleting_any_dynamic_value_restores_the_static_configuration() {
+        let none = BTreeMap::new();
+        let mut original = BrokerConfig::default();
+        original.set_dynamic(&none, &none);
+        for name in DYNAMIC {
+            let mut accepted = 0;
+            for value in
+                ["1", "3", "2000000", "0.3", "true", "false", "compact", "gzip", "LogAppendTime", "memory", "*", "h:1"]
+            {
+                let mut config = original.clone();
+                accepted += usize::from(config.set_dynamic(&none, &map(&[(name, value)])).is_empty());
+                assert_eq!(config.set_dynamic(&none, &none), []);
+                assert!(format!("{config:?}") == format!("{original:?}"), "{name}={value}");
+            }
+            assert!(accepted > 0, "{name}");
+        }
+    }
+
+    #[test]
     fn invalid_values_are_skipped_and_reported() {
         let mut config = BrokerConfig::default();
         let per_broker = map(&[
