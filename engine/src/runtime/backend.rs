@@ -77,9 +77,10 @@ pub struct Unavailable {
 
 static FALLBACK: Once = Once::new();
 
-/// Warns about a fallback to epoll, once per process.
+/// Logs a fallback to epoll, once per process. It is not a warning: container runtimes block io_uring by default, and an
+/// operator who depends on it selects it explicitly.
 pub(crate) fn report_fallback(reason: &Unavailable) {
-    FALLBACK.call_once(|| tracing::warn!("using the slower epoll backend: {reason}"));
+    FALLBACK.call_once(|| tracing::info!("using the epoll backend: {reason}"));
 }
 
 /// Whether any shard has fallen back to epoll.

@@ -4,14 +4,9 @@ use crate::broker::{Broker, corelog, text};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
-/// Asserts a successful exit with only info lines logged, except for the one warning on hosts without io_uring.
+/// Asserts a successful exit with only info lines logged.
 fn assert_clean_exit(status: Option<i32>, stderr: &str) {
-    let warnings = usize::from(stderr.contains("using the slower epoll backend"));
-    assert_eq!(
-        (status, stderr.lines().filter(|line| !line.contains(" INFO ")).count()),
-        (Some(0), warnings),
-        "{stderr}"
-    );
+    assert_eq!((status, stderr.lines().filter(|line| !line.contains(" INFO ")).count()), (Some(0), 0), "{stderr}");
 }
 
 /// Asserts that the command fails with `status`, the given text on stderr and an empty stdout.

@@ -67,7 +67,7 @@ fn normal_stops_and_starts_log_nothing_alarming() {
 
     let log = nodes.node(1).stderr_when(|log| log.matches("after a clean shutdown").count() == 2);
     let is_alarming = |line: &&str| !line.contains(" INFO ") || line.contains("found=") || line.contains("-> none");
-    assert_eq!(log.lines().filter(is_alarming).find(|line| !line.contains("the slower epoll backend")), None);
+    assert_eq!(log.lines().find(is_alarming), None);
     assert!(log.contains("after a clean shutdown"), "{log}");
 }
 

@@ -43,11 +43,11 @@ fn auto_prefers_io_uring() {
 }
 
 #[test]
-fn seccomp_falls_back_with_one_warning() {
+fn seccomp_falls_back_without_a_warning() {
     without_io_uring(|| {
         let log = round_trip(options("auto").start(), "epoll");
         assert_eq!(log.lines().filter(|line| line.contains("io_uring")).count(), 1, "{log}");
-        assert!(log.contains("to enable it"), "{log}");
+        assert!(log.lines().any(|line| line.contains(" INFO ") && line.contains("to enable it")), "{log}");
         assert!(run("check --cores 1 --io-backend auto").contains("I/O backend: epoll, because"));
     });
 }
@@ -59,7 +59,7 @@ fn low_memlock_falls_back() {
 }
 
 #[test]
-fn explicit_backend_neither_warns_nor_falls_back() {
+fn explicit_backend_does_not_fall_back() {
     let log = round_trip(options("io-uring").argument("--io-backend=epoll").start(), "epoll");
     assert!(!log.contains("io_uring"), "{log}");
     let error = without_io_uring(|| options("io-uring").try_start(new_work_dir(), ANY_PORT).err().unwrap());
