@@ -39,6 +39,22 @@ impl Dev {
         dev
     }
 
+    /// Asserts that the REST services are at the addresses of the ready line.
+    fn assert_services_respond(&self) {
+        for (label, port, path, body) in [
+            ("schema registries at ", 8081, "/schemas/types", "PROTOBUF"),
+            ("HTTP gateways at ", 8082, "/brokers", "brokers"),
+        ] {
+            let urls = self.ready_line.split("; ").find_map(|part| part.strip_prefix(label)).unwrap();
+            let addresses: Vec<SocketAddr> =
+                urls.split(' ').map(|url| url["http://".len()..].parse().unwrap()).collect();
+            assert_eq!(addresses.len(), 3);
+            assert!(addresses.iter().all(|address| http_get(*address, path).unwrap().contains(body)));
+            // Another program may have the usual port on all addresses.
+            assert!(addresses[0].port() == port || TcpListener::bind((addresses[0].ip(), port)).is_err());
+        }
+    }
+
     fn running_nodes(&self) -> usize {
         let stat = |id: &i32| procfs::process::Process::new(*id).and_then(|process| process.stat());
         self.nodes.iter().filter(|id| stat(id).is_ok_and(|stat| stat.state != 'Z')).count()
@@ -66,17 +82,7 @@ fn nodes_keep_their_data_and_end_with_the_supervisor() {
     client.create_topic("t", 1, 3);
     let expected = values("v", 10);
     client.produce("t", 0, &expected);
-    for (label, port, path, body) in [
-        ("schema registries at ", 8081, "/schemas/types", "PROTOBUF"),
-        ("HTTP gateways at ", 8082, "/brokers", "brokers"),
-    ] {
-        let urls = dev.ready_line.split("; ").find_map(|part| part.strip_prefix(label)).unwrap();
-        let addresses: Vec<SocketAddr> = urls.split(' ').map(|url| url["http://".len()..].parse().unwrap()).collect();
-        assert_eq!(addresses.len(), 3);
-        assert!(addresses.iter().all(|address| http_get(*address, path).unwrap().contains(body)));
-        // Another program may have the usual port on all addresses.
-        assert!(addresses[0].port() == port || TcpListener::bind((addresses[0].ip(), port)).is_err());
-    }
+    dev.assert_services_respond();
 
     let control = |line: &str| {
         let output = Command::new(binary()).arg("dev").args(line.split(' ')).current_dir(dir.path()).output().unwrap();
@@ -92,6 +98,7 @@ fn nodes_keep_their_data_and_end_with_the_supervisor() {
     assert!(control("kill 4").contains("no node 4") && control("--nodes=1").contains("another `corelog dev`"));
     assert_eq!((control("stop 1 3").as_str(), [1, 2, 3].map(is_running)), ("", [false; 3]));
     assert_eq!(control("start 1 2 3") + &control("restart 3"), "");
+    dev.assert_services_respond();
     assert_eq!(client.read("t", 0, expected.len()), expected);
 
     kill(Pid::from_raw(dev.supervisor.id() as i32), Signal::SIGTERM).unwrap();

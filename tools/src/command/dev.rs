@@ -29,24 +29,34 @@ const PEER_PORT_OFFSET: u16 = 100;
 /// Distance from a node's client port to its console, so that 9092 goes with 9644 as in `corelog start`.
 const CONSOLE_PORT_OFFSET: u16 = 552;
 const REPLICATION_FACTOR_MAX: u16 = 3;
-/// The option and usual port of each REST service in this build.
-const SERVICES: &[(&str, u16)] = &[
+/// No port of a node is further from its client port.
+const PORT_OFFSET_MAX: u16 = 700;
+const SERVICES: &[Service] = &[
     #[cfg(feature = "registry")]
-    ("--schema-registry", 8081),
+    Service { option: "--schema-registry", usual_port: 8081, port_offset: 600 },
     #[cfg(feature = "gateway")]
-    ("--http-gateway", 8082),
+    Service { option: "--http-gateway", usual_port: 8082, port_offset: PORT_OFFSET_MAX },
 ];
 /// The start of the parts of a node's ready line that have a URL, each with its plural.
 const URL_LABELS: [(&str, &str); 3] =
     [("console at ", "consoles"), ("schema registry at ", "schema registries"), ("HTTP gateway at ", "HTTP gateways")];
+
+/// A REST service of this build.
+struct Service {
+    option: &'static str,
+    /// The port on node 1, if it is free.
+    usual_port: u16,
+    /// Otherwise, the distance from a node's client port.
+    port_offset: u16,
+}
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. Its console is 552 ports\n\
      higher, so by default on 9644 and up. New topics have up to three replicas by default. Once all nodes accept\n\
      clients, a line that starts with `ready` and lists the bootstrap servers, web consoles, schema registries and\n\
-     HTTP gateways is printed to standard output. Node 1 has the last two on ports 8081 and 8082 if these are free.\n\
-     To try a fail-over, run the subcommands in another terminal.\n\n\
+     HTTP gateways is printed to standard output. Node 1 has the last two on ports 8081 and 8082 if these are free;\n\
+     otherwise they are 600 and 700 ports above a node's client port. To try a fail-over, run the subcommands in another terminal.\n\n\
      Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n  \
      corelog dev kill 2\n  corelog dev start 2\n\n{HELP}"
 ))]
@@ -86,16 +96,19 @@ impl Dev {
         if let Some(action) = &self.action {
             return action.send();
         }
-        let last_port = self.listen.port.checked_add(CONSOLE_PORT_OFFSET + self.nodes - 1);
+        let last_port = self.listen.port.checked_add(PORT_OFFSET_MAX + self.nodes - 1);
         if !self.listen.is_loopback() || self.listen.port == 0 || last_port.is_none() {
-            let highest = u16::MAX - CONSOLE_PORT_OFFSET - self.nodes + 1;
+            let highest = u16::MAX - PORT_OFFSET_MAX - self.nodes + 1;
             return Err(Failure::new(format!("--listen needs a loopback host and a port from 1 to {highest}")));
         }
         let failed = |error: io::Error| Failure::new(format!("cannot start the nodes: {error}"));
         let (sender, notices) = mpsc::channel();
         forward_signals(sender.clone()).map_err(failed)?;
         let _control = Control::listen(&self.data_dir, sender.clone())?;
-        let spawn = |node| self.spawn(node, log_filter, &sender);
+
+        // Chosen once, so that a restarted node has the addresses of the ready line.
+        let services: BTreeMap<_, _> = (1..=self.nodes).map(|node| (node, self.service_options(node))).collect();
+        let spawn = |node| self.spawn(node, &services[&node], log_filter, &sender);
         let nodes = (1..=self.nodes).map(|node| Ok((node, spawn(node)?))).collect::<io::Result<_>>().map_err(failed)?;
         self.supervise(nodes, &notices, spawn)
     }
@@ -108,15 +121,25 @@ impl Dev {
         (1..=self.nodes).map(|node| self.address(node, offset)).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the usual port for node 1, unless it is taken, and otherwise port 0.
-    fn service_address(&self, node: u16, usual_port: u16) -> Endpoint {
-        let host = self.listen.host.clone();
-        let is_usual = node == 1 && TcpListener::bind((host.as_str(), usual_port)).is_ok();
-        Endpoint { host, port: if is_usual { usual_port } else { 0 } }
+    /// Returns the options that give a node's REST services their addresses.
+    fn service_options(&self, node: u16) -> Vec<String> {
+        let option = |service: &Service| {
+            let usual = Endpoint { host: self.listen.host.clone(), port: service.usual_port };
+            let is_usual = node == 1 && TcpListener::bind((usual.host.as_str(), usual.port)).is_ok();
+            let address = if is_usual { usual.to_string() } else { self.address(node, service.port_offset) };
+            format!("{}={address}", service.option)
+        };
+        SERVICES.iter().map(option).collect()
     }
 
     /// Starts a node and the threads that read its output.
-    fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
+    fn spawn(
+        &self,
+        node: u16,
+        services: &[String],
+        log_filter: Option<&str>,
+        notices: &Sender<Notice>,
+    ) -> io::Result<Child> {
         // The nodes share a terminal, on which their info lines would hide the ready line.
         let log_filter = log_filter.or(std::env::var_os("RUST_LOG").is_none().then_some(log::LOG_DEFAULT));
         let mut child = Command::new(std::env::current_exe()?)
@@ -132,7 +155,7 @@ impl Dev {
                 format!("--exit-with-parent={}", std::process::id()),
                 format!("--set=default.replication.factor={}", self.nodes.min(REPLICATION_FACTOR_MAX)),
             ])
-            .args(SERVICES.iter().map(|(option, port)| format!("{option}={}", self.service_address(node, *port))))
+            .args(services)
             .args(self.set.iter().map(|(key, value)| format!("--set={key}={value}")))
             .args(log_filter.map(|filter| format!("--log={filter}")))
             .env_remove(PEER_SECRET_VARIABLE)
