@@ -39,6 +39,6 @@ assert_equal "no secret is logged" "" "$(cat ./*.secret | grep -lFf - node-*.log
 
 follow "With client certificates or OAuth"
 assert_equal "billing reads the record, and Kafka's tool works with both files" "hello orders orders" "$(tail -3 out | xargs)"
-assert_equal "billing may not write" 1 "$(grep -c 'the OAuth token needs Write on' errors)"
+assert_equal "billing may not write" 1 "$(grep -c 'User:billing (.*) needs Write on' errors)"
 [ "$failures" -eq 0 ] || tail -n 8 errors broker.log
 finish

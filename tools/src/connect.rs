@@ -171,7 +171,7 @@ impl Connect {
         if let Some(file) = &self.command_config {
             config.security = file.security.clone();
         }
-        denial::set_principal(&config.security);
+        denial::set_security(&config.security);
         // By default keep the Java client's delivery timeout, which outlasts a broker restart.
         if let Some(timeout) = self.timeout {
             config.producer.delivery_timeout = timeout;

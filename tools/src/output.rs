@@ -107,9 +107,13 @@ impl Output {
             *omitted.entry(row[0].clone()).or_default() += 1;
         }
 
-        self.table(&table)?;
+        let has_table = !table.rows.is_empty() || omitted.is_empty();
+        if has_table {
+            self.table(&table)?;
+        }
         for (topic, rows) in omitted {
-            self.line(format_args!("and {} of {topic}; --json lists them", count(rows, "partition")))?;
+            let and = if has_table { "and " } else { "" };
+            self.line(format_args!("{and}{} of {topic}; --json lists them", count(rows, "partition")))?;
         }
         Ok(())
     }

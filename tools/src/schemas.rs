@@ -6,6 +6,7 @@ pub(crate) mod console;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::sync::OnceLock;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -13,10 +14,14 @@ use corelog_schema_client::{Client, Decoded, Decoder, Encoder, Error, Part, Remo
 use corelog_wire::record_batch::Record;
 
 use crate::connect::Connect;
+use crate::denial::token_principal;
 use crate::exit::Failure;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8081";
 const CACHED_SCHEMAS_MAX: usize = 1_000;
+
+/// The principal with which this command uses the registry.
+static PRINCIPAL: OnceLock<String> = OnceLock::new();
 
 /// The address of a registry.
 #[derive(Debug, Args)]
@@ -34,6 +39,12 @@ impl RegistryUrl {
         let urls = self.schema_registry.as_ref().or(properties.get(URL_KEY)).map_or(DEFAULT_URL, String::as_str);
         let mut remote = Remote::new(urls, &properties).map_err(Failure::new)?;
         remote.timeout = connect.timeout();
+
+        PRINCIPAL.get_or_init(|| match (remote.user(), remote.bearer_token()) {
+            (Some(user), _) => format!("User:{user}"),
+            (None, Some(token)) => token_principal(token),
+            (None, None) => "a request without basic.auth.user.info in --command-config".to_owned(),
+        });
         Ok(remote)
     }
 }
@@ -45,6 +56,11 @@ pub(crate) fn explain(error: &Error) -> String {
         Error::Rejected { status: 401, .. } => {
             "the schema registry needs a valid basic.auth.user.info=USER:PASSWORD in --command-config".to_owned()
         }
+        // The registry's message names the operation.
+        Error::Rejected { status: 403, .. } => match PRINCIPAL.get() {
+            Some(principal) => format!("{error}; access was denied to {principal}"),
+            None => error.to_string(),
+        },
         Error::Rejected { .. } | Error::Protocol(_) | Error::Schema(_) => error.to_string(),
     }
 }

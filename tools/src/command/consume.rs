@@ -11,7 +11,7 @@ mod queue_order;
 mod schedule;
 
 use crate::connect::{self, Connect};
-use crate::exit::{CLIENT_HELP, Failure, USAGE};
+use crate::exit::{CLIENT_HELP, Failure};
 use crate::format::{FORMAT_HELP, Format, json_line};
 use crate::interrupt::{INTERRUPTED, on_interrupt};
 use crate::offset_spec::{OffsetSpec, now_ms};
@@ -63,7 +63,7 @@ type PartitionCounts<'a> = BTreeMap<&'a str, usize>;
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
-    /// Topics to consume; --queue and --not-due take only one
+    /// Topics to consume
     #[arg(value_name = "TOPIC", required = true)]
     topics: Vec<String>,
     /// Start position: beginning, end, an offset, -N (last N records of each partition) or @TIME (Unix milliseconds,
@@ -108,9 +108,9 @@ pub(crate) struct Consume {
     /// For a schedule: print only the records that are not due yet, and cancellations. Replaced records are included
     #[arg(long, conflicts_with_all = ["group", "queue"])]
     not_due: bool,
-    /// The filter for `--not-due`, once the topic's delay is known.
+    /// The filter of each topic for `--not-due`, once the delays are known.
     #[arg(skip)]
-    filter: Option<NotDue>,
+    filters: BTreeMap<String, NotDue>,
     /// Output format for each record
     #[arg(long, short = 'f', value_name = "FORMAT", default_value = "%s\\n", value_parser = Format::parse,
         conflicts_with = "json", allow_hyphen_values = true)]
@@ -156,9 +156,6 @@ impl Consume {
         if self.count == Some(0) {
             return Ok(());
         }
-        if (self.queue.is_some() || self.not_due) && self.topics.len() > 1 {
-            return Err(Failure::with_status(USAGE, "--queue and --not-due take one topic"));
-        }
         // PID 1 in a container has no default signal actions, so it must exit explicitly.
         if self.group.is_none() && self.queue.is_none() && std::process::id() == 1 {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
@@ -169,9 +166,9 @@ impl Consume {
         let mut counts = PartitionCounts::new();
         for topic in &self.topics {
             counts.insert(topic, connect::partitions(&mut driver, topic, false, self.connect.timeout())?);
-        }
-        if self.not_due {
-            self.filter = Some(NotDue::describe(&mut driver, &self.topics[0])?);
+            if self.not_due {
+                self.filters.insert(topic.clone(), NotDue::describe(&mut driver, topic)?);
+            }
         }
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
@@ -182,8 +179,7 @@ impl Consume {
             if let Some(order) = &self.ordered {
                 queue_order::set_order(&mut driver, group, order)?;
             }
-            let topic = self.topics[0].as_str();
-            return self.run_in_queue(&mut driver, group, topic, counts[topic]);
+            return self.run_in_queue(&mut driver, group, &counts);
         }
         let mut ends = Ends::new();
         for (topic, count) in &counts {
@@ -436,11 +432,12 @@ impl Consume {
         text: &mut Vec<u8>,
         mut after_record: impl FnMut(&mut Vec<u8>, i64),
     ) -> Result<i64, Fault> {
+        let filter = self.filters.get(&*fetched.topic);
         let flow = fetched.records(|record| {
             if *remaining == 0 || record.offset >= end {
                 return ControlFlow::Break(Ok(record.offset));
             }
-            if self.filter.as_ref().is_some_and(|filter| !filter.matches(record)) {
+            if filter.is_some_and(|filter| !filter.matches(record)) {
                 return ControlFlow::Continue(());
             }
             *remaining -= 1;

@@ -27,6 +27,7 @@ use corelog_client::client::ClientConfig;
 use corelog_client::log_copy::Partition;
 
 use crate::connect::{CommandConfig, Connect, seconds};
+use crate::denial::{MIGRATION_SOURCE, MIGRATION_TARGET};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Progress, Table, count, notice, show};
 use crate::size;
@@ -105,7 +106,7 @@ impl Migrate {
     pub(crate) fn run(self) -> std::result::Result<(), Failure> {
         let security = self.from_config.clone().map(|file| file.security).unwrap_or_default();
         let config = ClientConfig { bootstrap: self.from.clone(), security, ..self.connect.config() };
-        let mut source = Remote::new("source", config);
+        let mut source = Remote::new("source", MIGRATION_SOURCE, config);
         source.driver.connect(self.connect.timeout()).map_err(|error| match error.0.is_empty() {
             true => Failure::new("source: no broker responded (see --from and --timeout)"),
             false => Failure::new(format!("source: {error} (see --from and --from-config)")),
@@ -120,7 +121,7 @@ impl Migrate {
         let mut migration = Migration {
             options: &self,
             source,
-            target: Remote::new("target", self.connect.config()),
+            target: Remote::new("target", MIGRATION_TARGET, self.connect.config()),
             planner,
             plan: Plan::default(),
             pairs: Vec::new(),

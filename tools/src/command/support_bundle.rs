@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::topic::request;
 use crate::connect::Connect;
+use crate::denial::is_denial;
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::offset_spec::now_ms;
 use crate::output::{count, notice, show};
@@ -40,6 +41,9 @@ const COMMANDS: [(&str, &str); 9] = [
 
 /// Limit on the groups whose members and lag are included. Each takes several requests.
 const GROUPS_MAX: usize = 100;
+
+/// Limit on the authorization errors that are also printed. Each group and broker can have one.
+const DENIALS_SHOWN_MAX: usize = 10;
 
 /// Limit on each log and each page of metrics.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -89,6 +93,9 @@ impl SupportBundle {
         let errors = bundle.errors.iter().map(|error| format!("{error}\n")).collect::<String>();
         bundle.add("errors.txt", errors.as_bytes()).map_err(failed)?;
         bundle.archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
+        for denial in bundle.errors.iter().filter(|error| is_denial(error)).take(DENIALS_SHOWN_MAX) {
+            notice(denial);
+        }
         if !bundle.errors.is_empty() {
             notice(format_args!("errors.txt in the archive lists {}", count(bundle.errors.len() as u64, "problem")));
         }
@@ -104,13 +111,19 @@ impl SupportBundle {
                     let address = |broker: &admin::BrokerDescription| Address::new(&*broker.address.host, ADMIN_PORT);
                     listeners =
                         brokers.iter().map(|it| AdminListener { address: address(it), is_tls: false }).collect();
+                    listeners.sort_by(|a, b| a.address.host.cmp(&b.address.host));
+                    listeners.dedup();
+                    if listeners.len() < brokers.len() {
+                        bundle
+                            .errors
+                            .push("metrics: several brokers share a host; name their ports in --metrics".into());
+                    }
                 }
             }
             Err(failure) => bundle.errors.push(failure.message),
         }
 
         let security = self.connect.config().security;
-        listeners.dedup();
         for listener in listeners {
             let name = format!("metrics/{}-{}.txt", listener.address.host, listener.address.port);
             bundle.add_or_record(&name, listener.metrics(&security))?;

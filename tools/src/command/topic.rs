@@ -456,13 +456,21 @@ impl Alter {
     }
 }
 
+/// Fails for a topic in which the brokers or a schema registry keep their state.
+fn refuse_internal(name: &str) -> Result<(), Failure> {
+    if is_internal(name) || name == "_schemas" {
+        return Err(Failure::new(format!(
+            "{name} is an internal topic, whose records hold state such as committed offsets, transactions or schemas; \
+             confirm with --yes"
+        )));
+    }
+    Ok(())
+}
+
 impl Delete {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        if let Some(name) = self.name.iter().find(|name| is_internal(name) && !self.yes) {
-            return Err(Failure::new(format!(
-                "{name} is an internal topic, whose deletion loses state such as committed offsets or open \
-                 transactions; confirm with --yes"
-            )));
+        if !self.yes {
+            self.name.iter().try_for_each(|name| refuse_internal(name))?;
         }
 
         let outcomes = request(driver, admin::delete_topics(self.name.clone()), admin::decode_delete_topics)?;

@@ -103,7 +103,12 @@ fn several_topics_are_consumed_together() {
     fill(&cluster, &short, 1, 1);
     assert_eq!(counts(&format!("--group {long}")), [0, 1]);
     cluster.assert_fails(&["consume", &long, "missing"], 1, "topic missing does not exist");
-    cluster.assert_fails(&["consume", &long, &short, "--queue", "q"], 2, "take one topic");
+
+    let queue = unique_name("queue");
+    run(&cluster, &format!("group reset-offsets {queue} --queue --topic {long} --topic {short} --to 0 --execute"));
+    assert_eq!(counts(&format!("--queue {queue}")), [10, 3]);
+    fill(&cluster, &short, 1, 1);
+    assert_eq!(counts(&format!("--queue {queue}")), [0, 1]);
 }
 
 #[test]
@@ -116,7 +121,13 @@ fn internal_topics_are_summarized_and_protected() {
     assert!(shown.contains("and 50 partitions of __consumer_offsets") && shown.lines().count() < 15, "{shown}");
     assert_eq!(run(&cluster, "cluster log-dirs").lines().count(), 51);
 
-    cluster.assert_fails(&words("topic delete orders __consumer_offsets"), 1, "confirm with --yes");
+    run(&cluster, "topic create _schemas");
+    for line in
+        ["delete orders __consumer_offsets", "delete _schemas", "delete-records _schemas --before end --execute"]
+    {
+        cluster.assert_fails(&words(&format!("topic {line}")), 1, "confirm with --yes");
+    }
+    run(&cluster, "topic delete-records _schemas --before end --execute --yes");
     assert_eq!(run(&cluster, "topic delete orders __consumer_offsets --yes").lines().count(), 2);
 }
 
@@ -147,6 +158,38 @@ fn preferred_and_unclean_elections() {
     wait_until("the partition has a leader", || {
         cli.run(&words("topic describe t")).out.starts_with(&format!("t\t0\t{first}"))
     });
+}
+
+#[test]
+fn a_restarted_controller_stops_unclean_elections_when_they_are_unset() {
+    let (mut nodes, cli) = start_nodes_with(5, Nodes::small());
+    create_topic(&cli, "t", 1, 2);
+    let replicas = cli.json(&["topic", "describe", "t"])[0]["partitions"][0]["replicas"].clone();
+    let [first, second] = [0, 1].map(|position| replicas[position].as_i64().unwrap() as i32);
+
+    // Every node starts while the setting is in its metadata.
+    run(&cli, "config set broker unclean.leader.election.enable=true");
+    for id in 1..=5 {
+        assert!(nodes.node_mut(id).stop().success());
+        nodes.restart(id);
+        run_noisy(&cli, &words("cluster health --wait 60"));
+    }
+    run(&cli, "config set broker --unset unclean.leader.election.enable");
+
+    assert!(nodes.node_mut(first).stop().success());
+    await_status(&cli, |status| status["underReplicated"][0]["leader"] == second);
+    assert!(nodes.node_mut(second).stop().success());
+    nodes.restart(first);
+
+    // The wait gives the controller several rounds in which it could elect the replica.
+    await_status(&cli, |status| status["offline"][0]["topic"] == "t");
+    let result = cli.run(&words("cluster health --wait 3"));
+    assert!(result.out.contains("1 partition offline"), "{}", result.out);
+
+    // As in Kafka, the value for the active controller's node counts too.
+    let running: Vec<_> = (1..=5).filter(|id| *id != second).map(|id| format!("broker:{id}")).collect();
+    run(&cli, &format!("config set {} unclean.leader.election.enable=true", running.join(" ")));
+    await_status(&cli, |status| status["underReplicated"][0]["leader"] == first);
 }
 
 #[test]

@@ -5,8 +5,8 @@ use corelog_harness::cluster::Cluster as Nodes;
 
 use super::*;
 
-const OPERATIONS: [&str; 8] =
-    ["Read", "Write", "Create", "Delete", "Alter", "Describe", "DescribeConfigs", "AlterConfigs"];
+const OPERATIONS: [&str; 9] =
+    ["Read", "Write", "Create", "Delete", "Alter", "Describe", "DescribeConfigs", "AlterConfigs", "ClusterAction"];
 
 /// A broker with the super user `admin`, and the user `alice` without ACLs. The password of each is `s3cret-NAME`.
 pub(crate) struct Secured {
@@ -54,6 +54,29 @@ impl Secured {
         assert_eq!(result.status, 0, "{line}: {}", result.err);
         result.out
     }
+
+    /// Grants `alice` what each error of `run` asks for, until it succeeds. Then revokes all her ACLs.
+    fn grant_until_success(&self, line: &str, run: impl Fn() -> CommandOutput) {
+        let mut granted = Vec::new();
+        loop {
+            let result = run();
+            if result.status == 0 {
+                break;
+            }
+            let advice = result.err.lines().find_map(|it| it.split_once("access was denied: User:alice needs "));
+            let advice = advice.unwrap_or_else(|| panic!("{line}: {}", result.err)).1.to_owned();
+            assert!(!granted.contains(&advice), "{line}: {}", result.err);
+
+            let (operations, resource) = advice.rsplit_once(" on the ").unwrap();
+            let name = if resource == "cluster" { "" } else { " *" };
+            for operation in operations.split([' ', ',']).filter(|word| OPERATIONS.contains(word)) {
+                self.administer(&format!("acl add --principal alice --{resource}{name} --operation {operation}"));
+            }
+            granted.push(advice);
+        }
+        assert!(!granted.is_empty(), "{line} needs no ACL");
+        self.administer("acl remove --principal alice --yes");
+    }
 }
 
 #[test]
@@ -76,7 +99,6 @@ fn a_denial_is_neither_an_outage_nor_health() {
     assert_eq!(secured.run("alice", "cluster health").out, "healthy: 1 node, 1 partition\n");
 }
 
-/// Grants what each error asks for, until the command succeeds.
 #[test]
 fn errors_name_the_principal_and_the_operations_that_suffice() {
     let secured = Secured::start();
@@ -115,24 +137,39 @@ fn errors_name_the_principal_and_the_operations_that_suffice() {
         "topic alter other --partitions 2 --config retention.ms=-1",
         "topic delete other",
     ] {
-        let mut granted = Vec::new();
-        loop {
-            let result = secured.run("alice", line);
-            if result.status == 0 {
-                break;
-            }
-            let advice = result.err.lines().find_map(|it| it.split_once("access was denied: User:alice needs "));
-            let advice = advice.unwrap_or_else(|| panic!("{line}: {}", result.err)).1.to_owned();
-            assert!(!granted.contains(&advice), "{line}: {}", result.err);
-
-            let (operations, resource) = advice.rsplit_once(" on the ").unwrap();
-            let name = if resource == "cluster" { "" } else { " *" };
-            for operation in operations.split([' ', ',']).filter(|word| OPERATIONS.contains(word)) {
-                secured.administer(&format!("acl add --principal alice --{resource}{name} --operation {operation}"));
-            }
-            granted.push(advice);
-        }
-        assert!(!granted.is_empty(), "{line} needs no ACL");
-        secured.administer("acl remove --principal alice --yes");
+        secured.grant_until_success(line, || secured.run("alice", line));
     }
+}
+
+#[test]
+fn a_migration_names_the_cluster_and_its_principal() {
+    let source = Secured::start();
+    let target = Secured::start();
+    for topic in ["first", "second"] {
+        source.administer(&format!("topic create {topic} --config retention.ms=-1"));
+        source.administer(&format!("produce {topic}"));
+        source.administer(&format!("consume {topic} --group {topic} --exit"));
+    }
+    source.administer("quota set user:bob producer_byte_rate=1MiB");
+    source.administer("config set group:workers share.auto.offset.reset=earliest");
+    let migrate = |topic: &str, reader: &str, writer: &str, role: &str| {
+        let from = format!("--from {} --from-config {}", source.broker.bootstrap(), source.config(reader));
+        let result = target.run(writer, &format!("migrate {from} --topic {topic} --cutover --idle 0.1"));
+        assert!(result.status == 0 || result.err.contains(&format!("corelog: {role}: ")), "{}", result.err);
+        result
+    };
+
+    // Other topics and groups are invisible.
+    source.administer("acl add --principal alice --topic * --group * --operation describe");
+    target.grant_until_success("migrate to", || migrate("first", "admin", "alice", "target"));
+    source.grant_until_success("migrate from", || migrate("second", "alice", "admin", "source"));
+}
+
+#[test]
+fn a_support_bundle_reports_what_was_denied() {
+    let secured = Secured::start();
+    let result = secured.run("alice", &format!("support-bundle --output {}", secured.config("bundle.tar.gz")));
+    let line = result.err.lines().find(|line| line.contains("acl list: ")).expect(&result.err);
+    assert!(result.status == 0 && line.ends_with("denied: User:alice needs Describe on the cluster"), "{line}");
+    assert_eq!(line.matches("access was denied").count(), 1, "{line}");
 }

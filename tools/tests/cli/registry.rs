@@ -99,7 +99,7 @@ fn schemas_survive_a_kill_and_go_with_their_topic() {
     let registry = Registry::of(&broker);
     assert_eq!(registry.get("/schemas/ids/1/schema")["doc"], large);
 
-    run(&client(broker.bootstrap()), "topic delete _schemas");
+    run(&client(broker.bootstrap()), "topic delete _schemas --yes");
     assert_eq!(registry.get("/subjects"), json!([]));
     assert_eq!(registry.register("t", "new", 200)["id"], 1);
 }

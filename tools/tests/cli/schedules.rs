@@ -32,7 +32,7 @@ fn options_schedule_replace_and_cancel_records() {
 
     let listed = cli.run_ok(&["consume", "later", "--not-due", "--exit", "--format", "%s %D,"]);
     assert_eq!(listed, format!("stays {DISTANT_MS},replaced {DISTANT_MS},cancelled {DISTANT_MS}, -1,"));
-    cli.assert_fails(&["consume", "now", "--not-due"], 1, "topic now is not a schedule");
+    cli.assert_fails(&["consume", "later", "now", "--not-due"], 1, "topic now is not a schedule");
     let refused = cli.run_with(&["produce", "later", "--header", "corelog-deliver-at=soon"], b"x\n");
     assert!(refused.status == 1 && refused.err.contains("milliseconds since the epoch"), "{}", refused.err);
 

@@ -82,6 +82,11 @@ fn cluster_replicates_over_mutual_tls_and_refuses_other_nodes() {
     assert!(cluster.node_mut(leader).stop().success());
     assert!(run("consume t --count 200") == lines);
 
+    let client = std::fs::read_to_string(certificates.path("client")).unwrap();
+    certificates.write("client", &client.replace(&certificates.path("node"), &certificates.path("user")));
+    let denial = certificates.run(&bootstrap, "acl list").unwrap_err();
+    assert!(denial.contains("access was denied: User:CN=user (the certificate's subject"), "{denial}");
+
     let survivor = leader % 3 + 1;
     for (options, reason) in [
         (certificates.secure(cluster.options(4), cluster.address(4), "user"), "User:CN=user lacks ClusterAction"),

@@ -38,6 +38,8 @@ use crate::limits::RETRY_BACKOFF;
 
 type TopicPartition = (TopicId, i32);
 
+type TopicNames = BTreeMap<TopicId, Arc<str>>;
+
 /// Share consumer configuration.
 #[derive(Clone, Debug)]
 pub struct ShareConfig {
@@ -45,8 +47,8 @@ pub struct ShareConfig {
     pub group: Arc<str>,
     /// The member id: unique in the group, and at most 36 bytes long.
     pub member: Arc<str>,
-    /// The subscribed topic.
-    pub topic: Arc<str>,
+    /// The subscribed topics.
+    pub topics: Vec<Arc<str>>,
     /// Records to acquire per request.
     pub max_records: i32,
     /// Whether `max_records` applies exactly, rather than rounded up to whole batches (KIP-1206).
@@ -58,12 +60,12 @@ pub struct ShareConfig {
 }
 
 impl ShareConfig {
-    /// Creates a configuration with the Java consumer's defaults. `unique` must be random.
+    /// Creates a configuration for one topic with the Java consumer's defaults. `unique` must be random.
     pub fn new(group: &str, topic: &str, unique: u128) -> Self {
         Self {
             group: group.into(),
             member: TopicId(unique.to_be_bytes()).to_string().into(),
-            topic: topic.into(),
+            topics: vec![topic.into()],
             max_records: 500,
             is_record_limit: false,
             max_bytes: 50 << 20,
@@ -146,6 +148,8 @@ struct InFlightCall {
     id: CallId,
     started_at: Duration,
     acknowledgements: Acknowledgements,
+    /// The response has only ids, which the client's metadata may have dropped by then.
+    names: TopicNames,
 }
 
 /// The share session with one broker.
@@ -239,7 +243,9 @@ impl ShareConsumer {
 
     /// Starts the requests that are due. Call this after handling all events.
     pub fn send(&mut self, now: Duration, client: &mut Client) {
-        client.track_topic(&self.config.topic);
+        for topic in &self.config.topics {
+            client.track_topic(topic);
+        }
         self.membership.send(now, client, &self.config, self.is_closing);
 
         let mut by_leader = self.assignment_by_leader(client);
@@ -258,15 +264,14 @@ impl ShareConsumer {
 
     /// Groups the assigned partitions by leader, and refreshes the metadata for those without one.
     fn assignment_by_leader(&self, client: &mut Client) -> BTreeMap<i32, BTreeSet<TopicPartition>> {
-        let known_id = client.metadata().topic_id(&self.config.topic);
+        let names = topic_names(&self.config, client);
         let mut by_leader: BTreeMap<i32, BTreeSet<_>> = BTreeMap::new();
         for &(topic_id, partition) in &self.membership.assignment {
-            match client.metadata().leader(&self.config.topic, partition) {
-                // With another id, the leader is that of another topic of the same name.
-                Some((leader, _)) if known_id == Some(topic_id) => {
+            match names.get(&topic_id).and_then(|topic| client.metadata().leader(topic, partition)) {
+                Some((leader, _)) => {
                     by_leader.entry(leader).or_default().insert((topic_id, partition));
                 }
-                _ => client.refresh_metadata(),
+                None => client.refresh_metadata(),
             }
         }
         by_leader
@@ -312,7 +317,8 @@ impl ShareConsumer {
             return;
         };
         let id = client.call(now, call.to(Target::Broker(broker)).mutating());
-        session.in_flight = Some(InFlightCall { id, started_at: now, acknowledgements });
+        let names = topic_names(&self.config, client);
+        session.in_flight = Some(InFlightCall { id, started_at: now, acknowledgements, names });
     }
 
     /// Handles the response of a broker's session, if it has arrived.
@@ -320,8 +326,7 @@ impl ShareConsumer {
         let session = self.sessions.get_mut(&broker).expect("listed by the caller");
         let Some(result) = session.in_flight.as_ref().and_then(|call| client.take_response(call.id)) else { return };
         let call = session.in_flight.take().expect("checked above");
-        let decoded =
-            result.ok().and_then(|response| decode_response(&self.config, broker, call.started_at, &response).ok());
+        let decoded = result.ok().and_then(|response| decode_response(broker, &call, &response).ok());
         let ShareResponse { error, acknowledged, acquired, fetch_errors, is_fetch } =
             decoded.unwrap_or(ShareResponse { error: ErrorCode::NETWORK_EXCEPTION, ..ShareResponse::default() });
 
@@ -362,6 +367,11 @@ impl ShareConsumer {
         }
         self.events.extend(acquired.into_iter().map(ShareEvent::Acquired));
     }
+}
+
+/// Returns the subscribed topics whose ids are known.
+fn topic_names(config: &ShareConfig, client: &Client) -> TopicNames {
+    config.topics.iter().filter_map(|topic| Some((client.metadata().topic_id(topic)?, topic.clone()))).collect()
 }
 
 /// Emits the result of each partition's acknowledgements, which `code` returns.
@@ -462,12 +472,7 @@ struct ShareResponse {
     is_fetch: bool,
 }
 
-fn decode_response(
-    config: &ShareConfig,
-    broker: i32,
-    requested_at: Duration,
-    raw: &Response,
-) -> Result<ShareResponse, DecodeError> {
+fn decode_response(broker: i32, call: &InFlightCall, raw: &Response) -> Result<ShareResponse, DecodeError> {
     if raw.api == ApiKey::ShareAcknowledge {
         let response: ShareAcknowledgeResponse<'_> = raw.decode()?;
         let codes = response.responses.iter().flat_map(|topic| {
@@ -490,14 +495,15 @@ fn decode_response(
             received.fetch_errors.push(it.error_code);
 
             let Some(first) = it.acquired_records.first() else { continue };
+            let Some(name) = call.names.get(&topic.topic_id) else { continue };
             let data = fetch::PartitionData {
                 partition_index: source.partition,
                 records: Some(it.records),
                 ..Default::default()
             };
-            let fetched = Fetched::new(config.topic.clone(), first.first_offset, &raw.frame, &data, false);
+            let fetched = Fetched::new(name.clone(), first.first_offset, &raw.frame, &data, false);
             let ranges = it.acquired_records.iter().collect();
-            received.acquired.push(Acquired { source, ranges, fetched, requested_at, lock_duration });
+            received.acquired.push(Acquired { source, ranges, fetched, requested_at: call.started_at, lock_duration });
         }
     }
     Ok(received)

@@ -24,6 +24,7 @@ struct Server {
     /// Without credentials or a final slash.
     url: String,
     authorization: Option<String>,
+    user: Option<String>,
     client: corelog_tls::http::Client,
 }
 
@@ -50,9 +51,11 @@ impl Server {
             (None, token) => token.map(|token| format!("Bearer {token}")),
         };
 
+        let user = user_info.and_then(|it| it.split(':').next()).map(str::to_owned);
+
         let tls = properties.iter().filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value)));
         let client = corelog_tls::http::Client::new(&url, &Settings::from_iter(tls));
-        Ok(Self { client: client.map_err(|error| format!("{PREFIX}{error}"))?, url, authorization })
+        Ok(Self { client: client.map_err(|error| format!("{PREFIX}{error}"))?, url, authorization, user })
     }
 
     fn send(&self, method: &Method, path: &str, body: &str, timeout: Duration) -> Result<(u16, Vec<u8>)> {
@@ -87,6 +90,16 @@ impl Remote {
     pub fn new(urls: &str, properties: &BTreeMap<String, String>) -> std::result::Result<Self, String> {
         let servers = urls.split(',').map(|url| Server::new(url, properties)).collect::<std::result::Result<_, _>>()?;
         Ok(Self { servers, current: 0, timeout: Duration::from_secs(30) })
+    }
+
+    /// Returns the user name for basic authentication at the first URL.
+    pub fn user(&self) -> Option<&str> {
+        self.servers[0].user.as_deref()
+    }
+
+    /// Returns the bearer token for the first URL.
+    pub fn bearer_token(&self) -> Option<&str> {
+        self.servers[0].authorization.as_ref()?.strip_prefix("Bearer ")
     }
 }
 

@@ -152,6 +152,7 @@ impl fmt::Debug for ServerTls {
 pub struct ClientTls {
     config: Arc<ClientConfig>,
     verifier: Arc<Verifier>,
+    subject: Option<Arc<str>>,
 }
 
 impl ClientTls {
@@ -191,12 +192,18 @@ impl ClientTls {
         let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
         let identity = if server.is_some() { None } else { stores::identity(settings)? };
+        let subject = identity.as_ref().map(|identity| identity.certificate.subject().into());
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key))),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), verifier })
+        Ok(Self { config: Arc::new(config), verifier, subject })
+    }
+
+    /// Returns the subject of the client's certificate, if it has one.
+    pub fn subject(&self) -> Option<&str> {
+        self.subject.as_deref()
     }
 
     /// Starts a handshake with `host`, a DNS name or IP address.

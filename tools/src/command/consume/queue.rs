@@ -5,7 +5,7 @@
 use super::Fault;
 use super::printer::{Chunk, PrintedOffset, Printer};
 use super::queue_end::QueueEnd;
-use super::{Consume, POLL_TIMEOUT};
+use super::{Consume, POLL_TIMEOUT, PartitionCounts};
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
 use crate::output::{OutputError, notice};
@@ -26,18 +26,17 @@ impl Consume {
         &self,
         driver: &mut Driver,
         group: &str,
-        topic: &str,
-        partitions: usize,
+        counts: &PartitionCounts<'_>,
     ) -> Result<(), Failure> {
         let mut end = None;
         if self.exit {
-            let partitions = (0..partitions as i32).collect::<Vec<_>>();
-            end = Some(QueueEnd::new(driver, group, topic, &partitions, self.connect.timeout())?);
+            end = Some(QueueEnd::new(driver, group, counts, self.connect.timeout())?);
         }
 
-        let config = ShareConfig::new(group, topic, random_id());
+        let config = ShareConfig::new(group, &self.topics[0], random_id());
+        let topics = counts.keys().map(|topic| Arc::from(*topic)).collect();
         let records_max = config.max_records;
-        let mut consumer = ShareConsumer::new(ShareConfig { is_record_limit: true, ..config });
+        let mut consumer = ShareConsumer::new(ShareConfig { topics, is_record_limit: true, ..config });
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
         let is_interrupted = Arc::new(AtomicBool::new(false));
         let flag = is_interrupted.clone();

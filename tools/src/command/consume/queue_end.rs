@@ -11,11 +11,12 @@ use corelog_client::admin::{self, Resource};
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::groups::call_coordinator;
-use corelog_client::offsets::{Offsets, offsets};
+use corelog_client::offsets::offsets;
 use corelog_client::share::offsets::{ShareOffset, decode_describe, describe};
 use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::error_code::ErrorCode;
 
+use super::{Ends, PartitionCounts, with_topic};
 use crate::command::topic::request;
 use crate::exit::Failure;
 use crate::output::notice;
@@ -27,9 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// Decides when a share group has reached the end offsets.
 pub(super) struct QueueEnd {
     group: Arc<str>,
-    topic: String,
     /// The end offsets at startup, at the group's isolation level.
-    ends: Offsets,
+    ends: Ends,
     /// Whether the group is known to start at the end of a partition for which it has no state.
     starts_at_end: bool,
     timeout: Duration,
@@ -41,23 +41,26 @@ pub(super) struct QueueEnd {
 }
 
 impl QueueEnd {
-    /// Reads the end offsets of `partitions`.
+    /// Reads the end offsets of all partitions.
     pub(super) fn new(
         driver: &mut Driver,
         group: &str,
-        topic: &str,
-        partitions: &[i32],
+        counts: &PartitionCounts<'_>,
         timeout: Duration,
     ) -> Result<Self, Failure> {
         let configs = group_configs(driver, group)?;
         let has_config = |name: &str, value: &str| configs.get(name).is_some_and(|it| it.eq_ignore_ascii_case(value));
 
         let is_read_committed = has_config("share.isolation.level", "read_committed");
-        let ends = offsets(driver, topic, partitions, Position::End, is_read_committed, timeout)
-            .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))?;
+        let mut ends = Ends::new();
+        for (topic, count) in counts {
+            let partitions: Vec<_> = (0..*count as i32).collect();
+            let offsets = offsets(driver, topic, &partitions, Position::End, is_read_committed, timeout)
+                .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))?;
+            ends.extend(with_topic(topic, offsets));
+        }
         Ok(Self {
             group: group.into(),
-            topic: topic.to_owned(),
             ends,
             starts_at_end: has_config("share.auto.offset.reset", "latest"),
             timeout,
@@ -85,7 +88,7 @@ impl QueueEnd {
         self.stall_monitor.advance(self.checked_at.elapsed());
         self.checked_at = Instant::now();
 
-        let Some(partition) = self.unfinished_partition(&positions, is_idle) else {
+        let Some((topic, partition)) = self.unfinished_partition(&positions, is_idle) else {
             self.is_reached = true;
             return Ok(());
         };
@@ -94,8 +97,8 @@ impl QueueEnd {
         let action = self.stall_monitor.check(progress == self.progress);
         self.progress = progress;
         let reason = format!(
-            "group {} has not finished partition {partition} of topic {}, but no record is available",
-            self.group, self.topic
+            "group {} has not finished partition {partition} of topic {topic}, but no record is available",
+            self.group
         );
         match action {
             StallAction::Continue => {}
@@ -107,7 +110,7 @@ impl QueueEnd {
         Ok(())
     }
 
-    /// Returns the group's positions in the topic, ordered by partition. Partitions without state are omitted.
+    /// Returns the group's positions in the topics, ordered by topic and partition. Partitions without state are omitted.
     fn positions(&self, driver: &mut Driver) -> Result<Vec<ShareOffset>, Failure> {
         let group = &self.group;
         let call = |coordinator| describe(coordinator, group.clone());
@@ -118,7 +121,9 @@ impl QueueEnd {
         if !error.is_none() && !error.is_retriable() && error != ErrorCode::GROUP_ID_NOT_FOUND {
             return Err(Failure::new(format!("cannot fetch offsets of group {group}: {error}")));
         }
-        positions.retain(|it| it.topic == self.topic && it.start_offset >= 0);
+        positions
+            .retain(|it| it.start_offset >= 0 && self.ends.contains_key(&(it.topic.as_str().into(), it.partition)));
+        positions.sort_unstable_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
 
         // The lag also grows with new records, which is not progress.
         for position in &mut positions {
@@ -127,16 +132,17 @@ impl QueueEnd {
         Ok(positions)
     }
 
-    fn unfinished_partition(&self, positions: &[ShareOffset], is_idle: bool) -> Option<i32> {
-        for (&partition, &end) in &self.ends {
-            let is_finished = match positions.binary_search_by_key(&partition, |it| it.partition) {
-                // Kafka's start offset trails by one acknowledgement, but its lag does not.
-                Ok(at) => positions[at].start_offset >= end || positions[at].lag == 0,
-                // Kafka stores no position before the first acknowledgement, so there may never be one.
-                Err(_) => is_idle && (self.starts_at_end || end == 0),
-            };
+    fn unfinished_partition(&self, positions: &[ShareOffset], is_idle: bool) -> Option<(Arc<str>, i32)> {
+        for ((topic, partition), &end) in &self.ends {
+            let is_finished =
+                match positions.binary_search_by_key(&(&**topic, *partition), |it| (&it.topic, it.partition)) {
+                    // Kafka's start offset trails by one acknowledgement, but its lag does not.
+                    Ok(at) => positions[at].start_offset >= end || positions[at].lag == 0,
+                    // Kafka stores no position before the first acknowledgement, so there may never be one.
+                    Err(_) => is_idle && (self.starts_at_end || end == 0),
+                };
             if !is_finished {
-                return Some(partition);
+                return Some((topic.clone(), *partition));
             }
         }
         None

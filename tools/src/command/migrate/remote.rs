@@ -16,6 +16,7 @@ use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
+use crate::denial::{self, Needs};
 use crate::output::notice;
 
 /// Topics or config resources per request.
@@ -62,19 +63,20 @@ pub(super) struct Bounds {
 /// A client of the source or the target. It never lets a broker create a topic automatically.
 pub(super) struct Remote {
     role: &'static str,
+    needs: Needs,
     config: ClientConfig,
     pub(super) driver: Driver,
 }
 
 impl Remote {
-    pub(super) fn new(role: &'static str, config: ClientConfig) -> Self {
+    pub(super) fn new(role: &'static str, needs: Needs, config: ClientConfig) -> Self {
         let config = ClientConfig { client_id: "corelog-migrate".to_owned(), may_create_topics: false, ..config };
-        Self { role, driver: Driver::new(config.clone()), config }
+        Self { role, needs, driver: Driver::new(config.clone()), config }
     }
 
     /// Returns another client of the same cluster, without connections or cached topics.
     pub(super) fn duplicate(&self) -> Self {
-        Self::new(self.role, self.config.clone())
+        Self::new(self.role, self.needs, self.config.clone())
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -86,7 +88,7 @@ impl Remote {
     }
 
     pub(super) fn fatal(&self, message: impl Display) -> Error {
-        Error::Fatal(format!("{}: {message}", self.role))
+        Error::Fatal(denial::explain_for(self.needs, &self.config.security, &format!("{}: {message}", self.role)))
     }
 
     /// Classifies a broker's error about `subject`.

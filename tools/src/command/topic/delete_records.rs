@@ -34,6 +34,9 @@ pub(super) struct DeleteRecords {
     /// Delete the records, instead of only printing the plan. This cannot be undone
     #[arg(long)]
     execute: bool,
+    /// Confirm the deletion from an internal topic
+    #[arg(long)]
+    yes: bool,
 }
 
 /// The log start offset of a partition, before and after the deletion.
@@ -46,6 +49,9 @@ struct Cut {
 impl DeleteRecords {
     pub(super) fn run(&self, driver: &mut Driver, timeout: Duration, json: bool) -> Result<(), Failure> {
         let topic = &self.name;
+        if self.execute && !self.yes {
+            super::refuse_internal(topic)?;
+        }
         let mut cuts = self.plan(driver, timeout)?;
 
         let mut result = Ok(());

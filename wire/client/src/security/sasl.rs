@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash, escape, printable};
 use corelog_wire::sasl::{Mechanism, SecretBytes, derive, jaas};
 
+pub use self::oauth::token_subject;
 use super::{Properties, SecurityError};
 
 const MECHANISM: &str = "sasl.mechanism";

@@ -114,7 +114,7 @@ impl Membership {
 
 fn heartbeat(config: ShareConfig, member_epoch: i32) -> Call {
     Call::new(ApiKey::ShareGroupHeartbeat, move |header| {
-        let topics = [&*config.topic];
+        let topics: Vec<&str> = config.topics.iter().map(|topic| &**topic).collect();
         let request = ShareGroupHeartbeatRequest {
             group_id: &config.group,
             member_id: &config.member,

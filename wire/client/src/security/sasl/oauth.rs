@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD};
 use corelog_tls::http;
 
 use super::TokenSource;
@@ -52,6 +52,13 @@ pub(super) fn token_source(properties: &Properties, options: &Properties) -> Res
         }
         Ok(cached.token.clone())
     }))
+}
+
+/// Returns the `sub` claim of a JSON web token (RFC 7519), which is not verified. An opaque token has none.
+pub fn token_subject(token: &str) -> Option<String> {
+    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: serde_json::Value = serde_json::from_slice(&payload).ok()?;
+    claims["sub"].as_str().map(str::to_owned)
 }
 
 fn parse_token(response: &[u8]) -> Result<CachedToken, String> {
