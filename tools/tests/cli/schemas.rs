@@ -212,7 +212,7 @@ fn an_external_registry_is_used_with_tls_and_a_password() {
     let with_user = url.replace("://", "://alice:p%40ss@");
     anonymous.ok(&format!("schema list --schema-registry {with_user}"), "");
     let as_bob = format!("schema list --schema-registry {}", with_user.replace("alice", "bob"));
-    anonymous.fails(&as_bob, "", "Read permission on topic _schemas. (HTTP status 403); access was denied to User:bob");
+    anonymous.fails(&as_bob, "", "Read permission on topic _schemas (HTTP status 403); access was denied to User:bob");
     let untrusted = Cli::with(&broker, "").run(&format!("schema list --schema-registry {with_user}"), "");
     assert!(untrusted.status == 1 && !untrusted.err.contains("alice"), "{}", untrusted.err);
 
