@@ -31,7 +31,7 @@ const NEEDS: &[(&str, Needs)] = &[
     ("cluster drain", MOVING_REPLICAS),
     ("cluster elect-leaders", &[(CLUSTER, "Alter"), (TOPIC, "Describe")]),
     ("cluster replicate", MOVING_REPLICAS),
-    ("cluster remove", &[(CLUSTER, "Alter")]),
+    ("cluster remove", &[(CLUSTER, "Alter"), (TOPIC, "Describe")]),
     ("cluster status", &[(CLUSTER, "Describe and DescribeConfigs")]),
     ("cluster uncordon", &[(CLUSTER, "AlterConfigs")]),
     ("cluster", &[(CLUSTER, "Describe"), (TOPIC, "Describe")]),

@@ -234,14 +234,20 @@ impl CountOptions {
     }
 }
 
+/// Parses a number of seconds, or a duration with a unit such as `5m`.
+fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+    let with_unit = || humantime::parse_duration(text).ok().map(|duration| duration.as_secs_f64());
+    text.parse().ok().or_else(with_unit).ok_or("expected seconds, or a duration such as 5m")
+}
+
 /// Measurement and reporting options.
 #[derive(Clone, Debug, Args)]
 pub struct RunOptions {
     /// Unmeasured warm-up time for connections, caches and JIT compilers
-    #[arg(long, value_name = "SECONDS", default_value = "5")]
+    #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = parse_seconds)]
     pub warm_up: f64,
     /// Measurement duration
-    #[arg(long, value_name = "SECONDS", default_value = "30")]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = parse_seconds)]
     pub duration: f64,
     /// Cores to pin the load generator to, one thread each, e.g. 1,3 [default: one unpinned thread]
     #[arg(long, value_name = "CORES", value_delimiter = ',')]

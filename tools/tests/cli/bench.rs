@@ -4,7 +4,7 @@ use super::*;
 use std::path::Path;
 
 /// Arguments for the shortest measurable run.
-const SHORT: &[&str] = &["--warm-up", "0.2", "--duration", "1"];
+const SHORT: &[&str] = &["--warm-up", "200ms", "--duration", "1s"];
 
 /// Arguments for a run that ends by record count, which must follow.
 const UNTIL_RECORDS: &[&str] = &["--warm-up", "0.2", "--duration", "60", "--until-records"];

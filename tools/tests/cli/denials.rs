@@ -99,6 +99,19 @@ fn a_denial_is_neither_an_outage_nor_health() {
     assert_eq!(secured.run("alice", "cluster health").out, "healthy: 1 node, 1 partition\n");
 }
 
+/// A node that seems to have no replicas could otherwise be removed with them.
+#[test]
+fn commands_for_all_topics_refuse_to_overlook_hidden_ones() {
+    let secured = Secured::start();
+    secured.administer("topic create orders");
+    secured.administer("acl add --principal alice --cluster --operation all");
+    for line in ["balance", "drain 1", "remove 1", "replicate 1 --all-topics", "elect-leaders"] {
+        let result = secured.run("alice", &format!("cluster {line}"));
+        let is_explained = result.err.contains("cannot describe 1 topic") && result.err.contains("User:alice needs");
+        assert!(result.status == 1 && is_explained, "{line}: {}", result.err);
+    }
+}
+
 #[test]
 fn errors_name_the_principal_and_the_operations_that_suffice() {
     let secured = Secured::start();

@@ -1,6 +1,7 @@
 //! Cluster state and configuration, read and changed through Kafka's admin APIs.
 
 use crate::connect::Connect;
+use crate::denial::is_denial;
 use crate::exit::Failure;
 use crate::output::count;
 use corelog_client::admin::{self, ApiError, BrokerDescription, ConfigChange, LogDir, PartitionDescription, Resource};
@@ -12,11 +13,15 @@ use corelog_client::limits::RETRY_BACKOFF;
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DYNAMIC_BROKER_SOURCE, TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
 use corelog_wire::decoder::DecodeError;
+use corelog_wire::error_code::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Partitions or topics per request. Kafka rejects requests that generate more than 10,000 metadata records.
 pub(super) const ENTRIES_PER_REQUEST: usize = 1_000;
+
+/// Time allowed for each optional request.
+pub(super) const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CORDON_KEY: &str = "cordoned.log.dirs";
 const RATE_KEYS: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
@@ -112,6 +117,45 @@ impl Admin {
         for topic in self.request("describe the topics", || admin::describe_topics(None), decode)? {
             partitions.extend(topic.partitions.into_iter().map(|state| ((topic.name.clone(), state.index), state)));
         }
+        Ok(partitions)
+    }
+
+    /// Fails if a partition that a broker has `stored` is missing from `listed` for lack of an ACL.
+    pub(super) fn check_listed(
+        &mut self,
+        listed: &Partitions,
+        stored: impl IntoIterator<Item = TopicPartition>,
+    ) -> Result<(), Failure> {
+        let unlisted: BTreeSet<_> = stored.into_iter().filter(|it| !listed.contains_key(it)).map(|it| it.0).collect();
+        if unlisted.is_empty() {
+            return Ok(());
+        }
+
+        // They may also have been created or deleted meanwhile.
+        let build = || admin::describe_topics(Some(unlisted.iter().cloned().collect()));
+        let decode = |response: &Response| admin::decode_describe_topics(response).map(Ok);
+        let topics = self.request("describe the topics", build, decode)?;
+        let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+        match topics.iter().filter(|topic| topic.error == denied).count() {
+            0 => Ok(()),
+            hidden => Err(Failure::new(format!("cannot describe {}: {denied}", count(hidden as u64, "topic")))),
+        }
+    }
+
+    /// Like [`Self::partitions`], but fails if ACLs hide a topic. A broker that does not respond is not examined.
+    pub(super) fn all_partitions(&mut self) -> Result<Partitions, Failure> {
+        let (_, brokers) = self.brokers()?;
+        let mut stored = Vec::new();
+        for id in running(&brokers) {
+            match self.within(OPTIONAL_TIMEOUT, |admin| admin.sizes([id])) {
+                Ok(sizes) => stored.extend(sizes.into_keys()),
+                Err(failure) if is_denial(&failure.message) => return Err(failure),
+                Err(_) => {}
+            }
+        }
+
+        let partitions = self.partitions()?;
+        self.check_listed(&partitions, stored)?;
         Ok(partitions)
     }
 

@@ -73,7 +73,7 @@ impl Elect {
     /// Returns the selected partitions, all of which must exist.
     fn selected(&self, admin: &mut Admin) -> Result<Partitions, Failure> {
         if self.topic.is_empty() {
-            return admin.partitions();
+            return admin.all_partitions();
         }
 
         let names: Vec<_> = self.topic.iter().map(|selection| selection.topic.clone()).collect();

@@ -1,18 +1,14 @@
 //! `corelog cluster health`. A cluster that cannot be examined completely does not count as healthy.
 
-use super::admin::{Admin, single_replica_warning};
+use super::admin::{Admin, OPTIONAL_TIMEOUT, single_replica_warning};
 use super::survey::Survey;
 use crate::connect::{Connect, seconds};
 use crate::denial::{explain, is_denial};
 use crate::exit::Failure;
 use crate::output::{count, is_internal, notice, show};
 use clap::Args;
-use corelog_client::admin;
-use corelog_client::connection::Response;
 use corelog_client::health::PartitionState;
-use corelog_wire::error_code::ErrorCode;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -127,28 +123,16 @@ fn some_of(mut partitions: Vec<(&str, i32)>) -> String {
 
 /// Finds failed log directories, and topics that the metadata omits for lack of an ACL.
 fn check_log_dirs(admin: &mut Admin, survey: &mut Survey, problems: &mut Vec<String>) {
-    let mut unlisted = BTreeSet::new();
+    let mut stored = Vec::new();
     for id in survey.working_brokers() {
         for directory in survey.optional(admin, |admin| admin.log_dirs(id)).unwrap_or_default() {
             if !directory.error.is_none() {
                 problems.push(format!("log directory {} of node {id} is offline: {}", directory.path, directory.error));
             }
-            let partitions = directory.replicas.into_iter().map(|replica| (replica.topic, replica.partition));
-            unlisted.extend(partitions.filter(|it| !survey.partitions.contains_key(it)).map(|(topic, _)| topic));
+            stored.extend(directory.replicas.into_iter().map(|replica| (replica.topic, replica.partition)));
         }
     }
-    if unlisted.is_empty() {
-        return;
-    }
 
-    // They may also have been created or deleted meanwhile.
-    let build = || admin::describe_topics(Some(unlisted.iter().cloned().collect()));
-    let decode = |response: &Response| admin::decode_describe_topics(response).map(Ok);
-    let topics =
-        survey.optional(admin, |admin| admin.request("describe the topics", build, decode)).unwrap_or_default();
-    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-    let hidden = topics.iter().filter(|topic| topic.error == denied).count();
-    if hidden > 0 {
-        problems.push(format!("cannot describe {}: {denied}", count(hidden as u64, "topic")));
-    }
+    let checked = admin.within(OPTIONAL_TIMEOUT, |admin| admin.check_listed(&survey.partitions, stored));
+    problems.extend(checked.err().map(|failure| failure.message));
 }

@@ -23,7 +23,7 @@ pub(super) fn uncordon(admin: &mut Admin, id: i32, json: bool) -> Result<(), Fai
 
 /// Removes a node's vote and registrations. Each step is skipped if already done, so a failed run can be repeated.
 pub(super) fn remove(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failure> {
-    let replicas = admin.partitions()?.values().filter(|state| state.replicas.contains(&id)).count();
+    let replicas = admin.all_partitions()?.values().filter(|state| state.replicas.contains(&id)).count();
     if replicas > 0 {
         let replicas = count(replicas as u64, "replica");
         return Err(Failure::new(format!("node {id} still has {replicas}; run `corelog cluster drain {id}` first")));

@@ -204,6 +204,10 @@ impl Plan {
         }
         let usable = usable_brokers(admin, &brokers, &partitions, task)?;
         let sizes = admin.sizes(running(&brokers))?;
+        if !matches!(task, Task::Replicate { topics: Some(_), .. }) {
+            admin.check_listed(&partitions, sizes.keys().cloned())?;
+        }
+
         let mut topics = BTreeMap::new();
         let mut inputs = Vec::new();
         for (partition, state) in &partitions {

@@ -2,7 +2,7 @@
 //!
 //! Both commands must work during an outage, so whatever needs the controller or a particular broker is optional.
 
-use super::admin::{Admin, ENTRIES_PER_REQUEST, Partitions, RequestError, id_list, running};
+use super::admin::{Admin, ENTRIES_PER_REQUEST, OPTIONAL_TIMEOUT, Partitions, RequestError, id_list, running};
 use crate::exit::Failure;
 use crate::output::count;
 use corelog_client::admin::{self, BrokerDescription, PartitionDescription};
@@ -14,9 +14,6 @@ use corelog_client::health::{self, PartitionState};
 use corelog_wire::error_code::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// Time allowed for each optional request.
-const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time within which a voter reports to the controller. It does so at least twice a second.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
