@@ -30,6 +30,8 @@ log.segment.bytes=${KAFKA_SEGMENT_BYTES:-2097152}
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
+share.coordinator.state.topic.replication.factor=1
+share.coordinator.state.topic.min.isr=1
 END
 [ -z "${KAFKA_PROPERTIES-}" ] || cat "$KAFKA_PROPERTIES" >>"$dir/server.properties"
 
