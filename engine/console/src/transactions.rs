@@ -85,7 +85,7 @@ pub(crate) fn list(session: &mut Session, query: &Query) -> PageResult {
     }
 
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
-    let open_ms = |it: &Transaction| it.start_ms().filter(|_| it.is_open()).map(|start_ms| now_ms - start_ms);
+    let open_ms = |it: &Transaction| if it.is_open() { Some(now_ms - it.start_ms()?) } else { None };
     let table = Table::new("transactions", query, "No transactional ids found.")
         .name("Transactional id", |it: &Transaction| Cell::text(&it.listed.id))
         .text("State", |it| Cell::badge(it.state()))
