@@ -147,8 +147,11 @@ impl RemoteRead {
         }
         let chunk = cache.pin_chunk(segment, log.index(), &index, number, actions);
         self.lacks_room = chunk.is_none();
+
+        // Without room, reading ahead would keep renewing the pins whose expiry this read waits for.
+        let chunk = chunk.ok_or(Miss::Pending)?;
         read_ahead(log, cache, segments, &index, number, actions);
-        let chunk = chunk.ok_or(Miss::Pending)??;
+        let chunk = chunk?;
 
         let mut selected = 0..0;
         let mut next_offset = from;
