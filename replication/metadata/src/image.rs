@@ -139,10 +139,12 @@ impl MetadataImage {
         self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
     }
 
-    /// Returns whether every node keeps the pending records of a schedule, and accepts its deliveries.
+    /// Returns whether every node has scheduled delivery, conditional produce and queues ordered by key.
+    ///
+    /// A node of release 0.2.0 would ignore their configs, and so break their guarantees whenever it leads.
     #[must_use]
-    pub fn supports_schedules(&self) -> bool {
-        // Both features came with the same version.
+    pub fn supports_0_3_extensions(&self) -> bool {
+        // They came with the same peer version as tiered storage.
         self.supports_remote_logs()
     }
 

@@ -36,7 +36,7 @@ impl TieringConfig {
     ///
     /// # Errors
     /// The message of an `INVALID_CONFIG` error.
-    pub fn check_change(&self, was_enabled: bool, image: &MetadataImage) -> Result<(), String> {
+    pub(super) fn check_change(&self, was_enabled: bool, image: &MetadataImage) -> Result<(), String> {
         if was_enabled && !self.is_enabled && !self.deletes_on_disable {
             return Err(
                 "It is invalid to disable remote storage without deleting remote data. To keep the data and stop \

@@ -21,7 +21,7 @@ use corelog_wire::api::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest, CreateTopicsResponse,
 };
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
-use corelog_wire::api::describe_configs::BROKER_RESOURCE;
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use corelog_wire::api::describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 use corelog_wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
@@ -162,10 +162,13 @@ impl Cluster {
 
     /// Replaces the configs of a broker, or the cluster defaults if `name` is empty.
     fn configure(&mut self, resource_name: &str, configs: &[(&str, &str)]) -> i16 {
+        self.replace_configs(BROKER_RESOURCE, resource_name, configs)
+    }
+
+    fn replace_configs(&mut self, resource_type: i8, resource_name: &str, configs: &[(&str, &str)]) -> i16 {
         let configs: Vec<_> =
             configs.iter().map(|(name, value)| AlterableConfig { name, value: Some(value) }).collect();
-        let resources =
-            [AlterConfigsResource { resource_type: BROKER_RESOURCE, resource_name, configs: (&configs).into() }];
+        let resources = [AlterConfigsResource { resource_type, resource_name, configs: (&configs).into() }];
         let reply = self.call(2, &AlterConfigsRequest { resources: (&resources).into(), validate_only: false });
         decode::<AlterConfigsResponse<'_>>(ApiKey::AlterConfigs, 2, &reply).responses.first().unwrap().error_code.0
     }
@@ -219,6 +222,28 @@ fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
     cluster.expand_isr(&[3]);
     cluster.fence(3);
     assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
+}
+
+#[test]
+fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
+    let extensions = [
+        (TOPIC_RESOURCE, ("corelog.conditional.produce", "true")),
+        (TOPIC_RESOURCE, ("corelog.schedule.target", "target")),
+        (GROUP_RESOURCE, ("corelog.share.ordered", "KEY")),
+    ];
+    let mut cluster = Cluster::new();
+    cluster.create("t", &[[2, 3]]);
+    for (kind, config) in extensions {
+        assert_eq!(cluster.replace_configs(kind, "t", &[config]), ErrorCode::INVALID_CONFIG.0, "{config:?}");
+    }
+    // Release 0.2.0 has the order by partition.
+    assert_eq!(cluster.replace_configs(GROUP_RESOURCE, "t", &[("corelog.share.ordered", "true")]), 0);
+
+    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
+    for (kind, config) in extensions {
+        assert_eq!(cluster.replace_configs(kind, "t", &[config]), 0, "{config:?}");
+    }
 }
 
 #[test]
