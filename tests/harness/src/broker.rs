@@ -407,6 +407,14 @@ pub fn binary() -> PathBuf {
     path
 }
 
+/// Returns the broker of the previous release, which `tests/previous-release` builds if necessary.
+pub fn previous_binary() -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../previous-release");
+    let output = Command::new(script).stderr(Stdio::inherit()).output().expect("run tests/previous-release");
+    assert!(output.status.success(), "the previous release is not available");
+    String::from_utf8_lossy(&output.stdout).trim_end().into()
+}
+
 /// Lists the name, state and current system call of each thread.
 fn threads_of(process: u32) -> String {
     let Ok(tasks) = std::fs::read_dir(format!("/proc/{process}/task")) else { return "none".to_owned() };

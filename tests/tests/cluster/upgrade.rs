@@ -1,10 +1,7 @@
 //! Rolling upgrades of Kafka-style configurations. The previous release has one peer listener with one security protocol, and
 //! its brokers without the controller role listen on a random port.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-
-use corelog_tests::harness::broker::{Options, binary};
+use corelog_tests::harness::broker::{Options, binary, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 
@@ -14,13 +11,6 @@ use crate::values;
 /// Node 4 is only a broker.
 const NODES: [i32; 4] = [1, 2, 3, 4];
 const SECRET: (&str, &str) = ("corelog.peer.secret", "the secret of this test");
-
-fn previous_binary() -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("previous-release");
-    let output = Command::new(script).stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "the previous release is not available");
-    String::from_utf8(output.stdout).unwrap().trim_end().into()
-}
 
 fn options(cluster: &Cluster, keys: &Keys, id: i32, protocols: &str) -> Options {
     let voters = [1, 2, 3].map(|voter| format!("{voter}@{}", cluster.peer_address(voter)));

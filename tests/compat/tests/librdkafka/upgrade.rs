@@ -1,25 +1,31 @@
-//! A rolling upgrade from the previous release to this build, under an idempotent producer and a consumer group.
+//! Upgrades from the previous release to this build, under the clients of [`Workload`].
 //!
-//! In each mixed state, both releases lead partitions, follow, coordinate groups and act as the controller. In the end, the
-//! logs must hold every acknowledged record exactly once and in order, and no committed offset may be lost.
+//! In each mixed state of a cluster, both releases lead partitions, follow, coordinate and act as the controller. In the end,
+//! the logs must hold every acknowledged record exactly once and in order, and no committed offset may be lost.
+
+mod features;
+mod queue;
+mod transactions;
+mod workload;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use corelog_tests::harness::broker::binary;
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, binary, http_get, new_work_dir, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
-use corelog_tests::harness::wait_until;
+use corelog_tests::harness::{WAIT_MAX, wait_until};
 use nix::sys::signal::Signal;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use tempfile::TempDir;
 
-use crate::cluster_faults::history::History;
-use crate::cluster_faults::load::{self, Timeouts};
-use crate::cluster_faults::{OFFSETS_TOPIC, PARTITIONS};
+use crate::cluster_faults::OFFSETS_TOPIC;
+use workload::{TOPIC, Workload};
 
 const NODES: [i32; 3] = [1, 2, 3];
 
@@ -37,30 +43,34 @@ enum Release {
 }
 
 struct Upgrade {
+    /// Dropped before the cluster, because the producers flush.
+    workload: Workload,
     cluster: Cluster,
-    history: History,
+    /// The object store of tiered storage.
+    store: TempDir,
+    /// Reserves the port of the schema registries.
+    registry_port: TcpListener,
     /// The number of completed calls of [`Self::exercise`], and the offset that the idle groups have committed.
     rounds: i64,
     started: Instant,
 }
 
 impl Upgrade {
-    /// Forms a cluster of the previous release.
+    /// Forms a cluster of the previous release, and starts the workload.
     fn start() -> Self {
-        let options = Cluster::small()
-            .binary(&previous_binary())
-            .set("offsets.topic.num.partitions", &IDLE_GROUPS.len().to_string())
-            .set("group.initial.rebalance.delay.ms", "0")
-            .set("leader.imbalance.check.interval.seconds", "1")
-            .set("log.segment.bytes", "1048576");
-        let cluster = Cluster::start_with(3, options);
-        let upgrade = Self { cluster, history: History::new("load"), rounds: 0, started: Instant::now() };
-
-        let mut client = upgrade.client();
+        let cluster = Cluster::start_with(3, previous_options());
+        let mut client = ClusterClient::new(&cluster.bootstrap());
         client.wait_for_brokers(&NODES);
         client.wait_for_voters(&NODES);
-        client.create_topic(upgrade.history.name, PARTITIONS, 3);
-        upgrade
+
+        let workload = Workload::start(&cluster.bootstrap(), 3);
+        workload.wait_for_progress();
+        let registry_port = TcpListener::bind(ANY_PORT).unwrap();
+        Self { workload, cluster, store: new_work_dir(), registry_port, rounds: 0, started: Instant::now() }
+    }
+
+    fn registry(&self, node: i32) -> String {
+        format!("{}:{}", self.cluster.address(node).ip(), self.registry_port.local_addr().unwrap().port())
     }
 
     fn client(&self) -> ClusterClient {
@@ -77,19 +87,61 @@ impl Upgrade {
         if executable == fs::canonicalize(binary()).unwrap() { Release::Current } else { Release::Previous }
     }
 
-    /// Follows the documented procedure of a rolling restart.
+    /// Follows the documented procedure of a rolling restart. The nodes below `node` must have been upgraded.
     fn upgrade(&mut self, node: i32) {
         self.log(&format!("upgrade node {node}"));
         assert_eq!(self.release(node), Release::Previous);
+        let bootstrap = self.cluster.bootstrap();
+        corelog(&bootstrap, &format!("cluster health --wait {}", WAIT_MAX.as_secs()), "").unwrap();
+        // The previous release lacks this probe, so automation must not take its response for a pass.
+        self.wait_for_probe(node, "/safe-to-stop", 404);
         assert!(self.cluster.node_mut(node).stop().success());
 
         // The new release has to catch up on records that it missed.
-        self.history.wait_for_progress();
+        self.workload.wait_for_progress();
+        let problems = corelog(&bootstrap, "cluster health", "").unwrap_err();
+        assert!(problems.contains(&format!("node {node} is")) && problems.contains("under-replicated"), "{problems}");
+        for upgraded in 1..node {
+            self.wait_for_probe(upgraded, "/safe-to-stop", 503);
+        }
 
-        self.cluster.node_mut(node).change_options(|options| options.binary(&binary()));
+        let (store, registry) = (self.store.path().to_owned(), self.registry(node));
+        let upgraded = |options: Options| features::configure(options.binary(&binary()), &store, &registry);
+        self.cluster.node_mut(node).change_options(upgraded);
         self.cluster.restart(node);
         assert_eq!(self.release(node), Release::Current);
+
+        self.wait_for_probe(node, "/in-sync", 200);
+        for upgraded in 1..=node {
+            self.wait_for_probe(upgraded, "/safe-to-stop", 200);
+        }
         self.wait_until_balanced();
+    }
+
+    /// Returns a node to the previous release. That refuses the data directory, so the node gets an empty one.
+    fn roll_back(&mut self, node: i32) {
+        self.log(&format!("roll back node {node}"));
+        assert!(self.cluster.node_mut(node).stop().success());
+        assert_no_errors_logged(self.cluster.node(node));
+
+        self.cluster.add(node);
+        assert_eq!(self.release(node), Release::Previous);
+        self.wait_until_balanced();
+    }
+
+    fn wait_for_probe(&self, node: i32, path: &str, status: u16) {
+        wait_until(&format!("{path} of node {node} has status {status}"), || {
+            http_get(self.cluster.node(node).metrics(), path).unwrap().starts_with(&format!("HTTP/1.1 {status}"))
+        });
+    }
+
+    fn check_features_refused(&self) {
+        let mut client = self.client();
+        client.wait_for_brokers(&NODES);
+        for node in NODES {
+            features::check_refused(&mut client, node, self.release(node));
+        }
+        features::check_registry_refuses(&self.cluster.bootstrap(), &self.registry(1));
     }
 
     /// Replaces the controller until a node of `release` has that role throughout a call of [`Self::exercise`].
@@ -116,17 +168,17 @@ impl Upgrade {
     fn pause(&self, node: i32) {
         self.log(&format!("  pause node {node}"));
         self.cluster.node(node).signal(Signal::SIGSTOP);
-        self.history.wait_for_progress();
+        self.workload.history.wait_for_progress();
         self.cluster.node(node).signal(Signal::SIGCONT);
         self.wait_until_balanced();
     }
 
-    /// Waits until every node leads some partitions of the load and of the offsets topic, and follows the others in sync.
+    /// Waits until every node leads some partitions of the load and of the coordinators' topics, and follows the others in sync.
     fn wait_until_balanced(&self) {
         for node in NODES {
             let mut client = ClusterClient::new(&self.cluster.node(node).bootstrap());
             client.wait_for_brokers(&NODES);
-            for topic in [self.history.name, OFFSETS_TOPIC] {
+            for topic in [TOPIC, OFFSETS_TOPIC, "__transaction_state", "__share_group_state"] {
                 let partitions =
                     client.wait_for_partitions(topic, |it| it.isr.len() == 3 && it.leader == Some(it.replicas[0]));
                 assert!(partitions.iter().any(|it| it.leader == Some(node)), "node {node} leads nothing of {topic}");
@@ -147,7 +199,7 @@ impl Upgrade {
         for group in IDLE_GROUPS {
             self.commit(group, self.rounds);
         }
-        self.history.wait_for_progress();
+        self.workload.wait_for_progress();
         self.wait_until_balanced();
     }
 
@@ -157,7 +209,7 @@ impl Upgrade {
         let consumer: BaseConsumer = config.create().unwrap();
 
         let mut offsets = TopicPartitionList::new();
-        offsets.add_partition_offset(self.history.name, 0, Offset::Offset(offset)).unwrap();
+        offsets.add_partition_offset(TOPIC, 0, Offset::Offset(offset)).unwrap();
         wait_until("the offset is committed", || consumer.commit(&offsets, CommitMode::Sync).is_ok());
     }
 
@@ -166,52 +218,115 @@ impl Upgrade {
             return;
         }
         let mut client = self.client();
-        self.history.check_commits(&mut client);
+        self.workload.history.check_commits(&mut client);
         for group in IDLE_GROUPS {
             assert_eq!(client.committed_offsets(group), [(0, self.rounds)], "group {group}");
         }
     }
 
-    /// Compares the cluster's state with the history, once the producer has stopped.
-    fn verify(&self) {
-        self.history.wait_until_consumed();
+    fn verify(&mut self) {
+        self.workload.verify();
         self.check_commits();
 
         let mut client = self.client();
         for round in 1..=self.rounds {
             client.wait_in_sync(&format!("round-{round}"), 3);
         }
-        self.log(&format!("{} records verified", self.history.check_log(&mut client)));
+        for node in NODES {
+            assert_no_errors_logged(self.cluster.node(node));
+        }
     }
 }
 
-/// Returns the broker of the previous release, building it if necessary.
-fn previous_binary() -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../previous-release");
-    let output = Command::new(script).stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "the previous release is not available");
-    String::from_utf8(output.stdout).unwrap().trim_end().into()
+fn previous_options() -> Options {
+    Cluster::small()
+        .binary(&previous_binary())
+        .metrics()
+        .set("offsets.topic.num.partitions", &IDLE_GROUPS.len().to_string())
+        .set("transaction.state.log.num.partitions", "3")
+        .set("share.coordinator.state.topic.num.partitions", "3")
+        .set("group.initial.rebalance.delay.ms", "0")
+        .set("leader.imbalance.check.interval.seconds", "1")
+        .set("log.segment.bytes", "1048576")
+}
+
+/// Runs a command of this build. Returns its standard output, or all output if it fails.
+fn corelog(bootstrap: &str, line: &str, input: &str) -> Result<String, String> {
+    let mut command = Command::new("timeout");
+    command.arg((2 * WAIT_MAX).as_secs().to_string()).arg(binary()).args(line.split(' '));
+    command.env("CORELOG_BOOTSTRAP", bootstrap).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+
+    let output = child.wait_with_output().unwrap();
+    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(out) } else { Err(out + &err) }
+}
+
+/// A node that cannot read its data fetches it from the others, which would hide the incompatibility.
+fn assert_no_errors_logged(broker: &Broker) {
+    let log = broker.stderr();
+    assert!(!["corrupt", "repair", "ERROR"].iter().any(|word| log.contains(word)), "{log}");
 }
 
 #[test]
 #[ignore = "long tier"]
-fn records_and_commits_survive_a_rolling_upgrade() {
+fn a_cluster_is_upgraded_node_by_node() {
     let mut upgrade = Upgrade::start();
-    let bootstrap = upgrade.cluster.bootstrap();
-    let producer = load::librdkafka_producer(&bootstrap, Timeouts::Short, &upgrade.history);
-    let _consumer = load::librdkafka_consumer(&bootstrap, Timeouts::Short, &upgrade.history);
-    upgrade.history.wait_for_progress();
     upgrade.exercise();
 
     for node in [1, 2] {
         upgrade.upgrade(node);
         for release in [Release::Previous, Release::Current] {
             upgrade.exercise_with_controller(release);
+            upgrade.check_features_refused();
         }
     }
+    upgrade.roll_back(2);
+    upgrade.exercise();
+
+    upgrade.upgrade(2);
     upgrade.upgrade(3);
     upgrade.exercise();
 
-    drop(producer);
+    features::check_working(&upgrade.cluster.bootstrap(), &NODES, upgrade.store.path(), &upgrade.registry(1));
     upgrade.verify();
+}
+
+/// Ends a standalone broker of the previous release with `stop`, and continues on its data directory with this build.
+fn upgrade_standalone(stop: impl FnOnce(&mut Broker)) {
+    // The ports stay reserved on 127.0.0.1 while the broker is down.
+    let reserved = Cluster::new(0, Options::new());
+    let (address, registry) = (reserved.address(1), reserved.peer_address(1).to_string());
+    let store = new_work_dir();
+    let mut broker = previous_options().cores(2).spawn(address);
+    broker.wait_ready();
+    let mut workload = Workload::start(&broker.bootstrap(), 1);
+    workload.wait_for_progress();
+
+    stop(&mut broker);
+    broker.change_options(|options| features::configure(options.binary(&binary()), store.path(), &registry));
+    broker.restart_at(address);
+    workload.wait_for_progress();
+    features::check_working(&broker.bootstrap(), &[1], store.path(), &registry);
+    workload.verify();
+    drop(workload);
+    assert!(broker.stop().success());
+    assert_no_errors_logged(&broker);
+
+    // The changelog rules out a downgrade.
+    let failure = previous_options().try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
+    assert!(failure.stderr.contains("unsupported format version"), "{failure:?}");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn a_standalone_broker_is_upgraded_after_a_shutdown() {
+    upgrade_standalone(|broker| assert!(broker.stop().success()));
+}
+
+#[test]
+#[ignore = "long tier"]
+fn a_standalone_broker_is_upgraded_after_a_crash() {
+    upgrade_standalone(Broker::kill);
 }

@@ -50,7 +50,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Runs `work`, which must return once its channel is disconnected.
-    fn spawn(work: impl FnOnce(Receiver<()>) + Send + 'static) -> Self {
+    pub(crate) fn spawn(work: impl FnOnce(Receiver<()>) + Send + 'static) -> Self {
         let (stop, stopped) = mpsc::channel();
         Self { stop: Some(stop), thread: Some(thread::spawn(move || work(stopped))) }
     }
@@ -81,7 +81,7 @@ fn value_of(message: &impl Message) -> u64 {
     message.payload_view::<str>().unwrap().unwrap().trim().parse().unwrap()
 }
 
-fn librdkafka_config(bootstrap: &str, settings: Vec<(&str, &str)>) -> ClientConfig {
+pub(crate) fn librdkafka_config(bootstrap: &str, settings: Vec<(&str, &str)>) -> ClientConfig {
     let settings = settings.into_iter().chain([("bootstrap.servers", bootstrap)]);
     settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
