@@ -50,7 +50,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A hosted job may take six hours, so the tier is split. These must cover all stages in `tests/run --help`.
+        # A hosted job may take six hours, so the tier is split. A test of xtask checks that these cover all stages.
         stages:
           - tests doctests
           - clients pipelines engines
@@ -67,7 +67,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The upgrade test builds the previous release from the history.
+          # The upgrade tests build the previous release from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: tests/run long packages ${{ matrix.stages }}

@@ -1,14 +1,28 @@
 # From the repository root: docker build -f tools/packaging/Dockerfile -t corelog .
+#
+# To use DIRECTORY/corelog instead of compiling, add: --build-context binary=DIRECTORY
+# Podman needs `--format docker`, or it drops the health check.
 
-FROM docker.io/library/rust:1.95.0-slim-bookworm AS build
+ARG RUST_IMAGE=docker.io/library/rust:1.95.0-slim-bookworm
+ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
+
+FROM $RUST_IMAGE AS build
+ARG PROFILE=dist
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile dist -p corelog && install -D --strip target/dist/corelog /out/corelog
+RUN cargo install --locked --profile $PROFILE --path tools --root /out && strip /out/bin/corelog
 
-FROM docker.io/library/debian:bookworm-slim
-# For OAuth key sets and TLS without a trust store.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /out/corelog /usr/bin/
+FROM scratch AS binary
+COPY --from=build /out/bin/corelog /
+
+# A separate stage keeps OpenSSL, on which the package depends, out of the image.
+FROM $BASE_IMAGE AS certificates
+RUN apt-get -qq update && apt-get -qq install --no-install-recommends ca-certificates
+
+FROM $BASE_IMAGE
+# For OAuth key sets, object stores and TLS without a trust store.
+COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=binary /corelog /usr/bin/
 # The entry point, and the scripts that Testcontainers calls.
 COPY tools/packaging/image/ /
 RUN groupadd --gid 10001 corelog \

@@ -10,6 +10,7 @@ step() { echo "== $*"; }
 fail() { echo "FAILED: $*" >&2 && exit 1; }
 inside() { nsenter --target "$init" --all env -i PATH=/usr/sbin:/usr/bin "$@"; }
 property() { inside systemctl show --value --property "$1" corelog; }
+running_version() { inside "/proc/$(property MainPID)/exe" --version; }
 has() { [ "$(property "$1")" = "$2" ]; }
 expect() { [[ $1 == $2 ]] || fail "expected '$2', found '$1'"; }
 await() {
@@ -87,6 +88,14 @@ dpkg-deb --raw-extract "$root/first.deb" "$work/next"
 sed -i 's/^Version: .*/&+next/' "$work/next/DEBIAN/control"
 echo '# A new default.' >>"$work/next/etc/corelog/server.properties"
 dpkg-deb -Znone --build "$work/next" "$root/next.deb"
+
+# The package of the previous release, with the unit and the maintainer scripts of that time.
+mkdir "$work/previous"
+tests/previous-release --sources "$work/previous"
+previous=$(tests/previous-release)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+package=$(CORELOG_BIN=$previous CARGO_TARGET_DIR=$target "$work/previous/tools/packaging/build-deb" --fast)
+mv "$package" "$root/previous.deb"
 
 step install
 boot
@@ -174,6 +183,19 @@ expect "$(inside dpkg --purge corelog)" "*/var/lib/corelog*were kept*"
 expect "$(cd "$root" && find etc usr -name '*corelog*')" ""
 inside dpkg --install /first.deb
 inside systemctl start corelog
+produce_and_check
+
+step "upgrade from the previous release"
+inside dpkg --purge corelog
+rm -r "$root/var/lib/corelog"
+inside dpkg --install /previous.deb
+inside systemctl enable --now corelog
+expect "$(running_version)" "$("$previous" --version)"
+produced=0
+produce_and_check
+inside dpkg --install /first.deb
+expect "$(property ActiveState) $(property UnitFileState)" "active enabled"
+expect "$(running_version)" "$("$CORELOG_BIN" --version)"
 produce_and_check
 
 step "the commented settings form a cluster"

@@ -1,177 +1,145 @@
-"""Builds the image with Buildah, and runs it alone and as the services of the Compose file.
+"""Runs the image `corelog` with Podman, alone and as the services of the Compose file.
 
-usage: image.py SYSTEM.tar WORK-DIRECTORY, as PID 1 of new mount, network and PID namespaces
+usage: image.py, as PID 1 of new mount, network and PID namespaces, and with the Podman configuration of `run`
 
-No registry or container engine is used. A minimal Debian system replaces both base images, and CORELOG_BIN the compilation.
-Each container has its own network and PID namespace and a read-only root, and the command, environment, user, volumes,
-published ports and health check that the image and the Compose file specify.
+Podman schedules health checks with systemd, which is absent here, so this script triggers them. Podman logs an error about that at
+each start and stop.
 """
 
 import json
 import os
 import re
-import shutil
-import signal
 import subprocess
-import sys
 from pathlib import Path
 
-import yaml
-from namespaces import add_bridge, add_network, confined, run, stop, wait_until
+from namespaces import run, wait_until
 
-PACKAGING = Path(__file__).resolve().parent.parent
+COMPOSE = ["podman-compose", "--project-name", "corelog", "--file", Path(__file__).resolve().parent.parent / "compose.yaml"]
 CORELOG = os.environ["CORELOG_BIN"]
-SYSTEM, WORK = map(Path, sys.argv[1:])
+SERVICES = ["corelog-1", "corelog-2", "corelog-3"]
+NODES = [f"corelog_{service}_1" for service in SERVICES]
 
 
-def build_image():
-    """Returns the root directory and the configuration of the image."""
-
-    def buildah(*arguments):
-        storage = ["--root", WORK / "storage", "--runroot", WORK / "run", "--storage-driver", "vfs"]
-        return run("buildah", *storage, *arguments)
-
-    dockerfile = (PACKAGING / "Dockerfile").read_text()
-    toolchain = re.search(r'channel = "(.*)"', (PACKAGING / "../../rust-toolchain.toml").read_text())[1]
-    builder, base = re.findall(r"^FROM (\S+)", dockerfile, re.MULTILINE)
-    assert f"rust:{toolchain}-" in builder, f"{builder} is not Rust {toolchain}"
-
-    # The stand-in for the Rust image has a `cargo` that accepts only the expected build, and delivers the binary.
-    cargo = WORK / "cargo"
-    cargo.write_text(
-        '#!/bin/sh -e\n[ "$*" = "build --locked --profile dist -p corelog" ]\n'
-        "[ -e Cargo.lock ]\n[ -e .cargo/config.toml ]\n[ ! -e target ]\ninstall -D /corelog target/dist/corelog\n"
-    )
-    container = buildah("from", "scratch")
-    buildah("add", container, SYSTEM, "/")
-    buildah("config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", container)
-    buildah("commit", "--quiet", container, base)
-    root = Path(buildah("mount", container))
-    cargo.chmod(0o755)
-    shutil.copy(cargo, root / "usr/local/bin")
-    shutil.copy(root / "usr/bin/true", root / "usr/local/bin/strip")
-    shutil.copy(CORELOG, root / "corelog")
-    (root / "etc/ssl/certs").mkdir(parents=True, exist_ok=True)
-    (root / "etc/ssl/certs/ca-certificates.crt").touch()
-    buildah("commit", "--quiet", "--rm", container, builder)
-
-    options = ["--isolation", "chroot", "--format", "docker", "--pull-never", "--tag", "corelog"]
-    files = ["--file", PACKAGING / "Dockerfile", "--ignorefile", PACKAGING / "Dockerfile.dockerignore"]
-    print(buildah("build", *options, *files, PACKAGING.parent.parent))
-    config = json.loads(buildah("inspect", "--type", "image", "corelog"))["Docker"]["config"]
-    return Path(buildah("mount", buildah("from", "--pull-never", "corelog"))), config
+def succeeds(*command):
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def load_services():
-    """Validates the Compose file against the schema, and returns its services with anchors and variables resolved."""
-    # Debian 12 has Compose 1.29, whose schema predates the project name.
-    text = re.sub(r"^name: .*", "", (PACKAGING / "compose.yaml").read_text(), flags=re.MULTILINE)
-    config = run("docker-compose", "--file", "-", "config", input=text, cwd=PACKAGING)
-    return yaml.safe_load(config)["services"]
+def inspect(container):
+    return json.loads(run("podman", "inspect", container))[0]
 
 
-class Container:
-    def __init__(self, name, number, service):
-        self.name, self.address, self.service = name, add_network(name, number), service
-        self.proxies = []
-        for port in service["ports"]:
-            host, published, target = port.removesuffix("/tcp").split(":")
-            proxy = ["socat", f"TCP-LISTEN:{published},bind={host},fork,reuseaddr", f"TCP:{self.address}:{target}"]
-            self.proxies.append(subprocess.Popen(proxy, stderr=subprocess.DEVNULL))
-        self.root = WORK / name
-        self.root.mkdir()
-        run("mount", "--bind", "-o", "ro", IMAGE, self.root)
-        run("mount", "--rbind", "/dev", self.root / "dev")
-        run("mount", "--bind", "-o", "ro", "/sys", self.root / "sys")
-        run("mount", "--bind", HOSTS, self.root / "etc/hosts")
-        for volume in service["volumes"]:
-            source, target = volume.split(":")[:2]
-            # A new volume starts as a copy of the image's directory, including its owner.
-            run("cp", "-aT", f"{IMAGE}{target}", WORK / source)
-            run("mount", "--bind", WORK / source, f"{self.root}{target}")
-
-    def command(self, *command):
-        user, group = CONFIG["User"].split(":")
-        environment = CONFIG["Env"] + [f"{key}={value}" for key, value in self.service["environment"].items()]
-        return [*confined(self.name, self.root, CONFIG["WorkingDir"], user, group), "env", "-i", *environment, *command]
-
-    def start(self):
-        # As in Docker's DNS, a name resolves only once its container runs.
-        with HOSTS.open("a") as hosts:
-            print(self.address, self.name, file=hosts)
-        self.process = subprocess.Popen(self.command(*CONFIG["Entrypoint"], *CONFIG["Cmd"]))
-
-    def stop(self, how):
-        return stop(self.process, how)
-
-    def is_healthy(self):
-        assert self.process.poll() is None, f"{self.name} has exited"
-        kind, *check = CONFIG["Healthcheck"]["Test"]
-        assert kind == "CMD"
-        return subprocess.run(self.command(*check), stderr=subprocess.DEVNULL, check=False).returncode == 0
+def is_healthy(container):
+    assert inspect(container)["State"]["Running"], f"{container} has exited"
+    succeeds("podman", "healthcheck", "run", container)
+    # During the start period, the status of the command does not show a failed check.
+    return inspect(container)["State"]["Health"]["Log"][-1]["ExitCode"] == 0
 
 
-def produce_and_check(client, topic, count):
+def logs(container):
+    return run("podman", "logs", container, stderr=subprocess.STDOUT)
+
+
+def stop(*containers):
+    """Sends SIGTERM, and checks that the brokers shut down by themselves."""
+    run("podman", "stop", "--time", "60", *containers)
+    assert [inspect(container)["State"]["ExitCode"] for container in containers] == [0] * len(containers)
+
+
+def produce_and_check(client, count):
     """Appends record number `count`, and checks that the topic has all records up to it."""
-    run(*client, "produce", topic, input=f"{count}\n")
-    assert run(*client, "consume", topic, "--exit").split() == [str(number) for number in range(1, count + 1)]
+    run(*client, "produce", "events", input=f"{count}\n")
+    assert run(*client, "consume", "events", "--exit").split() == [str(number) for number in range(1, count + 1)]
 
 
-def is_in_sync():
-    status = subprocess.run([CORELOG, "cluster", "status", "--json"], capture_output=True, check=False)
-    nodes = json.loads(status.stdout)["nodes"] if status.returncode == 0 else []
-    return [(node["state"], node["outOfSync"]) for node in nodes] == [("up", 0)] * 3
+def start_single(*options):
+    """Runs the command of docs/installation.md."""
+    documented = "-d -p 127.0.0.1:9092:9092 -v corelog:/var/lib/corelog --stop-timeout 60".split()
+    run("podman", "run", "--name", "single", *documented, *options, "corelog")
+    wait_until("the node is healthy", lambda: is_healthy("single"))
 
 
 def test_single_node():
-    service = {"ports": ["127.0.0.1:9092:9092"], "volumes": ["data:/var/lib/corelog"], "environment": {}}
-    node = Container("single", 9, service)
-    # The broker must also run without sysfs.
-    run("umount", node.root / "sys")
-    for count in [1, 2]:
-        node.start()
-        wait_until("the node is healthy", node.is_healthy)
-        produce_and_check([CORELOG], "events", count)
-        assert node.stop(signal.SIGTERM) == 0
-    node.proxies[0].kill()
-    node.proxies[0].wait()
+    start_single()
+    produce_and_check([CORELOG], 1)
+    produce_and_check(["podman", "exec", "--interactive", "single", "corelog"], 2)
+
+    status = run("podman", "exec", "single", "cat", "/proc/1/status")
+    for expected in ["Name:\tcorelog", "Uid:\t10001\t10001", "Gid:\t10001\t10001", "CapEff:\t0000000000000000", "Seccomp:\t2"]:
+        assert expected in status, status
+    assert "epoll" in logs("single"), "the default seccomp profile forbids io_uring"
+    run("podman", "exec", "single", "grep", "-q", "BEGIN CERTIFICATE", "/etc/ssl/certs/ca-certificates.crt")
+    stop("single")
+
+    # The data is in the volume, not in the container.
+    run("podman", "rm", "single")
+    start_single("--security-opt", "seccomp=unconfined")
+    assert "io_uring" in run("podman", "exec", "single", "ls", "-l", "/proc/1/fd")
+    produce_and_check([CORELOG], 3)
+
+    run("podman", "kill", "single")
+    run("podman", "wait", "single")
+    run("podman", "start", "single")
+    wait_until("the node has recovered", lambda: is_healthy("single"))
+    produce_and_check([CORELOG], 4)
+    stop("single")
+    run("podman", "rm", "single")
+
+
+def test_memory_limit():
+    """Without settings, the broker must size itself by the container's limit and not by the machine."""
+    limit = 512 << 20
+    start_single("--memory", str(limit))
+    budget = re.search(r"memory_bytes=(\d+)", logs("single"))[1]
+    assert int(budget) < limit, budget
+    stop("single")
+    run("podman", "rm", "single")
+
+
+def wait_for_cluster():
+    wait_until("all nodes are healthy", lambda: all(is_healthy(node) for node in NODES))
+    run(CORELOG, "cluster", "health", "--wait", "120")
 
 
 def test_compose():
-    nodes = [Container(name, number, service) for number, (name, service) in enumerate(load_services().items(), 1)]
-    for node in nodes:
-        assert Path(node.service["build"]["context"], node.service["build"]["dockerfile"]).samefile(PACKAGING / "Dockerfile")
-    nodes[0].start()
-    probe = ["socat", "-u", "/dev/null", f"TCP:{nodes[0].address}:9644"]
-    wait_until("the admin port is open", lambda: subprocess.run(probe, capture_output=True, check=False).returncode == 0)
-    assert not nodes[0].is_healthy(), "a node without its seeds is not ready"
-    for node in nodes[1:]:
-        node.start()
-    wait_until("all nodes are healthy", lambda: all(node.is_healthy() for node in nodes) and is_in_sync())
-    from_host, from_network = [CORELOG], nodes[0].command("corelog")
-    produce_and_check(from_host, "events", 1)
-    produce_and_check(from_network, "events", 2)
+    # These are the names that `podman-compose build` would give.
+    run("podman", "tag", "corelog", *[f"corelog_{service}" for service in SERVICES])
+    run(*COMPOSE, "up", "--detach", "--no-build", SERVICES[0])
+    wait_until("the admin port is open", lambda: succeeds("curl", "--fail", "--noproxy", "*", "http://127.0.0.1:9644/healthz"))
+    assert not is_healthy(NODES[0]), "a node without its seeds is not ready"
+    run(*COMPOSE, "up", "--detach", "--no-build", *SERVICES[1:])
+    wait_for_cluster()
+
+    host = inspect(NODES[0])["HostConfig"]
+    assert (host["ReadonlyRootfs"], host["Memory"]) == (True, 768 << 20), host
+    in_network = ["podman", "exec", "--interactive", "--env", "CORELOG_BOOTSTRAP=corelog-1:9092", NODES[1], "corelog"]
+    produce_and_check([CORELOG], 1)
+    produce_and_check(in_network, 2)
     assert run(CORELOG, "topic", "list").split() == ["events", "1", "3"]
 
-    nodes[2].stop(signal.SIGKILL)
-    produce_and_check(from_host, "events", 3)
-    nodes[2].start()
-    wait_until("the killed node is in sync", is_in_sync)
+    # A restarted container gets another address, which the other nodes must look up.
+    run("podman", "kill", NODES[2])
+    produce_and_check([CORELOG], 3)
+    run("podman", "start", NODES[2])
+    wait_for_cluster()
 
-    assert [node.stop(signal.SIGTERM) for node in nodes] == [0, 0, 0]
-    for node in nodes:
-        node.start()
-    wait_until("the cluster has restarted", is_in_sync)
-    produce_and_check(from_host, "events", 4)
+    stop(*NODES)
+    run(*COMPOSE, "down")
+    run(*COMPOSE, "up", "--detach", "--no-build")
+    wait_for_cluster()
+    produce_and_check([CORELOG], 4)
 
 
 run("mount", "-t", "tmpfs", "tmpfs", "/run")
-IMAGE, CONFIG = build_image()
-(IMAGE / "etc/hosts").touch()
-HOSTS = WORK / "hosts"
-HOSTS.write_text("127.0.0.1 localhost\n")
-add_bridge()
-for test in [test_single_node, test_compose]:
-    print("==", test.__name__, flush=True)
-    test()
+run("ip", "link", "set", "lo", "up")
+try:
+    for test in [test_single_node, test_memory_limit, test_compose]:
+        print("==", test.__name__, flush=True)
+        test()
+except BaseException:
+    for container in run("podman", "ps", "--all", "--format", "{{.Names}}").split():
+        print(f"== log of {container}\n{logs(container)}")
+    raise
+finally:
+    # This also removes their control groups, which would outlive the namespaces.
+    run("podman", "rm", "--all", "--force", "--time", "0")
 print("== passed")

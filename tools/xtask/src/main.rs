@@ -3,6 +3,7 @@
 mod error;
 mod perf;
 mod process;
+mod release;
 mod test;
 mod workspace;
 
@@ -15,6 +16,7 @@ const USAGE: &str = "\
 usage: cargo xtask TASK [--help | ARGUMENT...]
 
   test       run a test tier; the same as tests/run
+  release    build the archive, the packages and their checksums
   versus     compare Corelog with Apache Kafka and an earlier build
   cluster    compare three nodes of Corelog and of Kafka
   compare    benchmark the working tree against another commit
@@ -39,6 +41,7 @@ fn run(arguments: &[String]) -> Result<()> {
     };
     let (task, usage): (Task, &str) = match name.as_str() {
         "test" => (test::run, test::USAGE),
+        "release" => (release::run, release::USAGE),
         "versus" => (perf::versus::run, perf::versus::USAGE),
         "cluster" => (perf::cluster::run, perf::cluster::USAGE),
         "compare" => (perf::compare::run, perf::compare::USAGE),

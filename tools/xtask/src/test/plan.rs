@@ -130,6 +130,20 @@ mod tests {
     }
 
     #[test]
+    fn the_nightly_workflow_runs_every_stage_once() {
+        let workflow = include_str!("../../../../.github/workflows/ci.yml");
+        let (_, matrix) = workflow.split_once("stages:\n").unwrap();
+        let jobs = matrix.lines().map_while(|line| line.trim().strip_prefix("- "));
+
+        // Every job runs the packages stage.
+        let mut covered: Vec<_> = jobs.flat_map(str::split_whitespace).chain(["packages"]).collect();
+        let mut all: Vec<_> = STAGES.iter().map(|(stage, _)| *stage).collect();
+        covered.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(covered, all);
+    }
+
+    #[test]
     fn stages_must_belong_to_the_tier() {
         assert_eq!(stages("full lints clients").unwrap(), "lints clients");
         for arguments in ["lints", "full soak", "full long", "tests full", "long lint"] {
