@@ -1,4 +1,4 @@
-"""Runs the image `corelog` with Podman, alone and as the services of the Compose file.
+"""Runs the image `corelog` with Podman, alone, under Testcontainers and as the services of the Compose file.
 
 usage: image.py, as PID 1 of new mount, network and PID namespaces, and with the Podman configuration of `run`
 
@@ -13,6 +13,8 @@ import subprocess
 from pathlib import Path
 
 from namespaces import run, wait_until
+from testcontainers.community.kafka import KafkaContainer
+from testcontainers.core.config import ConnectionMode, testcontainers_config
 
 COMPOSE = ["podman-compose", "--project-name", "corelog", "--file", Path(__file__).resolve().parent.parent / "compose.yaml"]
 CORELOG = os.environ["CORELOG_BIN"]
@@ -95,6 +97,28 @@ def test_memory_limit():
     run("podman", "rm", "single")
 
 
+def test_testcontainers():
+    """Testcontainers uses Docker's API, which Podman serves too."""
+    socket = Path("/run/podman.sock")
+    service = subprocess.Popen(["podman", "system", "service", "--time", "0", f"unix://{socket}"])
+    wait_until("Podman listens", socket.exists)
+    os.environ["DOCKER_HOST"] = f"unix://{socket}"
+    # Ryuk, its container for cleaning up, would have to be pulled.
+    testcontainers_config.ryuk_disabled = True
+    # Otherwise it looks for a gateway if the test itself runs in a container.
+    testcontainers_config.connection_mode_override = ConnectionMode.docker_host
+    testcontainers_config.tc_host_override = "127.0.0.1"
+
+    image = "localhost/corelog:7.6.0"
+    run("podman", "tag", "corelog", image)
+    for kafka in [KafkaContainer(image), KafkaContainer(image).with_kraft()]:
+        kafka.start(timeout=120)
+        produce_and_check(["env", f"CORELOG_BOOTSTRAP={kafka.get_bootstrap_server()}", CORELOG], 1)
+        kafka.stop()
+    service.terminate()
+    service.wait()
+
+
 def wait_for_cluster():
     wait_until("all nodes are healthy", lambda: all(is_healthy(node) for node in NODES))
     run(CORELOG, "cluster", "health", "--wait", "120")
@@ -132,7 +156,7 @@ def test_compose():
 run("mount", "-t", "tmpfs", "tmpfs", "/run")
 run("ip", "link", "set", "lo", "up")
 try:
-    for test in [test_single_node, test_memory_limit, test_compose]:
+    for test in [test_single_node, test_memory_limit, test_testcontainers, test_compose]:
         print("==", test.__name__, flush=True)
         test()
 except BaseException:
