@@ -5,6 +5,7 @@ use corelog_wire::sasl::SecretBytes;
 use corelog_wire::sasl::scram::{ScramCredential, ScramHash};
 
 use super::*;
+use crate::remote::{RemoteChange, RemoteLog, RemoteRecord, RemoteSegment, RemoteState};
 use crate::testing::{Cluster, TOPIC};
 
 #[test]
@@ -61,9 +62,50 @@ fn released_encodings_are_unchanged() {
         leader_epoch: LeaderEpoch(2),
         successor: BrokerId(3),
     };
-    let batch = vec![MetadataRecord::TransferLeaders { leader: BrokerId(4), transfers: vec![transfer] }];
-    let bytes = encoding::encode(&batch).unwrap();
-    assert_eq!(encoding::decode(&bytes), Ok(batch));
-    samples.push(("transfer leaders", bytes));
+    let transfer = MetadataRecord::TransferLeaders { leader: BrokerId(4), transfers: vec![transfer] };
+    for (label, record) in [("transfer leaders", transfer)].into_iter().chain(remote_records()) {
+        let batch = vec![record];
+        let bytes = encoding::encode(&batch).unwrap();
+        assert_eq!(encoding::decode(&bytes), Ok(batch));
+        samples.push((label, bytes));
+    }
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
+}
+
+fn remote_records() -> [(&'static str, MetadataRecord); 7] {
+    let segments = vec![RemoteSegment {
+        base_offset: 4,
+        end_offset: 5,
+        bytes: 6,
+        max_timestamp_ms: 7,
+        uploaded_ms: 8,
+        topic_id: *b"0123456789abcdef",
+        version: 9,
+        attempt: 10,
+        index_bytes: 11,
+        index_crc: 12,
+    }];
+    let epochs = vec![(2, 4)];
+    let append = RemoteChange::Append { segments: segments.clone(), epochs: epochs.clone() };
+    let log = RemoteLog { state: RemoteState::Restoring, version: 13, start: 4, last_uploaded: 14, segments, epochs };
+
+    let changes = [
+        ("begin remote log", RemoteChange::Begin { start: 4, is_restore: true }),
+        ("append to remote log", append),
+        ("trim remote log", RemoteChange::Trim(4)),
+        ("finish restore", RemoteChange::FinishRestore(ProducerId(4))),
+        ("close remote log", RemoteChange::Close),
+        ("forget remote log", RemoteChange::Forget),
+        ("load remote log", RemoteChange::Load(log)),
+    ];
+    changes.map(|(label, change)| {
+        let record = RemoteRecord {
+            topic_id: TOPIC,
+            partition: PartitionIndex(1),
+            leader_epoch: LeaderEpoch(2),
+            version: 3,
+            change,
+        };
+        (label, MetadataRecord::Remote(Arc::new(record)))
+    })
 }

@@ -105,8 +105,8 @@ impl Upgrade {
             self.wait_for_probe(upgraded, "/safe-to-stop", 503);
         }
 
-        let (store, registry) = (self.store.path().to_owned(), self.registry(node));
-        let upgraded = |options: Options| features::configure(options.binary(&binary()), &store, &registry);
+        let registry = self.registry(node);
+        let upgraded = |options: Options| features::configure(options.binary(&binary()), self.store.path(), &registry);
         self.cluster.node_mut(node).change_options(upgraded);
         self.cluster.restart(node);
         assert_eq!(self.release(node), Release::Current);
@@ -297,7 +297,8 @@ fn a_cluster_is_upgraded_node_by_node() {
 fn upgrade_standalone(stop: impl FnOnce(&mut Broker)) {
     // The ports stay reserved on 127.0.0.1 while the broker is down.
     let reserved = Cluster::new(0, Options::new());
-    let (address, registry) = (reserved.address(1), reserved.peer_address(1).to_string());
+    let address = reserved.address(1);
+    let registry = reserved.peer_address(1).to_string();
     let store = new_work_dir();
     let mut broker = previous_options().cores(2).spawn(address);
     broker.wait_ready();

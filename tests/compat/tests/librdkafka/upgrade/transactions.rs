@@ -126,7 +126,8 @@ impl Transactions {
     pub(super) fn check_log(&self, bootstrap: &str) -> usize {
         let committed = self.committed();
         let logs = self.read_until(bootstrap, *committed.last().unwrap());
-        let (topic, log) = (self.topic, &logs[0]);
+        let topic = self.topic;
+        let log = &logs[0];
 
         assert!(logs.iter().all(|other| other == log), "the partitions of {topic} differ: {logs:?}");
         assert!(log.is_sorted_by(|a, b| a < b), "{topic} has duplicated or reordered transactions: {log:?}");
