@@ -79,6 +79,9 @@ fn cluster_invariants_hold_for_regression_seeds() {
 
     // A consumer gets old metadata from a deposed leader whose disk is stalled.
     check_seeds(&["--cluster"], 2_474_612_981, 1);
+
+    // Objects that were read ahead fill the cache, and leave no room for the one that is needed first.
+    check_seeds(&["--scenario", "tiering"], 52, 1);
 }
 
 #[test]
