@@ -82,6 +82,9 @@ fn cluster_invariants_hold_for_regression_seeds() {
 
     // Objects that were read ahead fill the cache, and leave no room for the one that is needed first.
     check_seeds(&["--scenario", "tiering"], 52, 1);
+
+    // A member fetches from a deposed leader that has missed the initialization of its share partition.
+    check_seeds(&["--scenario", "tiering"], 76, 1);
 }
 
 #[test]

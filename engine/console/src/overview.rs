@@ -90,7 +90,6 @@ struct Overview<'a> {
 pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     let mut charts = Charts::new(query, "Cluster load")?;
     let (cluster, may_describe) = session.cluster()?;
-    let topics = session.topics(None).ok_or_else(PageError::no_response)?;
 
     // Without a controller, a dead broker is not fenced. Only a request shows that it is up.
     let unfenced: Vec<_> = cluster.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
@@ -98,12 +97,16 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     let responses = session.call_all(calls, load::decode_describe_load);
     let up: BTreeMap<i32, Load> = unfenced.iter().zip(responses).filter_map(|(id, load)| Some((*id, load?))).collect();
     let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
+    let mut topics = session.topics(None).ok_or_else(PageError::no_response)?;
 
     // This request waits for the controller, and would delay later ones on its connection.
     let describe_quorum =
         || session.call(cluster_admin::describe_quorum(), cluster_admin::decode_describe_quorum)?.ok();
     let quorum = may_describe.then(describe_quorum).flatten();
     let controller = quorum.as_ref().and_then(|quorum| quorum.leader);
+    if controller.is_none() {
+        session.remove_failed_brokers(&mut topics);
+    }
 
     let mut nodes: BTreeMap<i32, Node> = BTreeMap::new();
     for broker in &cluster.brokers {
@@ -150,14 +153,14 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     let unhealthy = if unhealthy.is_empty() { None } else { Some(table.render(&unhealthy)?) };
 
     let state = if may_describe && controller.is_none() {
-        session.warn(
-            "Without an active controller, leaders and ISRs are not updated. More partitions may be unavailable.",
-        );
+        session.warn("Without an active controller, no leader is elected and no broker is fenced.");
         Badge::bad("No active controller")
     } else if health.offline > 0 {
         Badge::bad("Partitions offline")
     } else if health.under_min_isr > 0 {
         Badge::bad("Partitions under min ISR")
+    } else if disks.values().any(|used| *used >= 1.0) {
+        Badge::bad("Disk full")
     } else if health.under_replicated > 0 || up.len() < cluster.brokers.len() {
         Badge::warning("Degraded")
     } else {

@@ -50,6 +50,12 @@ pub(crate) fn leaders<'a>(
     partitions.into_iter().map(move |it| (topic, it.index, it.leader))
 }
 
+/// Returns the result of describing one topic.
+pub(crate) fn only_topic(topics: Option<Vec<TopicDescription>>) -> Result<TopicDescription, PageError> {
+    let topic = topics.and_then(|mut all| all.pop()).ok_or_else(PageError::no_response)?;
+    PageError::check(topic.error, &format!("topic {}", topic.name)).map(|()| topic)
+}
+
 /// A connected client, and the visitor for whom it acts.
 pub(crate) struct Session {
     pub(crate) kafka: corelog_http::Session,
@@ -173,10 +179,34 @@ impl Session {
         Some(topics)
     }
 
+    /// Like [`Self::topics`], for a page that shows their health. Finds the brokers that no controller has fenced.
+    pub(crate) fn topics_with_health(&mut self, names: Option<Vec<String>>) -> Option<Vec<TopicDescription>> {
+        let probe = |id| admin::describe_topics(Some(Vec::new())).to(Target::Broker(id));
+        self.call_all(self.brokers().into_iter().map(probe), |_| Ok(()));
+        let mut topics = self.topics(names)?;
+
+        if !self.failed.is_empty() {
+            let quorum = self.call(cluster_admin::describe_quorum(), cluster_admin::decode_describe_quorum);
+            if quorum.and_then(|quorum| quorum.ok()?.leader).is_none() {
+                self.remove_failed_brokers(&mut topics);
+            }
+        }
+        Some(topics)
+    }
+
+    /// Takes the brokers that have not responded out of the leaders and ISRs, as a controller would have done.
+    pub(crate) fn remove_failed_brokers(&self, topics: &mut [TopicDescription]) {
+        for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            partition.leader.take_if(|id| self.failed.contains(id));
+            partition.isr.retain(|id| !self.failed.contains(id));
+        }
+    }
+
     /// Tells apart the causes and effects of replicas outside the ISR, as far as the visitor's ACLs allow.
     fn add_replication_details(&mut self, topics: &mut [TopicDescription]) {
         let is_short = |it: &PartitionDescription| it.state() == PartitionState::UnderReplicated;
-        let mut affected: Vec<_> = topics.iter_mut().filter(|topic| topic.partitions.iter().any(is_short)).collect();
+        let is_affected = |it: &PartitionDescription| is_short(it) || it.isr.iter().any(|id| self.failed.contains(id));
+        let mut affected: Vec<_> = topics.iter_mut().filter(|topic| topic.partitions.iter().any(is_affected)).collect();
         if affected.is_empty() {
             return;
         }
@@ -184,7 +214,9 @@ impl Session {
         let names = affected.chunks(TOPICS_PER_REQUEST).map(|chunk| chunk.iter().map(|topic| topic.name.clone()));
         let min_isrs = self.call_all(names.map(health::describe_min_isr), health::decode_min_isr);
         let min_isrs: BTreeMap<_, _> = min_isrs.into_iter().flatten().flatten().collect();
-        let moves = self.call(cluster_admin::list_reassignments(), cluster_admin::decode_list_reassignments);
+        let may_be_moving = affected.iter().any(|topic| topic.partitions.iter().any(is_short));
+        let list_moves = || self.call(cluster_admin::list_reassignments(), cluster_admin::decode_list_reassignments);
+        let moves = may_be_moving.then(list_moves).flatten();
         let mut adding = ByPartition::new();
         for change in moves.and_then(Result::ok).unwrap_or_default() {
             adding.entry(change.partition.0).or_default().insert(change.partition.1, change.adding.len());
@@ -200,9 +232,7 @@ impl Session {
 
     /// Returns one topic.
     pub(crate) fn topic(&mut self, name: &str) -> Result<TopicDescription, PageError> {
-        let topic = self.topics(Some(vec![name.to_owned()])).and_then(|mut all| all.pop());
-        let topic = topic.ok_or_else(PageError::no_response)?;
-        PageError::check(topic.error, &format!("topic {name}")).map(|()| topic)
+        only_topic(self.topics(Some(vec![name.to_owned()])))
     }
 
     /// Looks up a ListOffsets `timestamp` in partitions, given as topic, index and leader and grouped by topic. Omits

@@ -11,7 +11,7 @@ use corelog_wire::schedule;
 
 use crate::format;
 use crate::page::{Badge, Choice, Heading, Listing, Markup, PageError, PageResult, Query};
-use crate::session::{ByPartition, Session, leaders, lookup};
+use crate::session::{ByPartition, Session, leaders, lookup, only_topic};
 use crate::table::{Cell, Table, needed_rows};
 
 /// Returns the title and tabs of a topic's pages.
@@ -111,7 +111,7 @@ impl<'a> TopicRow<'a> {
 }
 
 pub(crate) fn list(session: &mut Session, query: &Query) -> PageResult {
-    let mut topics = session.topics(None).ok_or_else(PageError::no_response)?;
+    let mut topics = session.topics_with_health(None).ok_or_else(PageError::no_response)?;
     topics.retain(|it| query.matches(&it.name) && !(query.has("unhealthy") && Health::of(&it.partitions).is_good()));
     topics.sort_by_key(|topic| topic.is_internal);
     let sizes = session.sizes(|name| query.matches(name));
@@ -170,7 +170,7 @@ fn mode_badges(overrides: &[ConfigEntry]) -> Vec<Badge> {
 
 pub(crate) fn describe(session: &mut Session, query: &Query) -> PageResult {
     let name = query.text("name");
-    let topic = session.topic(name)?;
+    let topic = only_topic(session.topics_with_health(Some(vec![name.to_owned()])))?;
     let selected = topic.partitions.iter().filter(|it| !(query.has("unhealthy") && Health::of([*it]).is_good()));
     let rows: Vec<_> = selected.map(|partition| (name, partition)).collect();
 

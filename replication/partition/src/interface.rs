@@ -280,6 +280,11 @@ impl Partitions<'_> {
         if log_dir_count == 1 { self.logs.volume() } else { self.logs.log_dirs.volumes.get(number).copied() }
     }
 
+    /// Returns whether `volume` has so little free space that the shard refuses records, or is about to.
+    pub fn is_full(&self, volume: Volume) -> bool {
+        self.logs.is_disk_low() && self.logs.log_dirs.volumes.iter().all(|other| other.free_bytes >= volume.free_bytes)
+    }
+
     /// Returns whether the shard is shutting down. Nothing may be written any more.
     #[inline]
     pub fn is_stopping(&self) -> bool {

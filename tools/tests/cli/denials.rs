@@ -186,3 +186,13 @@ fn a_support_bundle_reports_what_was_denied() {
     assert!(result.status == 0 && line.ends_with("denied: User:alice needs Describe on the cluster"), "{line}");
     assert_eq!(line.matches("access was denied").count(), 1, "{line}");
 }
+
+#[test]
+fn waiting_for_health_ends_at_a_wrong_password() {
+    let secured = Secured::start();
+    let properties = std::fs::read_to_string(secured.config("alice")).unwrap();
+    std::fs::write(secured.config("alice"), properties.replace("s3cret", "wrong")).unwrap();
+
+    let result = secured.run("alice", "cluster health --wait");
+    assert!(result.status == 1 && result.out.contains("authentication failed"), "{}", result.out);
+}

@@ -107,6 +107,9 @@ fn a_lost_quorum_is_reported() {
     assert!(result.status == 1 && result.out.starts_with("the metadata quorum is lost"), "{}", result.out);
     assert!(others.iter().all(|id| result.out.contains(&format!("node {id} is unreachable"))), "{}", result.out);
     await_page(&nodes, survivor, "/in-sync", 503, "not in sync");
+    for path in ["/", "/topic?name=orders"] {
+        await_page(&nodes, survivor, path, 200, "<span class=\"badge bad\">Offline");
+    }
 }
 
 #[test]

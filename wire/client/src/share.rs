@@ -361,7 +361,8 @@ impl ShareConsumer {
         }
 
         for error in errors {
-            if !error.is_retriable() {
+            // A deposed leader may not have the group's state yet. The Java client retries this error too.
+            if !error.is_retriable() && error != ErrorCode::UNKNOWN_SERVER_ERROR {
                 self.events.push_back(ShareEvent::Failed(ApiError { error, message: None }));
             }
         }

@@ -81,6 +81,8 @@ struct Search<'a> {
     cursor: Cursor,
     /// Records compared in all steps.
     searched: u64,
+    /// Whether this step has left out records.
+    has_gap: bool,
     /// The matches of this step.
     rows: Vec<Row>,
     /// Matches that still fit on the page.
@@ -132,6 +134,13 @@ impl Search<'_> {
                 self.cursor.span = Some(Span { next: reader.next, ..span });
                 return Ok(stop);
             }
+            if reader.is_read_committed && reader.next < span.end {
+                session.warn(format!(
+                    "Partition {} was not searched from offset {} on, because a transaction is open there.",
+                    partition.index, reader.next
+                ));
+                self.has_gap = true;
+            }
             self.cursor = self.cursor.next_partition();
         }
         Ok(Stop::End)
@@ -147,16 +156,23 @@ impl Search<'_> {
         found: &[[i64; 2]],
     ) -> Result<Status, PageError> {
         let step = scan::counter(query, "step")?.saturating_add(1);
-        let gaps = scan::counter(query, "gaps")?;
+        let gaps = scan::counter(query, "gaps")?.saturating_add(self.has_gap.into());
         let earlier = scan::counter(query, "earlier")?;
         let matches = earlier.saturating_add(found.len() as u64);
 
         let searched = self.searched.to_string();
+        let gaps_parameter = if gaps > 0 { gaps.to_string() } else { String::new() };
         let found_parameter = scan::found_parameter(found);
         let url = |cursor: Cursor, changes: &[(&str, &str)]| {
             let at = cursor.parameter();
-            let mut all =
-                vec![("at", &*at), ("searched", &searched), ("found", &found_parameter), ("step", ""), ("paused", "")];
+            let mut all = vec![
+                ("at", &*at),
+                ("searched", &searched),
+                ("found", &found_parameter),
+                ("gaps", &gaps_parameter),
+                ("step", ""),
+                ("paused", ""),
+            ];
             all.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
             all.extend(changes);
             query.with_all(&all)
@@ -223,6 +239,7 @@ pub(crate) fn show(
             from: super::start_time(query)?.unwrap_or(EARLIEST_TIMESTAMP),
             cursor: Cursor::parse(query)?,
             searched: scan::counter(query, "searched")?,
+            has_gap: false,
             rows: Vec::new(),
             room: RECORDS - found.len(),
             bounds: Default::default(),

@@ -42,6 +42,8 @@ struct Tail<'a> {
     skipped: u64,
     /// Whether this step has left records for the next one.
     is_behind: bool,
+    /// The partitions whose log has become shorter than the position.
+    truncated: Vec<i64>,
     /// The newest records of this step, the latest first.
     rows: Vec<Row>,
 }
@@ -62,7 +64,13 @@ impl Tail<'_> {
             let Some(mut reader) = view.reader(session, partition, 0) else { continue };
             let Some(end) = lookup(&ends, topic, partition.index) else { continue };
 
-            let position = self.positions[slot].min(end);
+            // The log is shorter if the topic was recreated, or after an unclean election.
+            if self.positions[slot] > end {
+                self.positions[slot] = UNKNOWN;
+                self.truncated.push(partition.index.into());
+            }
+
+            let position = self.positions[slot];
             let last_page = (end - RECORDS as i64).max(0);
             reader.next = match (position, &self.filter) {
                 (..0, _) => last_page,
@@ -163,6 +171,7 @@ pub(crate) fn show(
         appended: scan::counter(query, "appended")?,
         skipped: scan::counter(query, "skipped")?,
         is_behind: false,
+        truncated: Vec::new(),
         rows: Vec::new(),
     };
     let permit = if query.has("paused") { None } else { limiter.try_acquire() };
@@ -173,6 +182,7 @@ pub(crate) fn show(
     // New records go above the earlier ones, whatever their timestamps.
     let mut rows = std::mem::take(&mut tail.rows);
     let mut earlier = scan::found(query)?;
+    earlier.retain(|[partition, _]| !tail.truncated.contains(partition));
     earlier.truncate(RECORDS - rows.len());
     let found: Vec<_> = rows.iter().map(scan::position).chain(earlier.iter().copied()).collect();
     rows.extend(scan::refetch(session, &mut view, &earlier)?);

@@ -18,8 +18,8 @@ const NAMED_MAX: usize = 3;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A cluster is healthy if it has an active controller, all nodes and log directories work, and all\n\
-    replicas are in sync. Replicas that a reassignment is adding do not count.\n\n\
+    after_help = "A cluster is healthy if it has an active controller, all nodes and log directories work and have\n\
+    space, and all replicas are in sync. Replicas that a reassignment is adding do not count.\n\n\
     Examples:\n  corelog cluster health\n  corelog cluster health --wait 10m && systemctl restart corelog"
 )]
 pub(super) struct Health {
@@ -45,8 +45,8 @@ impl Health {
             let report = Report::read(connect)
                 .unwrap_or_else(|failure| Report { problems: vec![failure.message], ..Report::default() });
             let may_wait = self.wait.is_some_and(|limit| limit.is_none_or(|limit| started.elapsed() < limit));
-            // Waiting does not grant a permission.
-            let is_denied = report.problems.iter().any(|problem| is_denial(problem));
+            // Waiting neither grants a permission nor corrects a password.
+            let is_denied = report.problems.iter().any(|it| is_denial(it) || it.contains("authentication failed"));
             if report.problems.is_empty() || !may_wait || is_denied {
                 break report;
             }
@@ -121,13 +121,15 @@ fn some_of(mut partitions: Vec<(&str, i32)>) -> String {
     names.join(", ") + if partitions.len() > NAMED_MAX { ", ..." } else { "" }
 }
 
-/// Finds failed log directories, and topics that the metadata omits for lack of an ACL.
+/// Finds failed and full log directories, and topics that the metadata omits for lack of an ACL.
 fn check_log_dirs(admin: &mut Admin, survey: &mut Survey, problems: &mut Vec<String>) {
     let mut stored = Vec::new();
     for id in survey.working_brokers() {
         for directory in survey.optional(admin, |admin| admin.log_dirs(id)).unwrap_or_default() {
             if !directory.error.is_none() {
                 problems.push(format!("log directory {} of node {id} is offline: {}", directory.path, directory.error));
+            } else if directory.usable_bytes == Some(0) {
+                problems.push(format!("log directory {} of node {id} is full", directory.path));
             }
             stored.extend(directory.replicas.into_iter().map(|replica| (replica.topic, replica.partition)));
         }

@@ -127,4 +127,10 @@ fn the_tail_shows_each_new_record_once() {
     assert!(all.body.contains("New offsets: 104"), "{all:?}");
     assert_eq!(follow(filtered.next_step().unwrap()).column("records", 4), ["rare"]);
     assert_eq!(get(&broker, "/tail?topic=t&step=600").next_step(), None);
+
+    run(&broker.bootstrap(), "topic delete t");
+    run(&broker.bootstrap(), "topic create t --partitions 2");
+    write(&broker, "t -p 0", "k=anew\n");
+    let all = follow(all.next_step().unwrap());
+    assert!(all.column("records", 4) == ["anew"] && !all.body.contains("OUT_OF_RANGE"), "{all:?}");
 }

@@ -2,7 +2,7 @@
 //!
 //! As in Kafka, it lists the local leaders and followers. A partition's size is the sum of its segment sizes, including
 //! batches not yet written back. A replica that is being moved is also listed in its target, as a future replica. Only
-//! that entry has an offset lag.
+//! that entry has an offset lag. A volume on which only the reserve is left has no usable bytes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -91,6 +91,7 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
         topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
     }
 
+    let usable_bytes = |volume: Volume| if cx.partitions.is_full(volume) { 0 } else { bytes(volume.free_bytes) };
     let describe = |(number, log_dir): (usize, _)| {
         let is_offline = cx.config.offline_log_dirs.contains(number as u8);
         let volume = if is_offline { None } else { cx.partitions.volume(number, topics.len()) };
@@ -99,7 +100,7 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
             log_dir,
             topics: (&topics[number]).into(),
             total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
-            usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
+            usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, usable_bytes),
             is_cordoned: cx.config.is_cordoned(log_dir),
         }
     };

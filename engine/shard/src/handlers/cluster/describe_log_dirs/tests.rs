@@ -79,6 +79,8 @@ fn every_version_describes() {
         let (_, total, usable) = describe(&mut host, id, version, Some(&[]));
         assert_eq!((total, usable), if version >= 4 { (7 << 30, 5 << 30) } else { (-1, -1) });
     }
+    host.event(Event::FreeSpace { bytes: 4096, total_bytes: 7 << 30 });
+    assert_eq!(describe(&mut host, id, NEWEST, Some(&[])), (vec![], 7 << 30, 0), "the reserve is not usable");
     host.event(Event::FreeSpace { bytes: u64::MAX, total_bytes: u64::MAX });
     assert_eq!(describe(&mut host, id, NEWEST, Some(&[])), (vec![], i64::MAX, i64::MAX));
 }
