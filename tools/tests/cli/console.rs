@@ -233,7 +233,12 @@ fn uncommitted_records_are_marked_or_hidden() {
     assert_eq!(get(&broker, "/records?topic=t&record=0").rows("record")[0], "0 Aborted");
     assert_eq!(scans::search(&broker, "topic=t&text=aborted").column("records", 1), ["0 Aborted", "5 Aborted"]);
     assert_eq!(get(&broker, "/records?topic=t&committed=on").column("records", 3), ["committed"]);
-    assert_eq!(scans::search(&broker, "topic=t&text=e&committed=on").column("records", 4), ["committed"]);
+    let search = scans::search(&broker, "topic=t&text=e&committed=on");
+    assert_eq!(search.column("records", 4), ["committed"]);
+    assert!(
+        ["not searched from offset 4", "Finished with gaps"].iter().all(|it| search.body.contains(it)),
+        "{search:?}"
+    );
     assert_eq!(scans::tail(&broker, "?topic=t&committed=on").column("records", 4), ["committed"]);
 
     let transactions = get(&broker, "/transactions");
