@@ -20,7 +20,9 @@ use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
 
 use copy::{CHUNK_BYTES, FileCopier};
-use corelog_base::io::{Action, FileId, IoResult, LogLevel, Mark, Step, StorageTask, is_full, is_transient};
+use corelog_base::io::{
+    Action, EWOULDBLOCK, FileId, IoResult, LogLevel, Mark, Step, StorageTask, is_full, is_transient,
+};
 use corelog_base::types::{Instant, Micros};
 
 use crate::compaction::Compactor;
@@ -280,7 +282,9 @@ impl Moves {
                 cx.io.log(LogLevel::Error, format!("{error}; retrying"));
                 self.wake_at = Some(now + RETRY_DELAY);
             }
-            (MoveStage::Copying, Err(error)) if is_transient(&error) && !is_full(&error) => {
+            (MoveStage::Copying, Err(error))
+                if error.errno == EWOULDBLOCK || (is_transient(&error) && !is_full(&error)) =>
+            {
                 self.wake_at = Some(now + RETRY_DELAY);
             }
             (stage, Err(error)) => {

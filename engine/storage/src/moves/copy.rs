@@ -1,14 +1,15 @@
 //! Copies the files of a growing log to its future directory, oldest segment first.
 //!
 //! Flushed blocks and sealed segments never change, so they need no lock. The rest of the unsealed segments, and the other
-//! files of those, are copied under the lock. Bytes are not verified: the scrubber and reads do that, as in the source.
+//! files of those, are copied under the lock. Everything is read twice, because the source is removed, and a bad read
+//! would then be permanent. Batches are not verified: the scrubber and reads do that, as in the source.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use bytes::Bytes;
-use corelog_base::io::{EIO, ENOENT, IoError, IoResult, OpenMode, Step};
+use corelog_base::io::{EIO, ENOENT, EWOULDBLOCK, IoError, IoResult, OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
@@ -125,7 +126,7 @@ impl FileCopier {
             let mode = if self.file == 0 { OpenMode::READ } else { OpenMode::READ_BUFFERED };
             let read =
                 Step::Read { file, offset: self.position, len: (len.max(1) as usize).next_multiple_of(io.block) };
-            return Some(vec![Step::Open { file, path, mode }, read, Step::Close { file }]);
+            return Some(vec![Step::Open { file, path, mode }, read.clone(), read, Step::Close { file }]);
         }
 
         assert!(is_locked, "the active segment is completed only under the lock");
@@ -214,7 +215,15 @@ impl FileCopier {
 
     fn handle_read(&mut self, log: &PartitionLog, len: u64, ends_file: bool, result: IoResult) -> Result<(), IoError> {
         let data = match result {
-            Ok(mut read) => read.pop(),
+            Ok(mut reads) => {
+                // The rest of the last block may have been written meanwhile.
+                reads.iter_mut().for_each(|data| data.truncate(len as usize));
+                if reads[0] != reads[1] {
+                    let path = paths::file(&log.dir(), self.segment, SEGMENT_EXTENSIONS[self.file]);
+                    return Err(IoError { step: 0, errno: EWOULDBLOCK, what: format!("two reads of {path} differ") });
+                }
+                reads.pop()
+            }
             Err(error) if error.errno == ENOENT => None,
             Err(error) => return Err(error),
         };
@@ -230,11 +239,10 @@ impl FileCopier {
 
         // Unless the log has files, a directory of its name belongs to another topic.
         let data = if log.may_have_files() { data } else { None };
-        let Some(mut data) = data else {
+        let Some(data) = data else {
             self.next_file();
             return Ok(());
         };
-        data.truncate(len as usize);
         if self.copied.back() != Some(&self.segment) {
             self.copied.push_back(self.segment);
         }

@@ -46,6 +46,8 @@ impl Plan {
     }
 
     fn configure_queues(&mut self, random: &mut Random, groups: &[QueuePlan]) -> Vec<ClientPlan> {
+        // A snapshot must fit into a segment. That of a group ordered by key has a range for almost every record.
+        let is_by_key = groups.iter().any(|(_, order, ..)| *order == ShareOrder::Key);
         let settings = [
             ("group.share.min.record.lock.duration.ms", "1000"),
             ("group.share.assignment.interval.ms", "0"),
@@ -54,7 +56,7 @@ impl Plan {
             ("group.share.min.session.timeout.ms", "2000"),
             ("group.share.session.timeout.ms", "2000"),
             ("share.coordinator.state.topic.num.partitions", "2"),
-            ("share.coordinator.state.topic.segment.bytes", "4096"),
+            ("share.coordinator.state.topic.segment.bytes", if is_by_key { "32768" } else { "4096" }),
             ("share.coordinator.snapshot.update.records.per.snapshot", *random.one_of(&["0", "5", "500"])),
             // A cluster must have finished pruning when its replicas are compared.
             ("share.coordinator.state.topic.prune.interval.ms", *random.one_of(&["300", "300000"])),

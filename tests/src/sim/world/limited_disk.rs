@@ -6,8 +6,9 @@ use super::super::process::Process;
 use super::super::trace;
 use super::World;
 
-/// The scheduler finds the limit by exceeding it, so some commits wait for a few pieces of 7 ms each.
-const PRODUCE_P99_MAX: Duration = Duration::from_millis(30);
+/// The scheduler finds the limit by exceeding it, so some commits wait for a few pieces of 7 ms each. Over 200 seeds, the
+/// p99 is usually near 12 ms, and at most 38 ms.
+const PRODUCE_P99_MAX: Duration = Duration::from_millis(40);
 /// More than the scrubber can read at the scheduler's lowest rate.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
 

@@ -21,6 +21,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if MUTANT { flushed } else { flushed.max(log.placement.ranges.end_of(segment.base_offset)) }",
     },
     Mutant {
+        name: "move-trusts-one-read",
+        breaks: "a move makes a bad read permanent",
+        file: COPY,
+        original: "if reads[0] != reads[1] {",
+        mutated: "if reads[0] != reads[1] && !MUTANT {",
+    },
+    Mutant {
         name: "move-keeps-open-files",
         breaks: "reads use the source's files after a move",
         file: "engine/storage/src/moves.rs",
