@@ -85,6 +85,9 @@ fn cluster_invariants_hold_for_regression_seeds() {
 
     // A member fetches from a deposed leader that has missed the initialization of its share partition.
     check_seeds(&["--scenario", "tiering"], 76, 1);
+
+    // A read returns a wrong bit while a replica moves to another log directory.
+    check_seeds(&["--scenario", "log-dirs"], 5, 1);
 }
 
 #[test]

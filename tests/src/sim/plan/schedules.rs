@@ -40,6 +40,11 @@ impl Plan {
             // From one record to all of them.
             node.config.schedule_memory_bytes = *random.one_of(&[Some(1), Some(3_000), Some(12_000), None]);
             node.config.transactions.topic_partitions = 2;
+
+            // With memory for one record, each delivery reads the whole log. A very slow disk would outlast the run.
+            if node.config.schedule_memory_bytes == Some(1) {
+                node.disk_slowdown.1 = node.disk_slowdown.1.min(10);
+            }
         }
         let topic = TopicSpec { replication_factor: self.is_cluster().then_some(3), ..topic("plain", 1, &[]) };
         let clients = vec![

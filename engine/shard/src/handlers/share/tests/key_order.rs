@@ -117,6 +117,22 @@ fn locks_are_limited() {
 }
 
 #[test]
+fn state_may_exceed_the_brokers_message_size() {
+    let mut host = TestBroker::with_shards(1, |config| config.set("message.max.bytes", "1000").unwrap());
+    host.create_topic("t", 1, &[("max.message.bytes", "10000")]);
+    host.create_topic(OFFSETS_TOPIC, 2, &[]);
+    let mut f = Fixture { host, partitions: 1, connections: 0 };
+    f.configure(BY_KEY.0, BY_KEY.1);
+    assert_eq!(f.alter(&[(0, 0)]), ErrorCode::NONE);
+
+    f.produce(200);
+    let mut a = f.member("a");
+    assert_eq!(offsets(&f.fetch(&mut a, &[])).len(), 200);
+    let every_other: Vec<Ack<'_>> = (1..200).step_by(2).map(|offset| (offset, offset, &[ACCEPT][..])).collect();
+    assert_eq!(f.fetch(&mut a, &every_other), []);
+}
+
+#[test]
 fn stuck_key_does_not_fill_the_window() {
     let stuck = limits::SHARE_WINDOW_MAX + 5_000;
     let mut f = Fixture::new(&[BY_KEY]);
