@@ -36,12 +36,13 @@ impl Plan {
     }
 
     fn configure_schedules(&mut self, random: &mut Random) -> Vec<ClientPlan> {
+        // With memory for one record, each delivery reads the whole log. The backlog of a cluster that heals slowly, or a very
+        // slow disk, would then outlast the run.
+        let least = if self.is_cluster() { 3_000 } else { 1 };
         for node in &mut self.nodes {
             // From one record to all of them.
-            node.config.schedule_memory_bytes = *random.one_of(&[Some(1), Some(3_000), Some(12_000), None]);
+            node.config.schedule_memory_bytes = *random.one_of(&[Some(least), Some(3_000), Some(12_000), None]);
             node.config.transactions.topic_partitions = 2;
-
-            // With memory for one record, each delivery reads the whole log. A very slow disk would outlast the run.
             if node.config.schedule_memory_bytes == Some(1) {
                 node.disk_slowdown.1 = node.disk_slowdown.1.min(10);
             }
