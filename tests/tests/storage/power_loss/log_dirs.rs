@@ -445,6 +445,24 @@ fn move_is_throttled_and_restarts_after_a_crash() {
     script.model.verify(&mut script.node);
 }
 
+/// An open file would keep the space of the removed source in use.
+#[test]
+fn move_closes_the_files_of_its_source() {
+    let (mut script, target) = Script::filled();
+    script.restart(LogDirSet::default());
+    let source = format!("{}/t-0/", paths::topics(script.log_dir_of(0)));
+    let is_open = |script: &Script| script.node.disk.open_paths().any(|path| path.starts_with(&source));
+    script.model.verify(&mut script.node);
+    assert!(is_open(&script), "reads have cached a file");
+
+    script.request_move(0, target);
+    while script.is_moving() {
+        advance(&mut script.node);
+    }
+    script.node.run_until_idle();
+    assert!(!is_open(&script));
+}
+
 #[test]
 fn failed_move_leaves_the_replica_in_place() {
     for (on, path, errno) in [

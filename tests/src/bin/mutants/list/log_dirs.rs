@@ -28,13 +28,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if reads[0] != reads[1] && !MUTANT {",
     },
     Mutant {
-        name: "move-keeps-open-files",
-        breaks: "reads use the source's files after a move",
-        file: "engine/storage/src/moves.rs",
-        original: "cx.reads.segment_removed(self.id, segment.base_offset);",
-        mutated: "if !MUTANT { cx.reads.segment_removed(self.id, segment.base_offset); }",
-    },
-    Mutant {
         name: "offline-replica-not-held",
         breaks: "a replica whose directory is offline starts empty",
         file: RELAYOUT,
