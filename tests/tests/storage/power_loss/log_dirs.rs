@@ -301,7 +301,8 @@ impl Script {
 
         let seed = self.random.next_u64();
         let mut disk = if self.random.chance(70) { self.node.disk.restart(seed) } else { self.node.disk.kill(seed) };
-        let before: Vec<_> = offline_dirs.iter().map(|number| contents(&disk, number)).collect();
+        let offline_files = |disk: &FaultDisk| Vec::from_iter(offline_dirs.iter().map(|number| contents(disk, number)));
+        let mut before = offline_files(&disk);
         let shards = 1 + self.random.below(3) as u32;
         self.model.config.offline_log_dirs = offline_dirs;
 
@@ -309,7 +310,12 @@ impl Script {
             let boundaries = self.model.start(disk.clone(), shards).disk.boundaries();
             disk.cut_at(self.random.below(boundaries as usize) as u64);
             let result = Node::start_with(disk, &self.model.config, NOW, false, shards);
-            disk = result.map_or_else(|(disk, _)| disk, |(node, _)| node.disk).restart(seed);
+            disk = result.map_or_else(|(disk, _)| disk, |(node, _)| node.disk);
+            assert!(offline_files(&disk) == before, "an offline directory changed");
+
+            // The power loss itself drops what a killed process has left unsynced there.
+            disk = disk.restart(seed);
+            before = offline_files(&disk);
 
             // The directories may be back at the next start.
             let mut model = self.model.clone();
@@ -319,10 +325,7 @@ impl Script {
 
         self.node = self.model.start(disk, shards);
         self.model.verify(&mut self.node);
-        assert!(
-            offline_dirs.iter().map(|number| contents(&self.node.disk, number)).eq(before),
-            "an offline directory changed"
-        );
+        assert!(offline_files(&self.node.disk) == before, "an offline directory changed");
 
         let offline = self.model.offline(&self.node);
         self.needs.retain(|index, _| offline.contains(index));
