@@ -77,6 +77,9 @@ fn cluster_invariants_hold_for_regression_seeds() {
     // Leaders on two shards admit more idempotent producers than the one shard of their follower can hold.
     check_seeds(&["--cluster"], 500_132, 1);
 
+    // Transaction markers use up a follower's room for producer states.
+    check_seeds(&["--cluster", "--fault-free"], 137, 1);
+
     // A consumer gets old metadata from a deposed leader whose disk is stalled.
     check_seeds(&["--cluster"], 2_474_612_981, 1);
 

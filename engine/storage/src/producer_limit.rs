@@ -8,7 +8,8 @@
 //! | above 1/2 of the limit | the producers that have been idle for the retry window are evicted, oldest first |
 //! | above 7/8 | so are recovered and copied producers that are that old by their timestamps |
 //! | the limit | the partitions that the shard leads or follows refuse new producers |
-//! | 3/2 | followers stop copying a partition at a new producer, and states without a batch are evicted |
+//! | above 5/4 | states without a batch are evicted |
+//! | 3/2 | followers stop copying a partition at a new producer |
 //!
 //! Eviction starts early because a restart renews every window, and must leave room for new producers. Producers with an
 //! open transaction are never evicted; instead, a leader refuses to open transactions beyond half of the limit.
@@ -82,11 +83,7 @@ impl ProducerLimit {
     /// Returns whether followers must wait too. Their margin covers the time until their leaders learn of the limit.
     #[inline]
     pub(crate) fn is_full_for_followers(&self) -> bool {
-        self.count >= self.follower_limit()
-    }
-
-    fn follower_limit(&self) -> usize {
-        self.limit + self.limit / 2
+        self.count >= self.limit + self.limit / 2
     }
 
     /// Returns whether another transaction may be opened.
@@ -140,8 +137,9 @@ impl ProducerLimit {
                 (is_old && !is_observed).then_some(producer.last_timestamp_ms)
             });
         }
-        if self.count > self.follower_limit() {
-            // Markers cannot be refused. The states that they create have no batch that could be retried.
+        if self.count > limit + limit / 4 {
+            // Markers cannot be refused, and must not use up the followers' margin. The states that they create have no
+            // batch that could be retried.
             self.evict(now, partitions, limit, |producer, _| {
                 producer.batches.is_empty().then_some(producer.last_timestamp_ms)
             });

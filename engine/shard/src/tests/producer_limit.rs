@@ -4,8 +4,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::io::LogLevel;
-use corelog_base::types::{Now, Offset};
-use corelog_storage::{FollowerAppendError, PartitionId};
+use corelog_base::types::{Now, Offset, ProducerEpoch};
+use corelog_storage::{FollowerAppendError, Marker, PartitionId};
 use corelog_wire::api::produce::ProduceResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
@@ -131,6 +131,21 @@ fn follower_waits_instead_of_evicting() {
 
     it.host.advance_ms(WINDOW_MS);
     assert_eq!(it.copy(followed, OLD_MS), Ok(()));
+}
+
+#[test]
+fn markers_leave_room_for_a_follower() {
+    let mut it = Fixture::new();
+    let producer_epoch = ProducerEpoch(0);
+    for producer_id in 0..LIMIT * 3 / 2 {
+        let marker =
+            Marker { producer_id, producer_epoch, coordinator_epoch: 0, is_commit: false, transaction_version: 0 };
+        let now = it.host.now;
+        it.host.logs().append_marker(now, it.log, marker).unwrap();
+        it.host.tick();
+        it.host.commit();
+    }
+    assert_eq!(it.copy(100, it.host.now.wall_ms), Ok(()));
 }
 
 #[test]
