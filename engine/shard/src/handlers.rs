@@ -376,7 +376,7 @@ delayed_operations! {
     DescribeProducers(DelayedGather<PerPartition<records::describe_producers::PartitionProducers>>): []
         gathers Vec<(usize, records::describe_producers::PartitionProducers)>;
     Fetch(records::fetch::DelayedFetch):
-        [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
+        [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading, RemoteBlocked, OriginHasRecords]
         gathers Vec<(usize, records::fetch::PartitionState)>;
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
     ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone, Expired]

@@ -55,8 +55,8 @@ use crate::context::Context;
 use crate::handlers::cluster::controller_listener;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
-    ProposalResult, ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status,
-    TlsChecked, Trigger, Wait,
+    OriginHasRecords, ProposalResult, ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBlocked, RemoteBytes,
+    RemoteReading, ShareReplied, Status, TlsChecked, Trigger, Wait,
 };
 use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
@@ -313,6 +313,7 @@ impl KafkaServer {
                 env.services.shares.handle_request(&mut env.cx.for_coordinator(), id, request)
             }
             ShardRequest::FetchDue(id) => self.trigger(env, id, Trigger::Interrupted(Interrupted)),
+            ShardRequest::FetchHasRecords(id) => self.trigger(env, id, Trigger::OriginHasRecords(OriginHasRecords)),
             ShardRequest::Cancel(id) => {
                 if let Some(operation) = self.purgatory.take(id) {
                     self.cancel(env, id, operation);
@@ -346,6 +347,7 @@ impl KafkaServer {
             ShardResponse::Available(bytes) => self.trigger(env, id, Trigger::RemoteBytes(RemoteBytes { from, bytes })),
             ShardResponse::Share(reply) => self.trigger(env, id, Trigger::ShareReplied(ShareReplied(from, reply))),
             ShardResponse::Reading => self.trigger(env, id, Trigger::RemoteReading(RemoteReading(from))),
+            ShardResponse::Blocked => self.trigger(env, id, Trigger::RemoteBlocked(RemoteBlocked(from))),
         }
     }
 

@@ -103,15 +103,17 @@ impl ReadBudget {
         (self.free_bytes() / limits::READ_MEMORY_DIVISOR).max(limits::SMALL_READ_BYTES)
     }
 
-    /// Returns how much an operation that holds `held_bytes` may read, or `None` if it must wait for memory.
-    pub(crate) fn grant(self, held_bytes: usize) -> Option<usize> {
+    /// Returns how much an operation may read, or `None` if it must wait for memory.
+    ///
+    /// `has_records` is whether its request already holds records, on any shard.
+    pub(crate) fn grant(self, has_records: bool) -> Option<usize> {
         if self.used_bytes < self.limit_bytes {
             Some(self.fair_bytes())
         } else if !self.is_sending && !self.is_pipelining && self.used_bytes < self.limit_bytes.saturating_mul(2) {
             // Stalled consumers must not starve the others.
             Some(limits::SMALL_READ_BYTES)
-        } else if !self.is_sending && held_bytes > 0 {
-            // Records from other shards are released only by responding, so waiting could deadlock.
+        } else if !self.is_sending && has_records {
+            // Those records are released only by responding, so waiting could deadlock.
             Some(0)
         } else {
             None
@@ -166,6 +168,10 @@ pub(crate) struct NewRecords(pub(crate) usize);
 pub(crate) struct Interrupted;
 /// A shard started reading from disk for its sub-fetch.
 pub(crate) struct RemoteReading(pub(crate) ShardId);
+/// A shard has no read memory for its sub-fetch.
+pub(crate) struct RemoteBlocked(pub(crate) ShardId);
+/// The origin of a sub-fetch holds records until the sub-fetch responds.
+pub(crate) struct OriginHasRecords;
 
 /// A shard reported the bytes available to its sub-fetch.
 pub(crate) struct RemoteBytes {
@@ -197,6 +203,8 @@ pub(crate) enum Trigger {
     NewRecords(NewRecords),
     Interrupted(Interrupted),
     RemoteReading(RemoteReading),
+    RemoteBlocked(RemoteBlocked),
+    OriginHasRecords(OriginHasRecords),
     RemoteBytes(RemoteBytes),
     ReadDone(ReadDone),
 }

@@ -101,6 +101,8 @@ pub(crate) enum ShardRequest {
     Fetch(RequestId, SubFetch),
     /// End the long poll of a sub-fetch.
     FetchDue(RequestId),
+    /// Answer a sub-fetch without records rather than wait for read memory.
+    FetchHasRecords(RequestId),
     /// Drop a sub-fetch without responding.
     Cancel(RequestId),
     /// Acquire, acknowledge or release records of share partitions.
@@ -120,6 +122,8 @@ pub(crate) enum ShardResponse {
     Available(u64),
     /// A sub-fetch has started reading from disk.
     Reading,
+    /// A sub-fetch waits for read memory.
+    Blocked,
     /// A message from share partitions.
     Share(share::Reply),
 }

@@ -221,7 +221,7 @@ impl Env<'_> {
                 self.cx.metadata.image().offset().0
             }
             // These only end an earlier sub-request, so they depend on no metadata.
-            ShardRequest::FetchDue(_) | ShardRequest::Cancel(_) => 0,
+            ShardRequest::FetchDue(_) | ShardRequest::FetchHasRecords(_) | ShardRequest::Cancel(_) => 0,
         };
         self.services.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, self.cx.actions);
     }

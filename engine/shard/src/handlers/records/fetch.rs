@@ -729,9 +729,10 @@ impl DelayedOperation for DelayedFetch {
             FetchStage::Reading { .. } => return ReadStatus::Idle,
         }
 
-        let grant = if budget.is_splicing { None } else { budget.grant(self.held_bytes()) };
+        let grant = if budget.is_splicing { None } else { budget.grant(self.holds_records()) };
         let Some(bytes_max) = grant else {
             self.stage = FetchStage::Ready { is_fresh: false };
+            self.report_blocked(env);
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
@@ -741,8 +742,9 @@ impl DelayedOperation for DelayedFetch {
         }
 
         self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES), budget);
+        self.release_blocked_owners(env);
         if self.inbound.is_some() {
-            // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
+            // Disables the origin's timeout, which is meant for owners that wait for memory.
             env.send_response(self.id, ShardResponse::Reading);
         }
         let awaits_shards = self.pending_shards().next().is_some();
@@ -778,7 +780,7 @@ impl TryComplete<Interrupted> for DelayedFetch {
 }
 
 impl TryComplete<ReadDone> for DelayedFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, ReadDone { index, result }: ReadDone) -> Status {
+    fn try_complete(&mut self, env: &mut Env<'_>, ReadDone { index, result }: ReadDone) -> Status {
         let FetchStage::Reading { outstanding, held_bytes } = &mut self.stage else {
             panic!("fetch has not started reading")
         };
@@ -788,6 +790,8 @@ impl TryComplete<ReadDone> for DelayedFetch {
             Ok(fetched) => self.state[index].records = fetched,
             Err(error) => self.state[index].fail(error),
         }
+
+        self.release_blocked_owners(env);
         Status::complete_if(self.has_read_all())
     }
 }

@@ -678,7 +678,7 @@ impl DelayedOperation for DelayedShareFetch {
         if self.visiting.is_none()
             && let Some(index) = self.next_owner()
         {
-            match memory.grant(self.record_bytes) {
+            match memory.grant(self.record_bytes > 0) {
                 None if self.budget.is_untouched => return ReadStatus::NeedsMemory,
                 // Respond with the records that are already locked.
                 None => self.budget.records = 0,

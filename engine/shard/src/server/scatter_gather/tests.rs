@@ -327,6 +327,36 @@ fn fetch_does_not_wait_for_its_own_memory() {
 }
 
 #[test]
+fn shards_do_not_wait_for_each_others_memory() {
+    let mut host = TestBroker::with_shards(2, |config| {
+        config.set("corelog.segment.reads", "direct").unwrap();
+        config.memory.reads = 8;
+    });
+    let topic = host.create_topic("t", 4, &[SMALL_SEGMENTS]);
+    for _ in 0..2 {
+        host.produce("t", 4, &batch(&[&filler()]));
+    }
+    host.restart();
+
+    // Each origin reserves its shard's memory for its own partition before the other's sub-fetch arrives.
+    let offsets = [0, 1].map(|shard| (owned(topic, 2, shard)[0], 0));
+    let ids = [0, 1].map(|shard| host.open(on_shard(shard, 1)));
+    host.delay_metadata_to(ShardId(1));
+    for id in ids {
+        fetch(&mut host, id, &offsets, &LONG_POLL);
+    }
+    host.release_messages();
+    host.commit();
+
+    for id in ids {
+        let response = fetched(&mut host, id);
+        assert!(response.iter().all(|row| (row.1, row.2) == (ErrorCode::NONE, 2)), "{response:?}");
+        assert!(response.iter().any(|row| row.3 == [0]), "{response:?}");
+    }
+    assert_quiescent(&mut host, 2);
+}
+
+#[test]
 fn max_bytes_applies_across_shards() {
     let (mut host, id, _) = setup(2);
     for _ in 0..4 {

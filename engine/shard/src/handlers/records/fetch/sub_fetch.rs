@@ -6,6 +6,8 @@
 //! Invariants:
 //! - A sub-fetch gets at most one response.
 //! - Apart from its first batch, the merged response respects the client's `max_bytes`.
+//! - No owner waits for read memory while the origin holds records. Those count against the origin's read memory, so two
+//!   shards could otherwise wait for each other.
 
 use alloc::vec::Vec;
 
@@ -18,7 +20,9 @@ use super::sub_request::SubFetch;
 use super::{DelayedFetch, FetchStage, PartitionState};
 use crate::context::Context;
 use crate::fetch_session::{FetchContext, FetchPartitions};
-use crate::handlers::delayed::{Expired, Gathered, ReadBudget, RemoteBytes, RemoteReading, Status, TryComplete};
+use crate::handlers::delayed::{
+    Expired, Gathered, OriginHasRecords, ReadBudget, RemoteBlocked, RemoteBytes, RemoteReading, Status, TryComplete,
+};
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::{Env, HandlerResult, SubResponse};
 
@@ -38,6 +42,8 @@ enum SubFetchStage {
     Waiting,
     /// The owner was told to read and respond.
     Due,
+    /// The owner is ready, but waits for read memory.
+    Blocked,
     /// The owner is reading from disk, so the origin does not time it out.
     Reading,
     /// The owner has responded or timed out.
@@ -57,6 +63,9 @@ pub(super) struct InboundSubFetch {
     report_step: u64,
     /// Available bytes last reported to the origin.
     reported: u64,
+    /// Whether the origin has been told that this sub-fetch waits for read memory.
+    has_reported_blocked: bool,
+    origin_has_records: bool,
 }
 
 /// Starts a sub-fetch received from another shard.
@@ -82,6 +91,8 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
             report_from: fetch.report_from,
             report_step: fetch.report_step,
             reported: 0,
+            has_reported_blocked: false,
+            origin_has_records: false,
         }),
     };
     pending.begin(cx, fetch.is_due, None)
@@ -144,7 +155,11 @@ impl DelayedFetch {
                     ShardRequest::Fetch(self.id, fetch)
                 }
                 SubFetchStage::Waiting if is_due => ShardRequest::FetchDue(self.id),
-                SubFetchStage::Waiting | SubFetchStage::Due | SubFetchStage::Reading | SubFetchStage::Ended => continue,
+                SubFetchStage::Waiting
+                | SubFetchStage::Due
+                | SubFetchStage::Blocked
+                | SubFetchStage::Reading
+                | SubFetchStage::Ended => continue,
             };
             remote.stage = if is_due { SubFetchStage::Due } else { SubFetchStage::Waiting };
             env.send_request(remote.shard, request);
@@ -195,6 +210,36 @@ impl DelayedFetch {
         }
     }
 
+    /// Returns whether the client's request holds records that only its response releases.
+    pub(super) fn holds_records(&self) -> bool {
+        self.gathered_bytes > 0 || self.inbound.as_ref().is_some_and(|inbound| inbound.origin_has_records)
+    }
+
+    /// In a sub-fetch, tells the origin once that it waits for read memory.
+    pub(super) fn report_blocked(&mut self, env: &mut Env<'_>) {
+        if let Some(inbound) = &mut self.inbound
+            && !inbound.has_reported_blocked
+        {
+            inbound.has_reported_blocked = true;
+            env.send_response(self.id, ShardResponse::Blocked);
+        }
+    }
+
+    /// Makes the owners that wait for read memory respond at once, if there are records for the client.
+    ///
+    /// Without any, an empty response would only make the client fetch again.
+    pub(super) fn release_blocked_owners(&mut self, env: &mut Env<'_>) {
+        let is_blocked = |remote: &OutboundSubFetch| remote.stage == SubFetchStage::Blocked;
+        if !self.outbound.iter().any(is_blocked) || self.record_bytes() == 0 {
+            return;
+        }
+
+        for remote in self.outbound.iter_mut().filter(|remote| is_blocked(remote)) {
+            remote.stage = SubFetchStage::Due;
+            env.send_request(remote.shard, ShardRequest::FetchHasRecords(self.id));
+        }
+    }
+
     /// Builds the result of a sub-fetch.
     pub(super) fn sub_response(self, inbound: InboundSubFetch) -> HandlerResult {
         HandlerResult::SubResponse(SubResponse::Fetch(inbound.entries.into_iter().zip(self.state).collect()))
@@ -204,11 +249,31 @@ impl DelayedFetch {
 impl TryComplete<RemoteReading> for DelayedFetch {
     fn try_complete(&mut self, _: &mut Env<'_>, RemoteReading(from): RemoteReading) -> Status {
         if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
-            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due)
+            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due | SubFetchStage::Blocked)
         {
             remote.stage = SubFetchStage::Reading;
         }
         Status::Pending
+    }
+}
+
+impl TryComplete<RemoteBlocked> for DelayedFetch {
+    fn try_complete(&mut self, env: &mut Env<'_>, RemoteBlocked(from): RemoteBlocked) -> Status {
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
+            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due)
+        {
+            remote.stage = SubFetchStage::Blocked;
+        }
+
+        self.release_blocked_owners(env);
+        Status::Pending
+    }
+}
+
+impl TryComplete<OriginHasRecords> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: OriginHasRecords) -> Status {
+        self.inbound.as_mut().expect("only a sub-fetch has an origin").origin_has_records = true;
+        self.set_ready()
     }
 }
 
@@ -223,7 +288,7 @@ impl TryComplete<RemoteBytes> for DelayedFetch {
 }
 
 impl TryComplete<Gathered<Self>> for DelayedFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+    fn try_complete(&mut self, env: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         // A response that arrives after its sub-fetch timed out is dropped.
         if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
             && remote.stage != SubFetchStage::Ended
@@ -237,6 +302,8 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
                 *outstanding -= 1;
             }
         }
+
+        self.release_blocked_owners(env);
         if self.has_read_all() { Status::Complete } else { self.set_ready() }
     }
 }
