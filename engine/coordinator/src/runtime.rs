@@ -19,6 +19,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
+use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::limits::CHANGE_SET_BYTES_MAX;
 use corelog_base::types::{Instant, LeaderEpoch};
 use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
@@ -166,6 +167,9 @@ impl<C> Runtime<C> {
         let batch_bytes = self.batch_bytes_max(cx, index);
         let storable_bytes = config.bounds.message_bytes_max.min(config.segment_bytes) as usize;
         let set_bytes = storable_bytes.min(CHANGE_SET_BYTES_MAX).max(batch_bytes);
+
+        // A share partition would stop for as long as its snapshot does not fit, and no client can make that smaller.
+        let batch_bytes = if self.topic == SHARE_STATE_TOPIC { set_bytes } else { batch_bytes };
         self.writes.add(index, log, set, waiter, cx.now.wall_ms, SizeLimits { batch_bytes, set_bytes })
     }
 

@@ -17,9 +17,6 @@ use corelog_metadata::quorum::ProposalId;
 use super::schedule_target;
 use crate::context::Context;
 
-/// A batch size that holds a snapshot of [`corelog_base::limits::SHARE_STATE_BATCHES_MAX`] ranges.
-const SHARE_SNAPSHOT_BYTES_MAX: u64 = 1_000_000;
-
 /// Creates topics on demand and holds the random state for topic IDs.
 #[derive(Debug)]
 pub(crate) struct TopicCreator {
@@ -83,15 +80,6 @@ impl TopicCreator {
             ("cleanup.policy", Some(if is_share { "delete" } else { "compact" })),
             ("segment.bytes", Some(&*segment_bytes)),
         ];
-
-        // A share partition stops for as long as its snapshot does not fit into a batch.
-        let defaults = &cx.config.topic_defaults;
-        let snapshot_bytes = defaults.bounds.message_bytes_max.min(SHARE_SNAPSHOT_BYTES_MAX);
-        let message_bytes = snapshot_bytes.to_string();
-        if is_share && (defaults.message_bytes_max() as u64) < snapshot_bytes {
-            configs.push(("max.message.bytes", Some(&*message_bytes)));
-        }
-
         match name {
             OFFSETS_TOPIC => configs.push(("compression.type", Some("producer"))),
             SHARE_STATE_TOPIC => configs.extend([
