@@ -3,6 +3,9 @@
 //! The read path reports suspect indexes, and scans the segment until they are rebuilt. One segment is read at a time,
 //! in chunks, and every batch is verified. Indexes are derivable, so errors here are never fatal. A failed rebuild is
 //! retried, and the rebuilds of a segment back off exponentially, whatever their outcome.
+//!
+//! An incomplete index does not imply damage. A truncation leaves out the final time entry if the batch with the largest
+//! timestamp is no longer in memory, because finding it would keep the replica waiting for a scan of the segment.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -208,7 +211,7 @@ impl IndexRepair {
             Ok(_) => {
                 // Reads may find the new index corrupt too, which must not cause a loop.
                 Self::back_off(now, id, base_offset, cx.partitions);
-                cx.io.log(LogLevel::Info, format!("rebuilt the missing or corrupt index files of {path}"));
+                cx.io.log(LogLevel::Info, format!("rebuilt the incomplete index files of {path}"));
             }
             Err(error) => self.fail(now, id, base_offset, &format!("{error}"), cx),
         }

@@ -266,8 +266,7 @@ fn corelog(bootstrap: &str, line: &str, input: &str) -> Result<String, String> {
 /// A node that cannot read its data fetches it from the others, which would hide the incompatibility.
 fn assert_no_errors_logged(broker: &Broker) {
     let log = broker.stderr();
-    // The indexes of a segment that a follower has truncated may be rebuilt at its next read.
-    for line in log.lines().filter(|line| !line.contains("rebuilt the missing or corrupt index files")) {
+    for line in log.lines() {
         assert!(!["corrupt", "repair", "ERROR"].iter().any(|word| line.contains(word)), "{line}");
     }
 }
