@@ -159,7 +159,7 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
     fetch_backwards(&mut model, &mut node, target);
     node.run_until_idle();
     assert_eq!(index_files(&node.disk), originals, "{:?}", node.messages);
-    let logged = node.messages.iter().filter(|(_, text)| text.contains("corrupt index files")).count();
+    let logged = node.messages.iter().filter(|(_, text)| text.starts_with("rebuilt the")).count();
     assert!(logged > 10 && node.messages.iter().all(|(_, text)| !text.contains("cannot")), "{:?}", node.messages);
 
     // An index that is lost again is rebuilt again, once the backoff has passed.
