@@ -147,7 +147,10 @@ pub enum BrokerError {
     #[error("the data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
     /// This log directory belongs to a set of which another is not configured, or is empty.
-    #[error("{0} is one of several log directories, and another is missing or empty; check log.dirs and the mounts")]
+    #[error(
+        "{0} is one of several log directories, and another is missing or empty; check log.dirs and the mounts \
+         (a drained directory can be taken out only if it has the highest number in its log-dir.metadata)"
+    )]
     IncompleteLogDirs(String),
     /// A log directory failed while the node ran. The caller must replace the process, which then starts without it.
     #[error("log directory {path} has failed: {message}")]
