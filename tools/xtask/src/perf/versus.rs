@@ -28,7 +28,7 @@ usage: cargo xtask versus [OPTION...] [SUITE[/ROW][@BROKER,...]...]
   --rounds N           default: 3, and 1 for latency rows
   --seconds N          default: 5, 15 on a limited disk, and 60 for latency rows
   --latency-seconds N  overrides --seconds for latency rows
-  --warm-up N          seconds of Kafka's warm-up, after its start and before each row (default: 10)
+  --warm-up N          seconds of Kafka's warm-up, after its start and before each row (default: 60)
   --set KEY=VALUE      a broker setting for this build; may be repeated
 
 Suites: write read transactions tls queue groups (the default); limited replicated (125 MB/s, 3,000 writes/s; need root).
@@ -77,7 +77,8 @@ fn parse_brokers(list: &str) -> Result<Vec<String>> {
 
 impl Options {
     fn parse(arguments: &[String]) -> Result<Self> {
-        let mut options = Self { warm_up: 10, ..Self::default() };
+        // On one core, the JIT compiler competes with the broker. After 20 s, Kafka had half of its final throughput.
+        let mut options = Self { warm_up: 60, ..Self::default() };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
