@@ -3,6 +3,7 @@
 //! Keys are relative to `corelog.remote.storage.url`. A key that ends with `/` names a *directory*: all objects with
 //! that prefix. Each request gets one result. A request that failed may still have taken effect, or take effect later.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -21,9 +22,6 @@ pub enum StoreRequest {
         key: String,
         /// Its contents.
         data: Bytes,
-        /// Whether the store is known to have segments. If it is empty then, it is another one, such as the mount point of
-        /// a share that is not mounted, and the request may fail.
-        has_segments: bool,
     },
     /// Reads an object.
     Get {
@@ -36,6 +34,30 @@ pub enum StoreRequest {
     List(String),
     /// Deletes an object or a directory, if it exists. A directory is not deleted atomically.
     Delete(String),
+    /// Runs a request, but fails if the URL leads to another store, such as the mount point of an unmounted share.
+    InStore {
+        /// An object that only the intended store has.
+        identity: String,
+        /// The request.
+        request: Box<StoreRequest>,
+    },
+}
+
+impl StoreRequest {
+    /// Returns the object or directory that it concerns.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Put { key, .. } | Self::Get { key, .. } | Self::List(key) | Self::Delete(key) => key,
+            Self::InStore { request, .. } => request.key(),
+        }
+    }
+
+    /// Returns whether it reads an object.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Get { .. })
+    }
 }
 
 /// The result of a successful [`StoreRequest`].
@@ -47,6 +69,28 @@ pub enum StoreResponse {
     Data(Bytes),
     /// The names in the directory, without its prefix.
     Names(Vec<String>),
+}
+
+impl StoreResponse {
+    /// Returns the result of a listing.
+    ///
+    /// # Panics
+    /// If it is the response to another request.
+    #[must_use]
+    pub fn into_names(self) -> Vec<String> {
+        let Self::Names(names) = self else { panic!("a listing returns names") };
+        names
+    }
+
+    /// Returns the result of a read.
+    ///
+    /// # Panics
+    /// If it is the response to another request.
+    #[must_use]
+    pub fn into_data(self) -> Bytes {
+        let Self::Data(data) = self else { panic!("a read returns data") };
+        data
+    }
 }
 
 /// The response, or a description of the failure for the log.

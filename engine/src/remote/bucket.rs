@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 
 /// Bounds one operation with its retries. The client's own timeout does not bound a download that keeps being resumed.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Bounds a listing, which takes a request for every thousand names.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The client's retries only bridge short failures. The shard retries for as long as it takes.
 const RETRIES: usize = 3;
 /// Objects that one request deletes at once.
@@ -25,8 +27,8 @@ const DELETIONS_MAX: usize = 16;
 pub(super) struct Bucket {
     url: String,
     added_latency: Duration,
-    /// Set by the first request that can create it.
-    store: OnceLock<Arc<dyn ObjectStore>>,
+    /// The client of an `s3://` store. Set by the first request that can create it.
+    s3: OnceLock<Arc<dyn ObjectStore>>,
 }
 
 /// Formats an error with those of its causes that its own message omits.
@@ -44,13 +46,17 @@ fn describe(error: impl Error) -> String {
 }
 
 async fn bounded<T>(operation: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let result = tokio::time::timeout(TIMEOUT, operation).await;
-    result.unwrap_or_else(|_| Err(format!("no complete response within {} s", TIMEOUT.as_secs())))
+    within(TIMEOUT, operation).await
+}
+
+async fn within<T>(timeout: Duration, operation: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let result = tokio::time::timeout(timeout, operation).await;
+    result.unwrap_or_else(|_| Err(format!("no complete response within {} s", timeout.as_secs())))
 }
 
 impl Bucket {
     pub(super) fn new(url: &str, added_latency: Duration) -> Self {
-        Self { url: url.to_owned(), added_latency, store: OnceLock::new() }
+        Self { url: url.to_owned(), added_latency, s3: OnceLock::new() }
     }
 
     pub(super) async fn run(&self, request: StoreRequest) -> StoreResult {
@@ -58,16 +64,27 @@ impl Bucket {
             tokio::time::sleep(self.added_latency).await;
         }
 
-        let root = self.url.strip_prefix("file://").map(PathBuf::from);
-        if let Some(directory) = root.clone() {
-            let has_segments = matches!(request, StoreRequest::Put { has_segments: true, .. });
-            let check = tokio::task::spawn_blocking(move || check_mounted(&directory, has_segments));
-            bounded(async { check.await.map_err(describe)? }).await?;
-        }
+        self.run_in(self.store().await?, request).await
+    }
 
-        let store = self.store()?;
+    /// Returns the directory of a `file://` store.
+    fn root(&self) -> Option<PathBuf> {
+        self.url.strip_prefix("file://").map(PathBuf::from)
+    }
+
+    async fn run_in(&self, store: Arc<dyn ObjectStore>, request: StoreRequest) -> StoreResult {
         match request {
-            StoreRequest::Put { key, data, .. } => {
+            StoreRequest::InStore { identity, request } => {
+                self.check_identity(&store, &identity).await?;
+                let response = Box::pin(self.run_in(Arc::clone(&store), *request)).await?;
+
+                // A share can be unmounted between any two system calls.
+                if self.root().is_some() {
+                    self.check_identity(&store, &identity).await?;
+                }
+                Ok(response)
+            }
+            StoreRequest::Put { key, data } => {
                 bounded(async { store.put(&Path::from(key), data.into()).await.map_err(describe) }).await?;
                 Ok(StoreResponse::Done)
             }
@@ -78,7 +95,7 @@ impl Bucket {
                 let directories = directories.iter().filter_map(Path::filename).map(|name| format!("{name}/"));
                 Ok(StoreResponse::Names(objects.chain(directories).collect()))
             }
-            StoreRequest::Delete(key) if key.ends_with('/') => match root {
+            StoreRequest::Delete(key) if key.ends_with('/') => match self.root() {
                 Some(root) => bounded(remove_directory(root, key)).await,
                 None => delete_directory(&store, Path::from(key)).await,
             },
@@ -86,36 +103,48 @@ impl Bucket {
         }
     }
 
-    fn store(&self) -> Result<Arc<dyn ObjectStore>, String> {
-        if let Some(store) = self.store.get() {
+    async fn check_identity(&self, store: &Arc<dyn ObjectStore>, identity: &str) -> Result<(), String> {
+        bounded(async {
+            match store.head(&Path::from(identity)).await {
+                Ok(_) => Ok(()),
+                Err(object_store::Error::NotFound { .. }) => Err(format!(
+                    "{} is not this cluster's store, since it lacks {identity}; mount the store or correct the URL, or if \
+                     the store is lost, create an empty object of that name",
+                    self.url
+                )),
+                Err(error) => Err(describe(error)),
+            }
+        })
+        .await
+    }
+
+    async fn store(&self) -> Result<Arc<dyn ObjectStore>, String> {
+        // The client of a directory resolves symbolic links only once, so it is not kept.
+        if let Some(root) = self.root() {
+            let open = tokio::task::spawn_blocking(move || directory(&root));
+            return bounded(async { open.await.map_err(describe)? }).await;
+        }
+        if let Some(store) = self.s3.get() {
             return Ok(Arc::clone(store));
         }
-        let store = if let Some(location) = self.url.strip_prefix("s3://") {
-            s3(location)?
-        } else if let Some(directory) = self.url.strip_prefix("file://") {
-            // Without the syncs, a power loss could take objects whose local segments are already deleted.
-            let store = LocalFileSystem::new_with_prefix(directory).map_err(describe)?;
-            Arc::new(store.with_fsync(true).with_automatic_cleanup(true))
-        } else {
+
+        let Some(location) = self.url.strip_prefix("s3://") else {
             return Err(format!("{} is neither s3://BUCKET/PREFIX nor file:///DIRECTORY", self.url));
         };
-        Ok(Arc::clone(self.store.get_or_init(|| store)))
+        let store = s3(location)?;
+        Ok(Arc::clone(self.s3.get_or_init(|| store)))
     }
 }
 
-/// Fails if the directory of a `file://` store looks like a share that is not mounted. The client would write to the local
-/// disk then, where the objects are hidden once the share returns.
-fn check_mounted(directory: &std::path::Path, has_segments: bool) -> Result<(), String> {
-    let path = directory.display();
-    if !directory.is_dir() {
-        return Err(format!("the directory of file://{path} does not exist"));
+/// Creates the client for a `file://` store.
+fn directory(root: &std::path::Path) -> Result<Arc<dyn ObjectStore>, String> {
+    if !root.is_dir() {
+        return Err(format!("the directory of file://{} does not exist", root.display()));
     }
-    if has_segments && directory.read_dir().map_err(describe)?.next().is_none() {
-        return Err(format!(
-            "file://{path} is empty, but has had segments; mount it, or if they are lost, create a file in it"
-        ));
-    }
-    Ok(())
+
+    // Without the syncs, a power loss could take objects whose local segments are already deleted.
+    let store = LocalFileSystem::new_with_prefix(root).map_err(describe)?;
+    Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
 }
 
 /// Creates the client for `BUCKET/PREFIX` from the `AWS_` variables, or else with the instance's credentials.
@@ -151,7 +180,8 @@ async fn get(store: &Arc<dyn ObjectStore>, path: Path, bytes_max: usize) -> Stor
 
 /// Returns the objects and the directories in a directory.
 async fn list(store: &Arc<dyn ObjectStore>, directory: &Path) -> Result<(Vec<Path>, Vec<Path>), String> {
-    let listing = bounded(async { store.list_with_delimiter(Some(directory)).await.map_err(describe) }).await?;
+    let listing =
+        within(LIST_TIMEOUT, async { store.list_with_delimiter(Some(directory)).await.map_err(describe) }).await?;
     Ok((listing.objects.into_iter().map(|object| object.location).collect(), listing.common_prefixes))
 }
 

@@ -34,7 +34,7 @@ pub fn check(url: &str) -> Result<(), BucketProblem> {
     let nanos = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let key = format!("check-{}-{nanos}", std::process::id());
     let data = Bytes::from(key.clone());
-    run("write to", StoreRequest::Put { key: key.clone(), data: data.clone(), has_segments: false })?;
+    run("write to", StoreRequest::Put { key: key.clone(), data: data.clone() })?;
     let stored = run("read from", StoreRequest::Get { key: key.clone(), bytes_max: data.len() });
     run("delete from", StoreRequest::Delete(key))?;
     match stored? {

@@ -6,7 +6,7 @@ use core::fmt::Display;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Action, LogLevel};
-use corelog_base::types::{Micros, Now, ShardTopology};
+use corelog_base::types::{LeaderEpoch, Micros, Now, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_storage::{LogStore, PartitionId};
@@ -44,6 +44,11 @@ impl Context<'_> {
         (log.topic_id(), PartitionIndex(log.index()))
     }
 
+    /// Returns `None` if the partition's topic is deleted.
+    pub(crate) fn leader_epoch(&self, (topic_id, index): Key) -> Option<LeaderEpoch> {
+        self.image.partition(topic_id, index).map(|partition| partition.leader_epoch)
+    }
+
     /// Returns whether the metadata names this broker as the leader of a partition.
     pub(crate) fn is_elected(&self, (topic_id, index): Key) -> bool {
         let leader = self.image.partition(topic_id, index).and_then(|partition| partition.leader);
@@ -63,5 +68,10 @@ impl Context<'_> {
     pub(crate) fn log(&mut self, level: LogLevel, id: PartitionId, message: impl Display) {
         let log = self.logs.partition(id);
         self.actions.push(Action::Log { level, message: format!("{}-{}: {message}", log.topic(), log.index()) });
+    }
+
+    /// Logs a message about an object or a directory of the store.
+    pub(crate) fn log_store(&mut self, level: LogLevel, key: &str, message: impl Display) {
+        self.actions.push(Action::Log { level, message: format!("object store: {key}: {message}") });
     }
 }

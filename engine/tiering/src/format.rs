@@ -15,6 +15,8 @@ use corelog_wire::record_batch::crc_of;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use crate::keys::Entry;
+
 const VERSION: u32 = 1;
 
 /// The largest manifest or set of group offsets that is read.
@@ -68,24 +70,35 @@ impl Aborted {
     }
 }
 
+/// The settings of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TopicSettings {
+    /// Its name.
+    pub name: String,
+    /// Its number of partitions.
+    pub partition_count: u32,
+    /// The number of replicas of the manifest's partition.
+    pub replication_factor: u32,
+    /// Its config overrides.
+    pub overrides: Vec<(String, String)>,
+    /// The values that it inherited from its leader, where they differ from Kafka's defaults. `None` if 0.3.0 saved it.
+    pub defaults: Option<Vec<(String, String)>>,
+}
+
 /// All that a restore needs to know about a partition.
-#[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Manifest {
     /// The time at which it was written, in Unix milliseconds.
     pub written_ms: i64,
-    /// The topic's name.
-    pub topic: String,
-    /// The topic's number of partitions.
-    pub partition_count: u32,
-    /// The partition's number of replicas.
-    pub replication_factor: u32,
-    /// The topic's config overrides.
-    pub configs: Vec<(String, String)>,
+    /// The partition's topic.
+    pub topic: TopicSettings,
     /// The cluster had allocated the producer ids below this one.
     pub next_producer_id: i64,
     /// The log start offset.
     pub start: i64,
-    /// The segments, oldest first.
+    /// The pages with the older segments, oldest first. The first may also have segments below `start`.
+    pub pages: Vec<PageReference>,
+    /// The segments after those, oldest first.
     pub segments: Vec<RemoteSegment>,
     /// Their leader epochs, each with its start offset.
     pub epochs: Vec<(i32, i64)>,
@@ -94,8 +107,79 @@ pub struct Manifest {
 impl Manifest {
     /// Returns the offset after the last record.
     pub fn end(&self) -> i64 {
-        self.segments.last().map_or(self.start, |last| last.end_offset)
+        let paged_end = self.pages.last().map_or(self.start, |last| last.end_offset);
+        self.segments.last().map_or(paged_end, |last| last.end_offset)
     }
+
+    /// Verifies and decodes a manifest of release 0.3.0.
+    ///
+    /// # Errors
+    /// See [`FormatError`].
+    pub fn decode_legacy(bytes: &[u8]) -> Result<Self, FormatError> {
+        let archive = unseal(bytes, b"CLRM")?;
+        let old = rkyv::from_bytes::<LegacyManifest, rancor::Error>(&archive).map_err(|_| FormatError::Corrupt)?;
+        let LegacyManifest { written_ms, partition_count, replication_factor, next_producer_id, start, .. } = old;
+
+        let topic = TopicSettings {
+            name: old.topic,
+            partition_count,
+            replication_factor,
+            overrides: old.configs,
+            defaults: None,
+        };
+        Ok(Self {
+            written_ms,
+            topic,
+            next_producer_id,
+            start,
+            pages: Vec::new(),
+            segments: old.segments,
+            epochs: old.epochs,
+        })
+    }
+}
+
+/// The manifest of release 0.3.0, which lists all segments.
+#[derive(Archive, Deserialize)]
+struct LegacyManifest {
+    written_ms: i64,
+    topic: String,
+    partition_count: u32,
+    replication_factor: u32,
+    configs: Vec<(String, String)>,
+    next_producer_id: i64,
+    start: i64,
+    segments: Vec<RemoteSegment>,
+    epochs: Vec<(i32, i64)>,
+}
+
+/// Names a [`Page`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PageReference {
+    /// The version of the remote log at which it was written.
+    pub version: u64,
+    /// A random number.
+    pub id: u64,
+    /// The offset after its last segment.
+    pub end_offset: i64,
+    /// The number of its segments.
+    pub segment_count: u64,
+}
+
+impl PageReference {
+    /// Returns its entry in the partition's directory.
+    pub fn entry(&self) -> Entry {
+        Entry::Page { version: self.version, id: self.id }
+    }
+}
+
+/// Consecutive segments of a [`Manifest`].
+#[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
+pub struct Page {
+    /// The segments, oldest first.
+    pub segments: Vec<RemoteSegment>,
+    /// Their leader epochs, each with its start offset.
+    pub epochs: Vec<(i32, i64)>,
 }
 
 /// The committed offsets of some groups in one topic.
@@ -157,7 +241,7 @@ macro_rules! objects {
     )*};
 }
 
-objects!(SegmentIndex: b"CLRI", Manifest: b"CLRM", GroupOffsets: b"CLRO");
+objects!(SegmentIndex: b"CLRI", Manifest: b"CLRN", Page: b"CLRP", GroupOffsets: b"CLRO");
 
 #[cfg(test)]
 mod tests {

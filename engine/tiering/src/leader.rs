@@ -15,9 +15,11 @@ use corelog_storage::PartitionId;
 
 use crate::cache::{Cache, Miss};
 use crate::context::{Context, RETRY_DELAY};
-use crate::policy;
-use crate::restore::{self, ManifestLoad, must_restore};
+use crate::keys::ManifestName;
+use crate::restore::{self, PlanLoad, must_restore};
+use crate::sweep::Access;
 use crate::upload::{Progress, Upload};
+use crate::{history, policy};
 
 /// The retry delay doubles this often while uploads fail.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
@@ -29,8 +31,9 @@ const INDEX_FAILURES_MAX: u32 = 2;
 pub(crate) struct Shared<'a> {
     pub(crate) cache: &'a mut Cache,
     pub(crate) proposals: &'a mut Vec<MetadataRecord>,
-    /// The attempt number for a new upload, unless the shard has too many.
-    pub(crate) upload_slot: Option<u64>,
+    pub(crate) access: Access,
+    /// Whether the shard may start another upload.
+    pub(crate) has_upload_slot: bool,
 }
 
 /// The events after which a leader must be polled again, besides changes of the metadata and the periodic scan.
@@ -61,7 +64,7 @@ pub(crate) struct Leader {
     /// The highest offset that DeleteRecords has asked for.
     pub(crate) requested_start: Offset,
     pub(crate) upload: Option<Upload>,
-    pub(crate) manifest: ManifestLoad,
+    pub(crate) plan: PlanLoad,
     /// Its entry in the schedule.
     pub(crate) timer: Option<Instant>,
     proposal: Option<Proposal>,
@@ -84,7 +87,7 @@ impl Leader {
             epoch,
             requested_start: Offset(0),
             upload: None,
-            manifest: ManifestLoad::default(),
+            plan: PlanLoad::default(),
             timer: None,
             proposal: None,
             trim: (Offset(0), Instant::ZERO),
@@ -158,12 +161,26 @@ impl Leader {
         if !log.config().tiering.is_enabled {
             // The log start offset is about to be the local one, and must not move back.
             self.upload = None;
-            if log.log_start().0 >= remote.start {
+            let awaits_sweep =
+                matches!(shared.access, Access::Unknown | Access::Claimed { .. }) && cx.config.remote.is_enabled;
+            if log.log_start().0 >= remote.start && !awaits_sweep {
                 self.propose(cx, RemoteChange::Close);
             }
             return Ok(());
         }
         if is_backing_off || self.proposal.is_some() {
+            return Ok(());
+        }
+
+        if !restore::is_taking_over(cx, log) {
+            self.plan = PlanLoad::NotStarted;
+        } else if self.lacks_planned_segments(cx, shared, &remote)? {
+            // The remote log then begins again, as in any restore.
+            self.propose(cx, RemoteChange::Close);
+            return Ok(());
+        }
+        if !matches!(shared.access, Access::Claimed { .. }) {
+            self.upload = None;
             return Ok(());
         }
 
@@ -201,8 +218,32 @@ impl Leader {
         let log = cx.logs.partition(self.id);
         let is_restore = restore::restore_source(log).is_some();
         if log.config().tiering.is_enabled && (is_restore || (cx.is_serving)(self.id)) {
-            self.propose(cx, RemoteChange::Begin { start: log.log_start().0, is_restore });
+            let start = if is_restore { 0 } else { log.log_start().0 };
+            self.propose(cx, RemoteChange::Begin { start, is_restore });
         }
+    }
+
+    /// Returns whether the plan in the partition's own directory must replace the remote log.
+    fn lacks_planned_segments(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        remote: &RemoteLog,
+    ) -> Result<bool, Miss> {
+        let (topic_id, _) = cx.key(self.id);
+        let plan = self.plan.get(cx, self.id, topic_id, &mut shared.cache.requests)?;
+        let planned = ManifestName::of(plan.start, &plan.segments);
+        if !matches!(shared.access, Access::Fenced { .. }) {
+            // The plan may have uploads that no manifest lists.
+            return Ok(Offset(planned.end) > cx.logs.partition(self.id).log_end());
+        }
+        if !history::has_segments_of(remote, &planned) {
+            return Ok(true);
+        }
+
+        // If the next sweep is fenced too, the other cluster has continued, and only a new plan helps.
+        self.plan = PlanLoad::NotStarted;
+        Err(Miss::Failed)
     }
 
     /// Takes over the segments of the source topic, if any, and then restarts the local log at their end.
@@ -215,7 +256,9 @@ impl Leader {
                     cx.log(LogLevel::Warn, self.id, "cannot be restored without corelog.remote.restore.enable=true");
                     return Err(Miss::Failed);
                 }
-                Some(source) => self.manifest.next_change(cx, self.id, source, remote, &mut shared.cache.requests)?,
+                Some(source) => {
+                    restore::next_change(self.plan.get(cx, self.id, source, &mut shared.cache.requests)?, remote)
+                }
             };
             match change {
                 RemoteChange::Trim(start) => self.propose_trim(cx, shared, Offset(start)),
@@ -235,8 +278,19 @@ impl Leader {
     /// Applies DeleteRecords and retention to both tiers.
     fn delete_records(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, remote: &RemoteLog) {
         let log = cx.logs.partition(self.id);
-        let local_start = policy::local_start(log, remote, cx.now.wall_ms);
-        let start = policy::log_start(log, remote, cx.now.wall_ms).max(self.requested_start);
+
+        // Metadata that is not known to be the newest may have an earlier, shorter retention.
+        let (saved_end, retention_start) = match shared.access {
+            Access::Claimed { saved_end } => (saved_end, policy::log_start(log, remote, cx.now.wall_ms)),
+            Access::Unknown | Access::Released | Access::Fenced { .. } => (Offset(0), Offset(0)),
+        };
+        assert!(saved_end.0 <= remote.end(), "a manifest lists only recorded segments");
+
+        let local_start = policy::local_start(log, remote, saved_end, cx.now.wall_ms);
+        let deletable_end = saved_end.max(Offset(remote.start)).max(log.log_start());
+        assert!(local_start <= deletable_end, "the only copy of a record is kept");
+
+        let start = retention_start.max(self.requested_start);
         if start.0 > remote.start {
             self.propose_trim(cx, shared, start);
         }
@@ -266,9 +320,10 @@ impl Leader {
             Err(Miss::Failed) if self.failures >= INDEX_FAILURES_MAX => restore::producers_idle_since(log, remote),
             result => result?,
         };
-        match shared.upload_slot.take() {
-            Some(attempt) => self.upload = Some(Upload::new(log, remote, target, producers, attempt)),
-            None => self.wake.on_upload_slot = true,
+        if shared.has_upload_slot {
+            self.upload = Some(Upload::new(log, remote, target, producers, shared.cache.requests.random_id()));
+        } else {
+            self.wake.on_upload_slot = true;
         }
         Ok(())
     }

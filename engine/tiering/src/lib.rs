@@ -7,13 +7,18 @@
 
 extern crate alloc;
 
+pub mod backup;
 mod cache;
 mod context;
 pub mod format;
+mod garbage;
 mod group_offsets;
+pub mod history;
+mod identity;
 pub mod keys;
 mod leader;
 mod lookup;
+mod manifest;
 mod policy;
 mod reads;
 mod requests;

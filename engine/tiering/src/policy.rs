@@ -56,9 +56,10 @@ pub(crate) fn upload_end(log: &PartitionLog, remote: &RemoteLog, now_ms: i64, fo
 }
 
 /// Returns the local log start offset that the start of the remote log and `local.retention.*` call for.
-pub(crate) fn local_start(log: &PartitionLog, remote: &RemoteLog, now_ms: i64) -> Offset {
+///
+/// The store is known to have the records below `uploaded_end`.
+pub(crate) fn local_start(log: &PartitionLog, remote: &RemoteLog, uploaded_end: Offset, now_ms: i64) -> Offset {
     let config = log.config();
-    let uploaded_end = Offset(remote.end());
     let mut start = log.log_start().max(Offset(remote.start));
     let mut bytes: u64 = local_segments(log, start).map(|(_, segment)| segment.len).sum();
     for (at, segment) in local_segments(log, start) {

@@ -1,26 +1,27 @@
 //! The requests in flight to the object store, and the verification of writes.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_base::ids::random_topic_id;
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::TieringStats;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse, StoreResult};
 use corelog_base::types::{Instant, Micros};
-use corelog_metadata::MetadataImage;
+use corelog_metadata::{ACTIVE_CONTROLLER, MetadataImage};
 use corelog_storage::PartitionId;
 
 use crate::context::Key;
-use crate::keys;
 
-/// How often an object is written before the write fails. Otherwise, rare errors would stop every large segment.
-const WRITE_ATTEMPTS: u32 = 3;
-/// Directories that [`Requests::delete_late_writes`] deletes at once.
-const LATE_DELETIONS_MAX: usize = 16;
+/// The [fact](MetadataImage::fact) that has the key of the store's [identity](crate::identity).
+pub(crate) const IDENTITY_FACT: &str = "#remote.storage.identity";
+
+/// How often a request other than a read is sent before it fails. Otherwise, rare errors would stop all long tasks.
+const ATTEMPTS: u32 = 3;
 /// The least time between two warnings.
 const WARNING_INTERVAL: Micros = Micros::from_secs(10);
 
@@ -32,15 +33,14 @@ pub(crate) enum Owner {
     Restore(PartitionId),
     Sweep(Key),
     GroupOffsets,
-    LateWrites(Key),
+    Identity,
 }
 
 #[derive(Debug)]
 struct InFlight {
     owner: Owner,
-    key: String,
-    /// For a write, the data and the number of attempts so far.
-    write: Option<(Bytes, u32)>,
+    request: StoreRequest,
+    attempts: u32,
 }
 
 /// Sends requests and routes their results.
@@ -48,34 +48,40 @@ struct InFlight {
 pub(crate) struct Requests {
     last_id: u64,
     in_flight: BTreeMap<StoreRequestId, InFlight>,
-    /// The partitions into whose directories this process has written.
-    written: BTreeSet<Key>,
-    /// Whether any topic has a remote segment, as of this metadata offset.
-    has_segments: bool,
+    /// The key of the store's identity, as of this metadata offset.
+    identity: Option<String>,
     metadata_offset: u64,
+    /// The state of the generator of [`Self::random_id`].
+    pub(crate) seed: u64,
     next_warning: Instant,
     pub(crate) stats: TieringStats,
 }
 
 impl Requests {
-    /// Notes whether the store must have objects, which lets a write detect that it would go to another store.
     pub(crate) fn handle_metadata(&mut self, image: &MetadataImage) {
         if self.metadata_offset != image.offset().0 {
             self.metadata_offset = image.offset().0;
-            let mut logs = image.remote_logs().iter();
-            self.has_segments = logs.any(|(key, log)| !log.segments.is_empty() && image.topic_by_id(key.0).is_some());
+            self.identity = image.fact(ACTIVE_CONTROLLER, IDENTITY_FACT).map(String::from);
         }
+    }
+
+    /// Returns whether the store is identified. Until then, it is only read.
+    pub(crate) fn has_identity(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// Returns a number that makes the key of a new object unique.
+    pub(crate) fn random_id(&mut self) -> u64 {
+        u128::from_be_bytes(random_topic_id(&mut self.seed).0) as u64
     }
 
     /// Sends a request. A `Put` is a [write](Self::write).
     pub(crate) fn send(&mut self, owner: Owner, request: StoreRequest, actions: &mut Vec<Action>) -> StoreRequestId {
-        let (key, write) = match &request {
-            StoreRequest::Put { key, data, .. } => (key, Some((data.clone(), 1))),
-            StoreRequest::Get { key, .. } | StoreRequest::List(key) | StoreRequest::Delete(key) => (key, None),
-        };
+        assert!(request.is_read() || self.has_identity() || owner == Owner::Identity, "the store is not identified");
+
         self.last_id += 1;
         let id = StoreRequestId(self.last_id);
-        self.in_flight.insert(id, InFlight { owner, key: key.clone(), write });
+        self.in_flight.insert(id, InFlight { owner, request: request.clone(), attempts: 1 });
         self.submit(id, request, actions);
         id
     }
@@ -88,36 +94,16 @@ impl Requests {
         data: Bytes,
         actions: &mut Vec<Action>,
     ) -> StoreRequestId {
-        self.written.insert(keys::parse_partition(&key).expect("every object belongs to a partition"));
-        self.send(owner, StoreRequest::Put { key, data, has_segments: self.has_segments }, actions)
+        self.send(owner, StoreRequest::Put { key, data }, actions)
     }
 
-    /// Deletes the directories of deleted topics once more, if this process has written to them.
-    ///
-    /// Its metadata or its writes may have been so late that the last sweep has missed the objects.
-    pub(crate) fn delete_late_writes(&mut self, image: &MetadataImage, actions: &mut Vec<Action>) {
-        if self.in_flight.values().any(|request| matches!(request.owner, Owner::LateWrites(_))) {
-            return;
+    fn submit(&mut self, id: StoreRequestId, mut request: StoreRequest, actions: &mut Vec<Action>) {
+        // The result of a read is checked, so it may come from any store.
+        if !request.is_read()
+            && let Some(identity) = self.identity.clone()
+        {
+            request = StoreRequest::InStore { identity, request: Box::new(request) };
         }
-
-        let is_swept = |key: &Key| image.topic_by_id(key.0).is_none() && !image.remote_logs().contains_key(key);
-        let swept: Vec<Key> = self.written.iter().copied().filter(is_swept).take(LATE_DELETIONS_MAX).collect();
-        for key in swept {
-            let directory = keys::partition(key.0, key.1.0);
-            if !self.in_flight.values().any(|request| request.key.starts_with(&directory)) {
-                self.send(Owner::LateWrites(key), StoreRequest::Delete(directory), actions);
-            }
-        }
-    }
-
-    /// Ends a deletion that [`Self::delete_late_writes`] has started, and that has succeeded.
-    pub(crate) fn handle_late_writes_deleted(&mut self, key: Key, actions: &mut Vec<Action>) {
-        self.written.remove(&key);
-        let message = format!("object store: {} is deleted", keys::partition(key.0, key.1.0));
-        actions.push(Action::Log { level: LogLevel::Debug, message });
-    }
-
-    fn submit(&mut self, id: StoreRequestId, request: StoreRequest, actions: &mut Vec<Action>) {
         self.stats.requests += 1;
         actions.push(Action::Store { id, request: Box::new(request) });
     }
@@ -135,30 +121,32 @@ impl Requests {
         result: StoreResult,
         actions: &mut Vec<Action>,
     ) -> Option<(Owner, Option<StoreResponse>)> {
-        let mut request = self.in_flight.remove(&id).expect("a request has one result");
-        let key = request.key.clone();
-        let Some((data, attempts)) = &mut request.write else {
-            let response = result.inspect_err(|error| self.report_error(now, &key, error, actions));
-            return Some((request.owner, response.ok()));
+        let mut sent = self.in_flight.remove(&id).expect("a request has one result");
+        let next = match (&sent.request, result) {
+            (StoreRequest::Put { key, data }, Ok(StoreResponse::Done)) => {
+                Ok(StoreRequest::Get { key: key.clone(), bytes_max: data.len() })
+            }
+            (StoreRequest::Put { data, .. }, Ok(StoreResponse::Data(stored))) if stored == *data => {
+                self.stats.uploaded_bytes += data.len() as u64;
+                return Some((sent.owner, Some(StoreResponse::Done)));
+            }
+            (StoreRequest::Put { .. }, Ok(_)) => Err("the store returned other bytes than were written".into()),
+            (_, Ok(response)) => return Some((sent.owner, Some(response))),
+            (_, Err(error)) => Err(error),
         };
 
-        let next = match result {
-            Ok(StoreResponse::Done) => StoreRequest::Get { key, bytes_max: data.len() },
-            Ok(StoreResponse::Data(stored)) if stored == *data => {
-                self.stats.uploaded_bytes += data.len() as u64;
-                return Some((request.owner, Some(StoreResponse::Done)));
-            }
-            failed => {
-                let error = failed.err().unwrap_or_else(|| "the store returned other bytes than were written".into());
-                self.report_error(now, &key, &error, actions);
-                if *attempts == WRITE_ATTEMPTS {
-                    return Some((request.owner, None));
+        let next = match next {
+            Ok(next) => next,
+            Err(error) => {
+                self.report_error(now, sent.request.key(), &error, actions);
+                if sent.attempts == ATTEMPTS || sent.request.is_read() {
+                    return Some((sent.owner, None));
                 }
-                *attempts += 1;
-                StoreRequest::Put { key, data: data.clone(), has_segments: self.has_segments }
+                sent.attempts += 1;
+                sent.request.clone()
             }
         };
-        self.in_flight.insert(id, request);
+        self.in_flight.insert(id, sent);
         self.submit(id, next, actions);
         None
     }

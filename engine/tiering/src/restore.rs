@@ -17,7 +17,7 @@ use corelog_wire::ids::TopicId;
 use crate::cache::{Cache, Miss};
 use crate::context::Context;
 use crate::format::{Manifest, OBJECT_BYTES_MAX};
-use crate::keys;
+use crate::keys::Entry;
 use crate::requests::{Owner, Requests};
 
 /// Where an emptied replica continues.
@@ -46,10 +46,16 @@ pub fn must_restore(log: &PartitionLog) -> bool {
     is_comparable && remote.epoch_at(end.0 - 1).is_some_and(|epoch| log.epochs().epoch_at(end - 1) != Some(epoch))
 }
 
-/// Returns the topic whose segments the partition is to take over. One that has had records never does.
+/// Returns the topic whose segments the partition is to take over. If it has had records, that can only be its own.
 pub(crate) fn restore_source(log: &PartitionLog) -> Option<TopicId> {
     let tiering = &log.config().tiering;
-    if tiering.is_enabled && log.log_end() == Offset(0) { tiering.restore_from } else { None }
+    let source = tiering.restore_from?;
+    (tiering.is_enabled && (log.log_end() == Offset(0) || source == log.topic_id())).then_some(source)
+}
+
+/// Returns whether a leader is to take over the history that another copy of this cluster has left in its own directory.
+pub(crate) fn is_taking_over(cx: &Context<'_>, log: &PartitionLog) -> bool {
+    cx.config.remote.allows_restore && restore_source(log) == Some(log.topic_id())
 }
 
 /// Returns the producer state at the end of the remote log.
@@ -125,67 +131,52 @@ pub(crate) fn end_transactions(
     Ok(())
 }
 
-/// Reads the newest manifest of the partition that is being restored.
+/// Reads the [plan](crate::backup) of the partition that is being restored.
 #[derive(Debug, Default)]
-pub(crate) enum ManifestLoad {
+pub(crate) enum PlanLoad {
     #[default]
     NotStarted,
-    Listing(StoreRequestId),
-    Listed(u64),
     Reading(StoreRequestId),
-    /// `None` if the partition has none.
-    Loaded(Option<Box<Manifest>>),
+    Loaded(Box<Manifest>),
     Failed,
 }
 
-impl ManifestLoad {
+impl PlanLoad {
     pub(crate) fn handle_response(&mut self, id: StoreRequestId, response: Option<StoreResponse>) {
-        if !matches!(self, Self::Listing(own) | Self::Reading(own) if *own == id) {
-            return;
+        if matches!(self, Self::Reading(own) if *own == id) {
+            let plan = response.and_then(|response| Manifest::decode(&response.into_data()).ok());
+            *self = plan.map_or(Self::Failed, |plan| Self::Loaded(Box::new(plan)));
         }
-        *self = match response {
-            Some(StoreResponse::Names(names)) => keys::newest_manifest(&names).map_or(Self::Loaded(None), Self::Listed),
-            Some(StoreResponse::Data(data)) => {
-                Manifest::decode(&data).map_or(Self::Failed, |manifest| Self::Loaded(Some(Box::new(manifest))))
-            }
-            Some(StoreResponse::Done) | None => Self::Failed,
-        };
     }
 
-    /// Returns the next change that makes `remote` equal to the manifest of the partition in topic `source`.
-    pub(crate) fn next_change(
+    /// Returns the plan in the directory of topic `source`, or starts its download.
+    pub(crate) fn get(
         &mut self,
         cx: &mut Context<'_>,
         id: PartitionId,
         source: TopicId,
-        remote: &RemoteLog,
         requests: &mut Requests,
-    ) -> Result<RemoteChange, Miss> {
-        let partition = cx.logs.partition(id).index();
+    ) -> Result<&Manifest, Miss> {
         match self {
             Self::NotStarted => {
-                let request = StoreRequest::List(keys::partition(source, partition));
-                *self = Self::Listing(requests.send(Owner::Restore(id), request, cx.actions));
-            }
-            Self::Listed(offset) => {
-                let key = keys::manifest(source, partition, *offset);
+                let key = Entry::Plan.key(source, cx.logs.partition(id).index());
                 let request = StoreRequest::Get { key, bytes_max: OBJECT_BYTES_MAX };
                 *self = Self::Reading(requests.send(Owner::Restore(id), request, cx.actions));
+                Err(Miss::Pending)
             }
-            Self::Listing(_) | Self::Reading(_) => {}
+            Self::Reading(_) => Err(Miss::Pending),
+            Self::Loaded(plan) => Ok(plan),
             Self::Failed => {
                 *self = Self::NotStarted;
-                cx.log(LogLevel::Warn, id, "cannot read the manifest to restore from");
-                return Err(Miss::Failed);
+                cx.log(LogLevel::Warn, id, "cannot read the plan of its restore; run `corelog restore` again");
+                Err(Miss::Failed)
             }
-            Self::Loaded(None) => return Ok(RemoteChange::FinishRestore(ProducerId(0))),
-            Self::Loaded(Some(manifest)) => return Ok(next_change(manifest, remote)),
         }
-        Err(Miss::Pending)
     }
 }
 
-fn next_change(manifest: &Manifest, remote: &RemoteLog) -> RemoteChange {
+/// Returns the next change that makes `remote` equal to `manifest`, which has no pages.
+pub(crate) fn next_change(manifest: &Manifest, remote: &RemoteLog) -> RemoteChange {
     if remote.start < manifest.start {
         return RemoteChange::Trim(manifest.start);
     }

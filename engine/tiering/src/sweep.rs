@@ -1,220 +1,622 @@
-//! Keeps a partition's directory in the store equal to its remote log: writes the manifest, then deletes all else.
+//! Keeps a partition's directory in the store equal to its remote log.
 //!
-//! Every decision is taken from one state of the metadata, and stays right in all later ones. So a sweep by a deposed
-//! leader, or a deletion that arrives late, does no harm.
+//! A *sweep* applies one state of the metadata:
+//!
+//! 1. It lists the manifests, and now and then *scans* the whole directory. A manifest from [another history](crate::history)
+//!    ends it, and the partition is *fenced*.
+//! 2. In a new leader epoch, or if the topic's settings have changed, it *claims* the directory by raising the version of the
+//!    remote log. Every earlier copy of the metadata is then recognizably older, even without a new upload.
+//! 3. It writes a manifest under a new name, and lists again. Of two concurrent writers, at least one thus sees the other.
+//! 4. It deletes the manifests of step 1, and then the [garbage](crate::garbage).
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
-use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse};
-use corelog_base::types::{Instant, LeaderEpoch, Micros};
+use corelog_base::io::LogLevel;
+use corelog_base::store::{StoreRequest, StoreResponse};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
+use corelog_metadata::MetadataRecord;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteRecord, RemoteState};
-use corelog_metadata::{MetadataRecord, TopicImage};
 
-use crate::context::{Context, Key};
-use crate::format::Manifest;
-use crate::keys::{self, Entry};
+use crate::context::{Context, Key, RETRY_DELAY};
+use crate::format::{Manifest, OBJECT_BYTES_MAX, PageReference, TopicSettings};
+use crate::garbage::{self, Collector, Referenced};
+use crate::history::{self, Listing};
+use crate::keys::{self, Entry, ManifestName};
 use crate::requests::{Owner, Requests};
+use crate::{manifest, restore};
 
-/// Task intervals between the sweeps of an unchanged partition. They find the objects whose writes arrived late.
+/// Task intervals between the sweeps of an unchanged partition.
 const INTERVALS_PER_SWEEP: u64 = 20;
 
-/// Returns whether this shard sweeps a partition: as its leader or, if the topic is deleted, on the first unfenced broker.
-pub(crate) fn is_responsible(cx: &Context<'_>, key: Key) -> bool {
-    let Some(remote) = cx.image.remote_logs().get(&key) else { return false };
-    if !cx.is_registered || !cx.topology.owns(key.0, key.1.0) {
-        return false;
-    }
-    if cx.image.topic_by_id(key.0).is_some() {
-        return cx.is_elected(key) && remote.state != RemoteState::Restoring;
-    }
-    let first = cx.image.brokers().values().find(|broker| !broker.is_fenced);
-    first.is_some_and(|broker| broker.id == BrokerId(cx.config.node_id))
+/// The right of a leader to use its partition's directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// No sweep has succeeded in this leader epoch.
+    #[default]
+    Unknown,
+    /// The leader may upload and apply retention. A restore would find the records below `saved_end`.
+    Claimed { saved_end: Offset },
+    /// Tiering is being disabled, and the remote log may be closed.
+    Released,
+    /// The directory has another history, which ends at `store_end`.
+    Fenced { store_end: Offset },
+}
+
+/// The purpose of a sweep.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Goal {
+    /// Describe the remote log in a manifest.
+    Save(TopicSettings),
+    /// Delete the manifests while the remote log can still be compared with them.
+    Release,
+    /// Delete all objects of a closed remote log or of a deleted topic.
+    Purge,
 }
 
 /// The state of the metadata that one sweep applies.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Basis {
-    metadata_offset: u64,
-    remote: Arc<RemoteLog>,
-    /// The overrides and the partition count, or `None` if the topic is deleted.
-    topic: Option<(Vec<(String, String)>, usize)>,
+    goal: Goal,
+    log: Arc<RemoteLog>,
+    /// `None` if the topic is deleted.
+    leader_epoch: Option<LeaderEpoch>,
+    /// Whether `corelog restore` has told the leader to take over another history.
+    is_taking_over: bool,
 }
 
 impl Basis {
-    fn of(cx: &Context<'_>, key: Key) -> Self {
-        let describe =
-            |topic: &Arc<TopicImage>| (topic.configs().clone().into_iter().collect(), topic.partitions().len());
-        let remote = Arc::clone(&cx.image.remote_logs()[&key]);
-        Self { metadata_offset: cx.image.offset().0, remote, topic: cx.image.topic_by_id(key.0).map(describe) }
+    /// Returns `None` unless this shard sweeps the partition: as its leader or, if the topic is deleted, on the first
+    /// unfenced broker.
+    fn of(cx: &Context<'_>, key: Key) -> Option<Self> {
+        let log = Arc::clone(cx.image.remote_logs().get(&key)?);
+        if !cx.is_registered || !cx.topology.owns(key.0, key.1.0) {
+            return None;
+        }
+        if cx.image.topic_by_id(key.0).is_none() {
+            let first = cx.image.brokers().values().find(|broker| !broker.is_fenced)?;
+            return (first.id == BrokerId(cx.config.node_id)).then(|| Self::of_deleted_topic(log));
+        }
+        if !cx.is_elected(key) {
+            return None;
+        }
+
+        let local = cx.logs.partition(cx.logs.find(key.0, key.1.0)?);
+        let is_taking_over = restore::is_taking_over(cx, local);
+        let goal = match log.state {
+            RemoteState::Open if local.config().tiering.is_enabled => Goal::Save(manifest::settings(cx, key)?),
+            RemoteState::Open => Goal::Release,
+            RemoteState::Closed if !is_taking_over => Goal::Purge,
+            RemoteState::Closed | RemoteState::Restoring => return None,
+        };
+        Some(Self { goal, log, leader_epoch: cx.leader_epoch(key), is_taking_over })
+    }
+
+    fn of_deleted_topic(log: Arc<RemoteLog>) -> Self {
+        Self { goal: Goal::Purge, log, leader_epoch: None, is_taking_over: false }
     }
 
     fn has_same_contents(&self, other: &Self) -> bool {
-        (self.remote.version, self.remote.start) == (other.remote.version, other.remote.start)
-            && self.topic == other.topic
+        self.log.version == other.log.version && self.log.start == other.log.start && self.goal == other.goal
     }
 
-    fn is_live(&self) -> bool {
-        self.topic.is_some() && self.remote.state == RemoteState::Open
+    /// Returns whether the sweep may replace a manifest.
+    fn supersedes(&self, manifest: &ManifestName) -> bool {
+        if self.is_taking_over {
+            // The versions of two histories cannot be compared.
+            history::has_segments_of(&self.log, manifest)
+        } else {
+            history::is_in_history(&self.log, manifest)
+        }
+    }
+
+    fn record(&self, (topic_id, partition): Key, change: RemoteChange) -> MetadataRecord {
+        let leader_epoch = self.leader_epoch.unwrap_or(LeaderEpoch(0));
+        MetadataRecord::Remote(Arc::new(RemoteRecord {
+            topic_id,
+            partition,
+            leader_epoch,
+            version: self.log.version,
+            change,
+        }))
+    }
+
+    fn raise_version(&self, key: Key) -> MetadataRecord {
+        self.record(key, RemoteChange::Append { segments: Vec::new(), epochs: Vec::new() })
     }
 }
 
+/// A manifest that this leader writes or has written.
+#[derive(Debug)]
+struct Saved {
+    name: ManifestName,
+    basis: Basis,
+    pages: Vec<PageReference>,
+}
+
+impl Saved {
+    fn referenced(&self) -> Referenced<'_> {
+        Referenced { log: &self.basis.log, pages: &self.pages }
+    }
+}
+
+/// The step that a sweep waits for. Each has one request in flight, except for `Claiming`.
 #[derive(Debug)]
 enum Stage {
-    WritingManifest,
-    Listing,
-    /// These keys remain after the one in flight.
+    ListingManifests,
+    Scanning,
+    ReadingLegacyManifest(String),
+    Claiming {
+        resubmit_at: Instant,
+    },
+    WritingPage(Saved),
+    WritingManifest(Saved),
+    Confirming(Saved),
+    /// These keys remain, the next one last.
     Deleting(Vec<String>),
 }
 
-/// The sweeps of one partition.
-#[derive(Debug, Default)]
+/// The way in which a sweep ends.
+enum End {
+    Done,
+    /// A request has failed, or the metadata has changed so that the sweep is of no use.
+    Aborted,
+    Fenced {
+        manifest_key: String,
+        store_end: Offset,
+    },
+}
+
+/// The next stage of a sweep, or its end.
+type Step = Result<Stage, End>;
+
+/// One sweep, and its observations so far.
+#[derive(Debug)]
+struct Sweep {
+    basis: Basis,
+    began: Instant,
+    listing: Listing,
+    /// The keys of the manifests that it has found before writing its own.
+    replaced: Vec<String>,
+    scanned: Option<BTreeSet<Entry>>,
+}
+
+/// The parts of [`crate::Tiering`] that a sweep uses.
+pub(crate) struct Shared<'a> {
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) proposals: &'a mut Vec<MetadataRecord>,
+    /// Whether the partition's leader has objects in the store that it still intends to record.
+    pub(crate) is_uploading: bool,
+}
+
+/// The schedule of one partition's sweeps.
+#[derive(Debug)]
 pub(crate) struct Sweeper {
-    /// The state that the running or the last sweep applies, unless its manifest could not be written.
-    basis: Option<Basis>,
-    running: Option<(Stage, StoreRequestId)>,
-    /// When the same state is swept again.
-    repeat_at: Instant,
-    /// The end of the back-off after a failure.
-    retry_at: Instant,
-    /// The number of complete sweeps of that state.
+    directory: Directory,
+    running: Option<(Sweep, Stage)>,
+    /// The basis of the last sweep, and when it is applied again.
+    last: Option<(Basis, Instant)>,
+    /// The number of complete sweeps of that basis.
     completed: u32,
 }
 
 impl Sweeper {
+    /// Returns `None` unless this shard sweeps the partition.
+    pub(crate) fn new(cx: &Context<'_>, key: Key) -> Option<Self> {
+        let directory = Directory::new(key, Basis::of(cx, key)?.leader_epoch);
+        Some(Self { directory, running: None, last: None, completed: 0 })
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Starts a sweep if one is due. The shard must be [responsible](is_responsible).
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, key: Key, requests: &mut Requests) {
-        if self.running.is_some() || cx.now.monotonic < self.retry_at {
+    /// Returns whether it may still have work although [`Self::new`] would return `None`.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.running.is_some() || self.last.is_some() || self.directory.last_written.is_some()
+    }
+
+    /// Returns the time at which a running sweep must be polled.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        if let Some((_, Stage::Claiming { resubmit_at })) = &self.running { Some(*resubmit_at) } else { None }
+    }
+
+    pub(crate) fn access(&self, cx: &Context<'_>) -> Access {
+        if self.directory.is_current(cx) { self.directory.access } else { Access::Unknown }
+    }
+
+    /// Continues a sweep that waits for the metadata.
+    pub(crate) fn poll_claim(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>) {
+        let Some(resubmit_at) = self.deadline() else { return };
+        let (mut sweep, _) = self.running.take().expect("a running sweep has the deadline");
+        let step = self.directory.poll_claim(cx, shared, &mut sweep, resubmit_at);
+        self.advance(cx, shared, sweep, step);
+    }
+
+    /// Starts a sweep if one is due.
+    pub(crate) fn start(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>) {
+        if self.running.is_some() {
             return;
         }
+        if !self.directory.is_current(cx) {
+            self.directory.reset(cx);
+            self.last = None;
+        }
+        let Some(basis) = Basis::of(cx, self.directory.key).or_else(|| self.directory.late_writes(cx)) else {
+            self.directory.reset(cx);
+            self.last = None;
+            return;
+        };
 
-        let current = Basis::of(cx, key);
-        let has_changed = self.basis.as_ref().is_none_or(|basis| !basis.has_same_contents(&current));
-        if has_changed {
-            self.completed = 0;
-            if current.is_live() {
-                let name = keys::manifest(key.0, key.1.0, current.metadata_offset);
-                let id = requests.write(Owner::Sweep(key), name, manifest(cx, key, &current).encode(), cx.actions);
-                self.running = Some((Stage::WritingManifest, id));
+        match &self.last {
+            Some((last, repeat_at)) if last.has_same_contents(&basis) => {
+                if cx.now.monotonic < *repeat_at {
+                    return;
+                }
+                self.directory.collector.count_sweeps(INTERVALS_PER_SWEEP as usize);
             }
-            self.basis = Some(current);
-        } else if cx.now.monotonic < self.repeat_at {
-            return;
+            Some(_) | None => {
+                self.completed = 0;
+                self.directory.collector.count_sweeps(1);
+            }
         }
-        if self.running.is_none() {
-            self.list(cx, key, requests);
-        }
+
+        self.directory.list_manifests(cx, shared);
+        let began = cx.now.monotonic;
+        let sweep = Sweep { basis, began, listing: Listing::default(), replaced: Vec::new(), scanned: None };
+        self.running = Some((sweep, Stage::ListingManifests));
     }
 
-    fn list(&mut self, cx: &mut Context<'_>, key: Key, requests: &mut Requests) {
-        let request = StoreRequest::List(keys::partition(key.0, key.1.0));
-        self.running = Some((Stage::Listing, requests.send(Owner::Sweep(key), request, cx.actions)));
-    }
-
-    /// Continues the sweep. Returns a record to propose; if it is lost, the next sweep returns it again.
     pub(crate) fn handle_response(
         &mut self,
         cx: &mut Context<'_>,
-        key: Key,
-        (id, response): (StoreRequestId, Option<StoreResponse>),
-        is_uploading: bool,
-        requests: &mut Requests,
-    ) -> Option<MetadataRecord> {
-        let (stage, _) = self.running.take_if(|(_, own)| *own == id)?;
-        let basis = self.basis.as_ref().expect("a running sweep has a basis");
-        let version = basis.remote.version;
-        let interval = cx.config.remote.task_interval;
+        shared: &mut Shared<'_>,
+        response: Option<StoreResponse>,
+    ) {
+        let (mut sweep, stage) = self.running.take().expect("the request belongs to a running sweep");
+        let step = match response {
+            _ if !self.directory.is_current(cx) => Err(End::Aborted),
+            Some(response) => self.directory.handle_response(cx, shared, &mut sweep, stage, response),
+            None => {
+                if matches!(stage, Stage::Deleting(_)) {
+                    self.directory.collector.request_scan();
+                }
+                Err(End::Aborted)
+            }
+        };
+        self.advance(cx, shared, sweep, step);
+    }
 
-        let mut change = None;
-        let mut garbage = match (stage, response) {
-            (Stage::WritingManifest, Some(_)) => {
-                self.list(cx, key, requests);
-                return None;
+    fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: Sweep, step: Step) {
+        let key = self.directory.key;
+        let is_purge = sweep.basis.goal == Goal::Purge;
+        let is_complete = match step {
+            Ok(stage) => {
+                self.running = Some((sweep, stage));
+                return;
             }
-            (Stage::Listing, Some(StoreResponse::Names(names))) => {
-                // The objects of a failed upload become garbage once the version has changed.
-                let is_undecided = |name: &String| matches!(Entry::parse(name), Some(Entry::Segment { version: it, .. }) if it == version);
-                if basis.is_live() && !is_uploading && names.iter().any(is_undecided) {
-                    change = Some(RemoteChange::Append { segments: Vec::new(), epochs: Vec::new() });
-                }
-                find_garbage(key, basis, &names)
+            Err(End::Done) => true,
+            Err(End::Aborted) => false,
+            Err(End::Fenced { manifest_key, .. }) if is_purge => {
+                let message = "is not in this cluster's history, so the partition's objects are not deleted";
+                cx.log_store(LogLevel::Warn, &manifest_key, message);
+                true
             }
-            (Stage::Deleting(rest), Some(_)) => rest,
-            (stage, _) => {
-                if matches!(stage, Stage::WritingManifest) {
-                    self.basis = None;
-                }
-                self.repeat_at = Instant::ZERO;
-                self.retry_at = cx.now.monotonic + interval;
-                return None;
+            Err(End::Fenced { manifest_key, store_end }) => {
+                self.directory.fence(cx, shared, &manifest_key, store_end);
+                false
             }
         };
 
-        if let Some(path) = garbage.pop() {
-            let id = requests.send(Owner::Sweep(key), StoreRequest::Delete(path), cx.actions);
-            self.running = Some((Stage::Deleting(garbage), id));
+        if is_complete && sweep.basis.goal == Goal::Release {
+            self.directory.access = Access::Released;
+        }
+
+        // The second purge has found the writes that were in flight during the first.
+        self.completed += u32::from(is_complete);
+        if is_purge && self.completed >= 2 {
+            self.directory.last_written = None;
+            shared.proposals.push(sweep.basis.record(key, RemoteChange::Forget));
+            cx.log_store(LogLevel::Debug, &keys::partition(key.0, key.1.0), "swept for the last time");
+        }
+
+        // Partitions are examined once per interval, so half of one means the next time.
+        let interval = cx.config.remote.task_interval.0;
+        let delay = if is_complete { interval * INTERVALS_PER_SWEEP } else { interval / 2 };
+        self.last = Some((sweep.basis, cx.now.monotonic + Micros(delay)));
+    }
+}
+
+/// The known state of a partition's directory in one leader epoch, and the steps of a sweep.
+#[derive(Debug)]
+struct Directory {
+    key: Key,
+    leader_epoch: Option<LeaderEpoch>,
+    access: Access,
+    /// The last manifest that was confirmed.
+    saved: Option<Saved>,
+    collector: Collector,
+    /// The end of the remote log in the last manifest that this process has sent, in any leader epoch.
+    last_written: Option<Arc<RemoteLog>>,
+}
+
+impl Directory {
+    fn new(key: Key, leader_epoch: Option<LeaderEpoch>) -> Self {
+        let collector = Collector::default();
+        Self { key, leader_epoch, access: Access::Unknown, saved: None, collector, last_written: None }
+    }
+
+    fn is_current(&self, cx: &Context<'_>) -> bool {
+        self.leader_epoch == cx.leader_epoch(self.key)
+    }
+
+    fn reset(&mut self, cx: &Context<'_>) {
+        *self = Self { last_written: self.last_written.take(), ..Self::new(self.key, cx.leader_epoch(self.key)) };
+    }
+
+    /// Returns the basis for purging a topic once more that this process has written to, and has then seen deleted.
+    ///
+    /// Its metadata or its writes may have been so late that the regular purges have missed the objects.
+    fn late_writes(&self, cx: &Context<'_>) -> Option<Basis> {
+        if cx.image.topic_by_id(self.key.0).is_some() || cx.image.remote_logs().contains_key(&self.key) {
+            return None;
+        }
+        self.last_written.clone().map(Basis::of_deleted_topic)
+    }
+
+    fn fence(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, manifest_key: &str, store_end: Offset) {
+        let topic = cx.image.topic_by_id(self.key.0).expect("only a purge has no topic").name();
+        let error = format!(
+            "the store has newer history of {topic}-{} than this node's metadata, up to offset {store_end}, so the \
+             partition uploads and deletes nothing. If this cluster is a backup or has a forced quorum, stop its other \
+             copies and run `corelog restore --topic {topic}`; see docs/disaster-recovery.md",
+            self.key.1.0
+        );
+        if !matches!(self.access, Access::Fenced { .. }) {
+            cx.log_store(LogLevel::Error, manifest_key, &error);
         } else {
-            // The second sweep has found the writes that were in flight during the first.
-            self.completed += 1;
-            self.repeat_at = cx.now.monotonic + Micros(interval.0 * INTERVALS_PER_SWEEP);
-            if !basis.is_live() && self.completed >= 2 {
-                change = Some(RemoteChange::Forget);
-            }
+            shared.requests.report_error(cx.now.monotonic, manifest_key, &error, cx.actions);
         }
 
-        let leader_epoch = cx.image.partition(key.0, key.1).map_or(LeaderEpoch(0), |it| it.leader_epoch);
-        let record = RemoteRecord { topic_id: key.0, partition: key.1, leader_epoch, version, change: change? };
-        Some(MetadataRecord::Remote(Arc::new(record)))
+        self.reset(cx);
+        self.access = Access::Fenced { store_end };
     }
-}
 
-fn manifest(cx: &Context<'_>, key: Key, basis: &Basis) -> Manifest {
-    let topic = cx.image.topic_by_id(key.0).expect("the topic exists");
-    Manifest {
-        written_ms: cx.now.wall_ms,
-        topic: topic.name().into(),
-        partition_count: topic.partitions().len() as u32,
-        replication_factor: topic.partition(key.1).map_or(1, |it| it.replication_factor() as u32),
-        configs: topic.configs().clone().into_iter().collect(),
-        next_producer_id: cx.image.next_producer_id().0,
-        start: basis.remote.start,
-        segments: basis.remote.segments.clone(),
-        epochs: basis.remote.epochs.clone(),
+    fn send(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, request: StoreRequest) {
+        shared.requests.send(Owner::Sweep(self.key), request, cx.actions);
     }
-}
 
-/// Returns the keys to delete among the `names` in a partition's directory, the last one first.
-fn find_garbage(key: Key, basis: &Basis, names: &[String]) -> Vec<String> {
-    let directory = keys::partition(key.0, key.1.0);
-    let recorded: BTreeSet<_> = basis.remote.segments.iter().map(|it| (it.version, it.attempt)).collect();
-    let is_deleted = basis.topic.is_none();
+    fn list_manifests(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>) {
+        self.send(cx, shared, StoreRequest::List(keys::manifests(self.key.0, self.key.1.0)));
+    }
 
-    // Manifests go first, so that none is left that names a deleted segment.
-    let mut garbage = if is_deleted { vec![directory.clone()] } else { Vec::new() };
-    let mut manifests = Vec::new();
-    for name in names {
-        match Entry::parse(name) {
-            Some(Entry::Manifest(offset)) if is_deleted || offset < basis.metadata_offset => {
-                manifests.push(format!("{directory}{name}"));
+    fn handle_response(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        stage: Stage,
+        response: StoreResponse,
+    ) -> Step {
+        match stage {
+            Stage::ListingManifests => self.handle_manifests(cx, shared, sweep, &response.into_names()),
+            Stage::Scanning => self.handle_scan(cx, shared, sweep, &response.into_names()),
+            Stage::ReadingLegacyManifest(manifest_key) => {
+                let Ok(legacy) = Manifest::decode_legacy(&response.into_data()) else {
+                    let error = "the manifest is corrupt; if no other copy of this cluster has run, delete it";
+                    shared.requests.report_error(cx.now.monotonic, &manifest_key, error, cx.actions);
+                    return Err(End::Aborted);
+                };
+                if !sweep.basis.supersedes(&ManifestName::of(legacy.start, &legacy.segments)) {
+                    return Err(End::Fenced { manifest_key, store_end: Offset(legacy.end()) });
+                }
+                self.pursue_goal(cx, shared, sweep)
             }
-            _ if is_deleted => {}
-            Some(Entry::Segment { version, attempt })
-                if version < basis.remote.version && !recorded.contains(&(version, attempt)) =>
-            {
-                garbage.push(format!("{directory}{name}"));
+            Stage::Claiming { .. } => panic!("a claim has no request"),
+            Stage::WritingPage(new) => self.write_manifest(cx, shared, new),
+            Stage::WritingManifest(new) => {
+                self.list_manifests(cx, shared);
+                Ok(Stage::Confirming(new))
             }
-            Some(Entry::GroupOffsets) if !basis.is_live() => garbage.push(format!("{directory}{name}")),
-            Some(_) | None => {}
+            Stage::Confirming(new) => {
+                self.check_manifests(sweep, &response.into_names())?;
+                if !sweep.listing.manifests.contains(&new.name) {
+                    return Err(End::Aborted);
+                }
+                let previous = self.saved.replace(new);
+                self.collect_garbage(cx, shared, sweep, previous)
+            }
+            Stage::Deleting(rest) => self.delete(cx, shared, rest),
         }
     }
-    garbage.append(&mut manifests);
-    garbage
+
+    fn check_manifests(&self, sweep: &mut Sweep, names: &[String]) -> Result<(), End> {
+        sweep.listing = Listing::parse(names);
+        match sweep.listing.manifests.iter().rfind(|name| !sweep.basis.supersedes(name)) {
+            Some(name) => {
+                Err(End::Fenced { manifest_key: name.key(self.key.0, self.key.1.0), store_end: Offset(name.end) })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn handle_manifests(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        names: &[String],
+    ) -> Step {
+        self.check_manifests(sweep, names)?;
+        sweep.replaced = sweep.listing.manifests.iter().map(|name| name.key(self.key.0, self.key.1.0)).collect();
+
+        // If its manifest is gone, so may be its pages and segments.
+        let is_intact = self.saved.as_ref().is_none_or(|saved| sweep.listing.manifests.contains(&saved.name));
+        if !is_intact || !matches!(sweep.basis.goal, Goal::Save(_)) {
+            self.reset(cx);
+        }
+
+        if self.collector.is_scan_due(&sweep.basis.log) {
+            self.send(cx, shared, StoreRequest::List(keys::partition(self.key.0, self.key.1.0)));
+            return Ok(Stage::Scanning);
+        }
+        self.pursue_goal(cx, shared, sweep)
+    }
+
+    fn handle_scan(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        names: &[String],
+    ) -> Step {
+        let found = sweep.scanned.insert(names.iter().filter_map(|name| Entry::parse(name)).collect());
+        self.collector.check_segments(cx, self.key, &sweep.basis.log, found);
+
+        let legacy_key = |offset| Entry::LegacyManifest(offset).key(self.key.0, self.key.1.0);
+        sweep.replaced.extend(keys::legacy_manifests(found).map(legacy_key));
+        match keys::legacy_manifests(found).max() {
+            Some(offset) if sweep.listing.precedes(offset) => {
+                self.send(cx, shared, StoreRequest::Get { key: legacy_key(offset), bytes_max: OBJECT_BYTES_MAX });
+                Ok(Stage::ReadingLegacyManifest(legacy_key(offset)))
+            }
+            Some(_) | None => self.pursue_goal(cx, shared, sweep),
+        }
+    }
+
+    /// Continues a sweep that has found only its own history.
+    fn pursue_goal(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep) -> Step {
+        if !matches!(sweep.basis.goal, Goal::Save(_)) {
+            return self.purge(cx, shared, sweep);
+        }
+
+        match &self.saved {
+            Some(saved) if saved.basis.has_same_contents(&sweep.basis) && sweep.replaced.len() == 1 => {
+                sweep.replaced.clear();
+                self.collect_garbage(cx, shared, sweep, None)
+            }
+            Some(saved) if saved.basis.goal == sweep.basis.goal => self.write(cx, shared, &sweep.basis),
+            Some(_) | None => self.poll_claim(cx, shared, sweep, Instant::ZERO),
+        }
+    }
+
+    fn poll_claim(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        resubmit_at: Instant,
+    ) -> Step {
+        let log = cx.image.remote_logs().get(&self.key).ok_or(End::Aborted)?;
+        if !self.is_current(cx) || log.state != RemoteState::Open {
+            return Err(End::Aborted);
+        }
+        if log.version != sweep.basis.log.version {
+            sweep.basis.log = Arc::clone(log);
+            return self.write(cx, shared, &sweep.basis);
+        }
+
+        if cx.now.monotonic < resubmit_at {
+            return Ok(Stage::Claiming { resubmit_at });
+        }
+        shared.proposals.push(sweep.basis.raise_version(self.key));
+        Ok(Stage::Claiming { resubmit_at: cx.now.monotonic + RETRY_DELAY })
+    }
+
+    /// Writes a page, if one is due, and otherwise the manifest.
+    fn write(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, basis: &Basis) -> Step {
+        let log = &basis.log;
+        let id = shared.requests.random_id();
+        let name = ManifestName { version: log.version, id, ..ManifestName::of(log.start, &log.segments) };
+        let segments = log.segments.last().copied().into_iter().collect();
+        self.last_written = Some(Arc::new(RemoteLog { segments, epochs: Vec::new(), ..**log }));
+
+        // A leader uses only its own pages, because its predecessor may still be deleting the others.
+        let pages = self.saved.as_ref().map(|saved| saved.pages.clone()).unwrap_or_default();
+        let mut new = Saved { name, basis: basis.clone(), pages };
+        let Some(page) = manifest::update_pages(&mut new.pages, log, id) else {
+            return self.write_manifest(cx, shared, new);
+        };
+
+        let key = Entry::Page { version: log.version, id }.key(self.key.0, self.key.1.0);
+        self.send(cx, shared, StoreRequest::Put { key, data: page.encode() });
+        Ok(Stage::WritingPage(new))
+    }
+
+    fn write_manifest(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, new: Saved) -> Step {
+        let Goal::Save(settings) = &new.basis.goal else { panic!("only a tiered topic gets a manifest") };
+        let data = manifest::build(cx, settings.clone(), &new.basis.log, new.pages.clone()).encode();
+        self.send(cx, shared, StoreRequest::Put { key: new.name.key(self.key.0, self.key.1.0), data });
+        Ok(Stage::WritingManifest(new))
+    }
+
+    /// Continues a sweep whose manifest is in the store.
+    fn collect_garbage(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        previous: Option<Saved>,
+    ) -> Step {
+        let saved = self.saved.as_ref().expect("the manifest is confirmed");
+        assert!(sweep.listing.manifests.contains(&saved.name), "nothing is deleted without a current manifest");
+        let current = saved.referenced();
+
+        let mut saved_end = Offset(current.log.end());
+        if let Some(missing) = self.collector.first_missing(current.log) {
+            saved_end = Offset(missing.base_offset);
+            let error = "missing, so the local records are kept from there on; put it back from a copy";
+            shared.requests.report_error(cx.now.monotonic, &keys::segment(missing, self.key.1.0), error, cx.actions);
+        }
+        self.access = Access::Claimed { saved_end };
+
+        let mut entries = self.collector.take_orphans(cx, sweep.began, current);
+        if self.collector.awaits_new_version(cx, sweep.began) && !shared.is_uploading {
+            shared.proposals.push(sweep.basis.raise_version(self.key));
+        }
+        if let Some(found) = sweep.scanned.take() {
+            entries.extend(self.collector.handle_scan(cx.now.monotonic, found, current));
+        } else if let Some(previous) = previous {
+            entries.extend(Collector::expired(self.key, previous.referenced(), current));
+        }
+
+        // Manifests go first, so that none is left that names a deleted object.
+        let mut paths = garbage::keys_to_delete(cx, self.key, entries, current, sweep.listing.pinned_end());
+        paths.append(&mut sweep.replaced);
+        self.delete(cx, shared, paths)
+    }
+
+    /// Deletes the objects of a partition that is no longer tiered, the manifests first.
+    fn purge(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep) -> Step {
+        let (topic_id, index) = self.key;
+        if let Some(pin) = sweep.listing.pins.first() {
+            let message = format!("not deleted, because the restored topic {} reads it", pin.topic_id);
+            cx.log_store(LogLevel::Warn, &keys::partition(topic_id, index.0), message);
+            return Err(End::Done);
+        }
+
+        let mut paths = Vec::new();
+        if sweep.basis.leader_epoch.is_none() {
+            assert!(cx.image.topic_by_id(topic_id).is_none(), "only a deleted topic loses its directory");
+            paths.push(keys::partition(topic_id, index.0));
+        } else if sweep.basis.goal == Goal::Purge {
+            assert_eq!(sweep.basis.log.state, RemoteState::Closed);
+
+            // Tiering may have been enabled again since.
+            let found = sweep.scanned.take().expect("every purge scans");
+            let earlier = found.into_iter().filter(|it| it.version().is_none_or(|it| it < sweep.basis.log.version));
+            paths.extend(earlier.map(|entry| entry.key(topic_id, index.0)));
+        }
+        paths.append(&mut sweep.replaced);
+        self.delete(cx, shared, paths)
+    }
+
+    fn delete(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, mut paths: Vec<String>) -> Step {
+        self.send(cx, shared, StoreRequest::Delete(paths.pop().ok_or(End::Done)?));
+        Ok(Stage::Deleting(paths))
+    }
 }

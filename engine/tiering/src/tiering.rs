@@ -1,9 +1,9 @@
 //! The entry point: routes events to the reads, the leaders and the sweeps of a shard.
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use corelog_base::ids::random_topic_id;
 use corelog_base::io::Action;
 use corelog_base::metrics::TieringStats;
 use corelog_base::store::{StoreRequestId, StoreResult};
@@ -21,18 +21,19 @@ use corelog_wire::ids::TopicId;
 use crate::cache::Cache;
 use crate::context::{Context, Key};
 use crate::group_offsets::OffsetSaver;
+use crate::identity::IdentitySetup;
 use crate::leader::{Leader, Shared};
 use crate::lookup::Lookups;
 use crate::policy;
 use crate::reads::Reads;
 use crate::requests::Owner;
 use crate::restore::{self, ReplicaStart};
-use crate::sweep::{self, Sweeper};
+use crate::sweep::{self, Access, Sweeper};
 
 /// Uploads of a shard at once.
 const UPLOADS_MAX: usize = 4;
 /// Sweeps of a shard at once.
-const SWEEPS_MAX: usize = 8;
+const SWEEPS_MAX: usize = 16;
 /// Partitions that one poll examines, which bounds its duration.
 const PARTITIONS_PER_POLL: usize = 64;
 
@@ -44,13 +45,12 @@ pub struct Tiering {
     /// `None` while there is nothing to do, now or later.
     poll_at: Option<Instant>,
     scan_at: Instant,
-    /// The state of the generator of attempt numbers.
-    seed: u64,
     results: Vec<(StoreRequestId, StoreResult)>,
     cache: Cache,
     reads: Reads,
     lookups: Lookups,
     leaders: Leaders,
+    identity: IdentitySetup,
     sweeps: Sweeps,
     offsets: OffsetSaver,
     are_offsets_due: bool,
@@ -63,6 +63,8 @@ struct Leaders {
     leading: BTreeMap<PartitionId, Leader>,
     due: BTreeSet<(Instant, PartitionId)>,
     uploading: BTreeSet<PartitionId>,
+    /// The leaders whose log ends before the newer history in the store does.
+    outdated: BTreeSet<PartitionId>,
     awaiting_download: BTreeSet<PartitionId>,
     /// In the order of arrival, so that a partition with a long backlog does not starve the others.
     awaiting_slot: VecDeque<PartitionId>,
@@ -82,7 +84,7 @@ struct Sweeps {
 impl Tiering {
     /// Starts with a secret `seed`, and with the work that `image` has left from an earlier process.
     pub fn start(&mut self, seed: u64, image: &MetadataImage) {
-        self.seed = seed;
+        self.cache.requests.seed = seed;
         if !image.remote_logs().is_empty() {
             self.wake();
         }
@@ -111,6 +113,12 @@ impl Tiering {
     pub fn handle_remote_change(&mut self, topic_id: TopicId, partition: PartitionIndex) {
         self.sweeps.due.insert((topic_id, partition));
         self.wake();
+    }
+
+    /// Returns whether a leader must not append, because newer history in the store has other records at its next offsets.
+    #[inline]
+    pub fn is_outdated(&self, id: PartitionId) -> bool {
+        !self.leaders.outdated.is_empty() && self.leaders.outdated.contains(&id)
     }
 
     /// Queues the result of an [`Action::Store`].
@@ -194,7 +202,7 @@ impl Tiering {
 
     /// Returns whether [`Self::save_group_offsets`] is to be called now.
     pub fn poll_group_offsets(&mut self) -> bool {
-        core::mem::take(&mut self.are_offsets_due) && self.offsets.is_idle()
+        core::mem::take(&mut self.are_offsets_due) && self.offsets.is_idle() && self.cache.requests.has_identity()
     }
 
     /// Saves the offsets of the shard's groups. Each item has the partition of `__consumer_offsets`, the group, the topic,
@@ -245,12 +253,11 @@ impl Tiering {
         if self.scan_at <= now {
             self.scan(cx);
         }
+        let sweep_at = self.poll_sweeps(cx, &mut proposals);
         self.poll_leaders(cx, &mut proposals);
-        self.sweeps.poll(cx, &mut self.cache);
         let evict_at = self.cache.evict();
 
         let leader_at = self.leaders.due.first().map(|(at, _)| *at);
-        let sweep_at = self.sweeps.has_work().then_some(now);
         self.poll_at = Instant::earliest([Some(self.scan_at), read_at, lookup_at, evict_at, leader_at, sweep_at]);
         proposals
     }
@@ -275,27 +282,15 @@ impl Tiering {
             }
             Owner::Restore(partition) => {
                 if let Some(leader) = leaders.leading.get_mut(&partition) {
-                    leader.manifest.handle_response(id, response);
+                    leader.plan.handle_response(id, response);
                     leaders.wake(partition);
                 }
             }
             Owner::Sweep(key) => {
-                let leader = cx.logs.find(key.0, key.1.0).and_then(|partition| leaders.leading.get(&partition));
-                let is_uploading = leader.is_some_and(Leader::is_uploading);
-                let sweeper = self.sweeps.sweepers.get_mut(&key).expect("a running sweeper is kept");
-                out.extend(sweeper.handle_response(cx, key, (id, response), is_uploading, requests));
-                if !sweeper.is_running() {
-                    // The metadata may have changed meanwhile.
-                    self.sweeps.running.remove(&key);
-                    self.sweeps.due.insert(key);
-                }
+                self.run_sweeper(cx, key, out, |sweeper, cx, shared| sweeper.handle_response(cx, shared, response));
             }
-            Owner::GroupOffsets => self.offsets.handle_written(id, response.is_some(), requests, cx.actions),
-            Owner::LateWrites(key) => {
-                if response.is_some() {
-                    requests.handle_late_writes_deleted(key, cx.actions);
-                }
-            }
+            Owner::GroupOffsets => self.offsets.handle_response(cx, id, response, requests),
+            Owner::Identity => out.extend(self.identity.handle_response(cx, response, requests)),
         }
     }
 
@@ -303,9 +298,63 @@ impl Tiering {
     fn scan(&mut self, cx: &mut Context<'_>) {
         self.scan_at = cx.now.monotonic + cx.config.remote.task_interval;
         self.are_offsets_due = true;
-        self.cache.requests.delete_late_writes(cx.image, cx.actions);
+        self.sweeps.due.extend(self.sweeps.sweepers.keys());
         self.leaders.due.extend(self.leaders.tiered.iter().map(|id| (Instant::ZERO, *id)));
         self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.topology.owns(key.0, key.1.0)));
+    }
+
+    /// Returns when to call this again.
+    fn poll_sweeps(&mut self, cx: &mut Context<'_>, proposals: &mut Vec<MetadataRecord>) -> Option<Instant> {
+        if !self.cache.requests.has_identity() {
+            let is_needed = self.sweeps.due.iter().any(|key| Sweeper::new(cx, *key).is_some());
+            return if is_needed { self.identity.poll(cx, &mut self.cache.requests) } else { None };
+        }
+
+        for key in self.sweeps.running.clone() {
+            self.run_sweeper(cx, key, proposals, Sweeper::poll_claim);
+        }
+        for _ in 0..PARTITIONS_PER_POLL {
+            let Some(key) = self.sweeps.take_due() else { break };
+            if let Entry::Vacant(entry) = self.sweeps.sweepers.entry(key) {
+                let Some(sweeper) = Sweeper::new(cx, key) else { continue };
+                entry.insert(sweeper);
+            }
+            self.run_sweeper(cx, key, proposals, Sweeper::start);
+        }
+
+        if self.sweeps.has_work() {
+            return Some(cx.now.monotonic);
+        }
+        self.sweeps.running.iter().filter_map(|key| self.sweeps.sweepers[key].deadline()).min()
+    }
+
+    /// Calls a sweeper, and then updates the schedule and tells the partition's leader of a change.
+    fn run_sweeper(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        proposals: &mut Vec<MetadataRecord>,
+        call: impl FnOnce(&mut Sweeper, &mut Context<'_>, &mut sweep::Shared<'_>),
+    ) {
+        let id = cx.logs.find(key.0, key.1.0);
+        let is_uploading = id.and_then(|id| self.leaders.leading.get(&id)).is_some_and(Leader::is_uploading);
+        let sweeper = self.sweeps.sweepers.get_mut(&key).expect("the partition has a sweeper");
+        let access = sweeper.access(cx);
+        call(sweeper, cx, &mut sweep::Shared { requests: &mut self.cache.requests, proposals, is_uploading });
+
+        if let Some(id) = id
+            && sweeper.access(cx) != access
+        {
+            self.leaders.wake(id);
+        }
+        if sweeper.is_running() {
+            self.sweeps.running.insert(key);
+        } else if self.sweeps.running.remove(&key) {
+            // The metadata may have changed meanwhile.
+            self.sweeps.due.insert(key);
+        } else if !sweeper.is_needed() {
+            self.sweeps.sweepers.remove(&key);
+        }
     }
 
     fn poll_leaders(&mut self, cx: &mut Context<'_>, proposals: &mut Vec<MetadataRecord>) {
@@ -322,6 +371,7 @@ impl Tiering {
                 return;
             };
 
+            leaders.outdated.remove(&id);
             let is_tiered = cx.logs.exists(id) && cx.logs.partition(id).is_tiered();
             if !is_tiered {
                 leaders.tiered.remove(&id);
@@ -332,9 +382,14 @@ impl Tiering {
                 continue;
             }
 
-            let upload_slot = has_slot.then(|| u128::from_be_bytes(random_topic_id(&mut self.seed).0) as u64);
+            let access = self.sweeps.sweepers.get(&cx.key(id)).map_or(Access::Unknown, |sweeper| sweeper.access(cx));
+            if matches!(access, Access::Fenced { store_end } if cx.logs.log_end_offset(id) < store_end) {
+                leaders.outdated.insert(id);
+            }
+
             let leader = leaders.leader(cx.logs.partition(id));
-            let wake = leader.poll(cx, &mut Shared { cache: &mut self.cache, proposals, upload_slot });
+            let wake =
+                leader.poll(cx, &mut Shared { cache: &mut self.cache, proposals, access, has_upload_slot: has_slot });
             let previous_timer = core::mem::replace(&mut leader.timer, wake.at);
             if leader.upload.is_some() {
                 leaders.uploading.insert(id);
@@ -384,25 +439,14 @@ impl Sweeps {
         !self.due.is_empty() && self.running.len() < SWEEPS_MAX
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, cache: &mut Cache) {
-        for _ in 0..PARTITIONS_PER_POLL {
-            if !self.has_work() {
-                return;
-            }
-            let later = self.last.and_then(|last| self.due.range(last..).find(|key| **key != last));
-            let key = *later.or(self.due.first()).expect("checked above");
-            self.due.remove(&key);
-            self.last = Some(key);
-
-            if sweep::is_responsible(cx, key) {
-                let sweeper = self.sweepers.entry(key).or_default();
-                sweeper.poll(cx, key, &mut cache.requests);
-                if sweeper.is_running() {
-                    self.running.insert(key);
-                }
-            } else if !self.running.contains(&key) {
-                self.sweepers.remove(&key);
-            }
+    fn take_due(&mut self) -> Option<Key> {
+        if !self.has_work() {
+            return None;
         }
+        let later = self.last.and_then(|last| self.due.range(last..).find(|key| **key != last));
+        let key = *later.or(self.due.first())?;
+        self.due.remove(&key);
+        self.last = Some(key);
+        Some(key)
     }
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use corelog_base::store::StoreRequestId;
 use corelog_base::types::{Instant, Micros, Offset};
-use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteSegment};
+use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteSegment, RemoteState};
 use corelog_storage::checkpoint::ProducerCheckpoint;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
@@ -74,6 +74,10 @@ impl Upload {
         producers: ProducerState,
         attempt: u64,
     ) -> Self {
+        assert_eq!(remote.state, RemoteState::Open);
+        assert!(Offset(remote.end()) < target, "an upload extends the remote log");
+        assert!(target <= log.last_stable_offset(log.committed_end()), "only stable records are uploaded");
+
         let segment = RemoteSegment {
             base_offset: remote.end(),
             // The local log starts later only if its earlier segments were lost.

@@ -4,7 +4,7 @@
 //! - The segments of a remote log are contiguous, and each has an offset at or above its start offset.
 //! - Only the current leader changes a remote log, and only by extending its end or advancing its start.
 //! - An upload names the version that it began at, and is recorded only at that version. So an unrecorded upload of an
-//!   earlier version will never be recorded, which makes it safe to delete its objects.
+//!   earlier version will never be recorded in this history of the metadata.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ pub const ITEMS_PER_RECORD: usize = 512;
 const OFFSET_MAX: i64 = i64::MAX >> 1;
 
 /// A range of offsets in the object store. Part of the manifest format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 pub struct RemoteSegment {
     /// The first offset.
     pub base_offset: i64,
@@ -97,7 +97,7 @@ pub enum RemoteChange {
         /// Whether it is [`RemoteState::Restoring`].
         is_restore: bool,
     },
-    /// Extends it. Without segments, this only invalidates the uploads in progress.
+    /// Extends it. Without segments, this only raises the version, which invalidates the uploads in progress.
     Append {
         /// The segments, of which the first must continue the log.
         segments: Vec<RemoteSegment>,

@@ -8,34 +8,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use corelog_base::types::Offset;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::PartitionIndex;
 use corelog_metadata::remote::{RemoteLog, RemoteSegment, RemoteState};
 use corelog_storage::log::partition_log::PartitionLog;
+use corelog_tiering::backup::Reader;
 use corelog_tiering::format::{Manifest, SegmentIndex};
+use corelog_tiering::history::Listing;
 use corelog_tiering::keys::{self, Entry};
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{batches, crc_of};
 
+use super::objects::Objects;
+
 /// The objects, and the newest metadata that any shard has applied.
 #[derive(Default)]
 pub(super) struct Bucket {
-    pub(super) objects: BTreeMap<String, Bytes>,
+    pub(super) objects: Objects,
     pub(super) image: MetadataImage,
     /// The producers in each segment that was ever recorded, by its directory.
     recorded: BTreeMap<String, BTreeSet<i64>>,
 }
 
 impl Bucket {
-    /// Returns the names in a directory.
-    pub(super) fn list(&self, directory: &str) -> Vec<String> {
-        let keys = self.objects.keys().filter_map(|key| key.strip_prefix(directory));
-        let names: BTreeSet<_> = keys.filter_map(|rest| rest.split_inclusive('/').next()).collect();
-        names.into_iter().map(str::to_owned).collect()
-    }
-
     /// Iterates over the open remote logs of existing topics.
     fn live(&self) -> impl Iterator<Item = (TopicId, i32, &RemoteLog)> {
         let all = self.image.remote_logs().iter().map(|((topic, index), log)| (*topic, index.0, &**log));
@@ -67,7 +63,7 @@ impl Bucket {
     /// Reads a segment, and returns the producers of its batches.
     fn verify(&self, directory: &str, segment: &RemoteSegment, log: &RemoteLog) -> Result<BTreeSet<i64>, String> {
         let read = |key: String, crc| {
-            let object = self.objects.get(&key).filter(|object| crc_of(object) == crc);
+            let object = self.objects.0.get(&key).filter(|object| crc_of(object) == crc);
             object.ok_or(format!("recorded although {key} is missing or corrupt"))
         };
         let index =
@@ -96,10 +92,10 @@ impl Bucket {
         if next == segment.end_offset { Ok(producers) } else { Err(format!("ends at {next}, not as recorded")) }
     }
 
-    /// Deletes an object or a directory.
-    pub(super) fn delete(&mut self, path: &str) -> Result<(), String> {
+    /// Checks that an object or a directory may be deleted.
+    pub(super) fn check_deletion(&self, path: &str) -> Result<(), String> {
         let is_deleted = |key: &str| key == path || (path.ends_with('/') && key.starts_with(path));
-        if !self.objects.keys().any(|key| is_deleted(key)) {
+        if !self.objects.0.keys().any(|key| is_deleted(key)) {
             return Ok(());
         }
 
@@ -107,21 +103,41 @@ impl Bucket {
             if log.segments.iter().any(|segment| is_deleted(&keys::segment(segment, index))) {
                 return Err(format!("{path} was deleted although the metadata records it"));
             }
-            let Some((key, manifest)) = self.newest_manifest(topic, index) else { continue };
-            if is_deleted(&key) || manifest.segments.iter().any(|segment| is_deleted(&keys::segment(segment, index))) {
+
+            // The manifests of a topic that leaves tiered storage are deleted before its remote log is closed.
+            let is_tiered =
+                self.image.topic_by_id(topic).is_some_and(|it| it.configs().contains_key("remote.storage.enable"));
+            if !is_tiered || !path.starts_with(&keys::partition(topic, index)) {
+                continue;
+            }
+            let manifests = self.newest_manifests(topic, index);
+            if !manifests.is_empty() && manifests.iter().all(|(_, needed)| needed.iter().any(|key| is_deleted(key))) {
                 return Err(format!("{path} was deleted although a restore needs it"));
             }
         }
-        self.objects.retain(|key, _| !is_deleted(key));
         Ok(())
     }
 
-    /// Returns the newest manifest that is intact.
-    fn newest_manifest(&self, topic: TopicId, index: i32) -> Option<(String, Manifest)> {
-        let directory = keys::partition(topic, index);
-        let names = self.list(&directory).into_iter().rev().filter(|name| name.ends_with(".manifest"));
-        let mut keys = names.map(|name| format!("{directory}{name}"));
-        keys.find_map(|key| Manifest::decode(&self.objects[&key]).ok().map(|manifest| (key, manifest)))
+    /// Returns the intact manifests of the newest state that has one, each with the keys that it needs.
+    fn newest_manifests(&self, topic: TopicId, index: i32) -> Vec<(Manifest, Vec<String>)> {
+        let mut newest_state = None;
+        let mut found = Vec::new();
+        for name in Listing::parse(&self.objects.list(&keys::manifests(topic, index))).manifests.iter().rev() {
+            let Ok(manifest) = Reader(&|request| self.objects.read(&request)).manifest(topic, index, name) else {
+                continue;
+            };
+            if *newest_state.get_or_insert((name.version, name.start)) != (name.version, name.start) {
+                break;
+            }
+
+            let key = name.key(topic, index);
+            let pages = Manifest::decode(&self.objects.0[&key]).expect("read above").pages;
+            let mut needed = vec![key];
+            needed.extend(pages.iter().map(|page| page.entry().key(topic, index)));
+            needed.extend(manifest.segments.iter().map(|segment| keys::segment(segment, index)));
+            found.push((manifest, needed));
+        }
+        found
     }
 
     /// Checks a replica against the remote log. Returns whether it has just started from the store.
@@ -163,13 +179,16 @@ impl Bucket {
 
         let mut expected = BTreeSet::new();
         for &(topic, index, log) in &live {
-            match self.newest_manifest(topic, index) {
-                Some((key, manifest)) if (manifest.start, &manifest.segments) == (log.start, &log.segments) => {
-                    expected.insert(key);
+            match self.newest_manifests(topic, index).pop() {
+                Some((saved, needed))
+                    if saved.start == log.start
+                        && saved.segments == log.segments
+                        && saved.epochs.ends_with(&log.epochs) =>
+                {
+                    expected.extend(needed);
                 }
                 Some(_) | None => return Some(format!("{} has no current manifest", keys::partition(topic, index))),
             }
-            expected.extend(log.segments.iter().map(|segment| keys::segment(segment, index)));
         }
 
         let is_expected = |key: &&String| {
@@ -177,8 +196,9 @@ impl Bucket {
             let is_live = || live.iter().any(|(topic, index, _)| keys::partition(*topic, *index) == directory);
             expected.contains(*key)
                 || expected.contains(directory)
-                || (Entry::parse(name) == Some(Entry::GroupOffsets) && is_live())
+                || keys::is_identity(key)
+                || (matches!(Entry::parse(name), Some(Entry::GroupOffsets(_))) && is_live())
         };
-        self.objects.keys().find(|key| !is_expected(key)).map(|key| format!("the object {key} has leaked"))
+        self.objects.0.keys().find(|key| !is_expected(key)).map(|key| format!("the object {key} has leaked"))
     }
 }

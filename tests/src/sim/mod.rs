@@ -5,15 +5,18 @@
 
 mod bucket;
 pub mod clock;
+mod copies;
 pub mod history;
 pub mod indexes;
 mod network;
 pub mod node;
+pub mod objects;
 pub mod plan;
 mod process;
 mod replicas;
 pub mod report;
 pub mod snapshots;
+pub mod tiered_node;
 mod timer;
 pub mod trace;
 mod values;

@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Action, LogLevel, Piece};
+use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;
 use corelog_metadata::quorum::ProposeError;
@@ -47,6 +48,8 @@ pub struct Node {
     pub fatal: Option<String>,
     /// The connections that were closed.
     pub closed: Vec<ConnectionId>,
+    /// Requests to the object store that await their [`Event::Stored`]. Only a node with one shard may have them.
+    pub store_requests: Vec<(StoreRequestId, StoreRequest)>,
     /// Wraps every call into a shard, so that a test can measure it.
     pub call_wrapper: fn(&mut dyn FnMut()),
     stopped: BTreeSet<ShardId>,
@@ -81,7 +84,8 @@ impl Node {
     ) -> Result<(Self, StartReport), (FaultDisk, StartError)> {
         let options = StartOptions {
             now,
-            seed: 7,
+            // Copies of a node must not give their objects the same names.
+            seed: if config.remote.is_enabled { now.monotonic.0 } else { 7 },
             entropy: [9; 32],
             cluster_id: [7; 16],
             directory_id: [8; 16],
@@ -108,6 +112,7 @@ impl Node {
             messages: Vec::new(),
             fatal: None,
             closed: Vec::new(),
+            store_requests: Vec::new(),
             call_wrapper: |call| call(),
             stopped: BTreeSet::new(),
             replies: BTreeMap::new(),
@@ -216,7 +221,7 @@ impl Node {
                 Action::Connect { .. } | Action::Ready | Action::AdmitPeers(_) => {
                     panic!("cluster action from a standalone node")
                 }
-                Action::Store { .. } => panic!("tiered storage is disabled"),
+                Action::Store { id, request } => self.store_requests.push((id, *request)),
                 Action::Move { .. } => panic!("moves are disabled"),
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),

@@ -270,7 +270,13 @@ impl World {
     /// Runs the plan to completion or to the first violation, which is recorded in [`Self::history`].
     pub fn run(&mut self) {
         self.history.is_cluster = self.plan.is_cluster();
-        if self.plan.is_cluster() {
+        if self.plan.scenario == Some(Scenario::Copies) {
+            // Each copy has a history of its own, so this scenario has its own driver and checker.
+            match super::copies::run(self.plan.seed, &mut self.report) {
+                Ok(now_us) => self.now_us = now_us,
+                Err(violation) => self.history.fail(violation),
+            }
+        } else if self.plan.is_cluster() {
             self.run_cluster()
         } else {
             self.run_standalone()

@@ -3,6 +3,7 @@
 //! "Kafka" refers to responses observed from Apache Kafka 4.4.0 with a RemoteStorageManager on a file system.
 
 mod faults;
+mod history;
 mod replicas;
 mod restore;
 mod standalone;
@@ -66,11 +67,20 @@ impl Store {
             .set("remote.log.storage.system.enable", "true")
             .set("corelog.remote.storage.url", &self.url())
             .set("remote.log.manager.task.interval.ms", "100")
+            .set("corelog.remote.orphan.grace.ms", "0")
             .set("corelog.remote.chunk.bytes", "2400")
             .set("corelog.segment.bytes.min", "1024")
             .set("offsets.topic.num.partitions", "2")
             .set("offsets.commit.timeout.ms", "60000")
             .set("group.initial.rebalance.delay.ms", "0")
+    }
+
+    fn restore_options(&self) -> Options {
+        self.options().set("corelog.remote.restore.enable", "true")
+    }
+
+    fn restore_command(&self) -> String {
+        format!("restore --from {}", self.url())
     }
 
     /// Returns the files whose names end with `suffix`, sorted. Within a partition, that is the order of the offsets.
@@ -98,7 +108,9 @@ impl Store {
     }
 
     fn wait_until_empty(&self) {
-        wait_until("the store is empty", || fs::read_dir(self.objects()).unwrap().next().is_none());
+        wait_until("only the identity is left", || {
+            fs::read_dir(self.objects()).unwrap().count() == self.files(".identity").len()
+        });
     }
 }
 

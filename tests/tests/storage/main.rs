@@ -8,3 +8,4 @@ mod journal;
 mod layout;
 mod partial_restore;
 mod power_loss;
+mod upload_cost;

@@ -1,32 +1,32 @@
 //! `corelog restore`: rebuilds tiered topics from their object store.
 //!
-//! It reads only manifests and group offsets. It creates each topic with `corelog.remote.restore.from`, which makes the
-//! leaders take over the segments where they are. Every step can be repeated, so an interrupted run is simply run again.
+//! It writes a plan for each partition to the store, and sets `corelog.remote.restore.from`, which makes the leaders take
+//! over the segments where they are. It removes that key once the store shows the result. Every step can be repeated, so an
+//! interrupted run is simply run again.
 
 mod backup;
+mod cluster;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
-use corelog_client::call::{Call, Target};
+use corelog_client::admin::{NewTopic, TopicDescription};
 use corelog_client::consumer::Position;
-use corelog_client::driver::Driver;
-use corelog_client::groups::{self, PartitionResult};
-use corelog_client::offsets::offsets;
-use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
-use corelog_wire::api::incremental_alter_configs::DELETE_OPERATION;
-use corelog_wire::error_code::ErrorCode;
+use corelog_tiering::backup::{Generations, SOURCE_KEY, SavedTopic};
+use corelog_wire::api::list_offsets::EARLIEST_LOCAL_TIMESTAMP;
+use corelog_wire::ids::TopicId;
 
-use self::backup::{Backup, SavedTopic};
+use self::backup::{Groups, Store};
+use self::cluster::{Cluster, Configs, ENABLE_KEY, unfinished};
 use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Table, notice, show};
-use crate::size;
+use crate::{size, units};
 
-const SOURCE_KEY: &str = "corelog.remote.restore.from";
-const ENABLE_KEY: &str = "corelog.remote.restore.enable";
+/// The interval at which the store is checked for the result.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Overrides that name brokers of the old cluster, or that do not apply to the new topic.
 const DROPPED_KEYS: [&str; 3] =
@@ -49,6 +49,9 @@ pub(crate) struct Restore {
     /// Replicas of each partition [default: as before]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
+    /// Topic config that replaces the saved value; may be repeated
+    #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = units::setting)]
+    config: Vec<(String, String)>,
     /// Restore topics of which older segments are missing; reads of those offsets fail
     #[arg(long)]
     accept_loss: bool,
@@ -61,170 +64,286 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let backup = Backup::read(&self.from, &self.topic, self.accept_loss)?;
+        let store = Store::open(&self.from)?;
+        let all = store.topics(&self.topic)?;
+        if all.is_empty() {
+            return Err(Failure::new(format!("{} has no topics", self.from)));
+        }
+
+        let mut selected = Vec::new();
+        for (generations, topic) in self.select(&store, &all)? {
+            store.check_complete(topic, self.accept_loss)?;
+            let groups = store.groups(generations, topic)?;
+            selected.push(TopicRestore { options: &self, store: &store, generations, topic, groups });
+        }
+
         if !self.dry_run {
-            let mut driver = self.connect.connect()?;
-            self.check_brokers(&mut driver)?;
-            for topic in &backup.topics {
-                self.restore(&mut driver, topic)?;
+            let mut cluster = Cluster::connect(&self.connect, &self.from)?;
+            for restore in &selected {
+                restore.run(&mut cluster)?;
             }
         }
 
         let mut table = Table::new(&["TOPIC", "ID", "PARTITIONS", "OFFSETS", "SIZE", "GROUPS"]);
-        for topic in &backup.topics {
-            let manifests = || topic.manifests.values();
+        for TopicRestore { topic, groups, .. } in &selected {
             table.row([
-                topic.newest().topic.clone(),
+                topic.settings().name.clone(),
                 topic.id.to_string(),
                 topic.partition_count().to_string(),
-                manifests().map(|it| it.end() - it.start).sum::<i64>().to_string(),
-                size::show(manifests().flat_map(|it| &it.segments).map(|segment| segment.bytes).sum()),
-                topic.groups.len().to_string(),
+                topic.offset_count().to_string(),
+                size::show(topic.manifests().flat_map(|(_, it)| &it.segments).map(|segment| segment.bytes).sum()),
+                groups.len().to_string(),
             ]);
         }
         show(|out| out.table(&table))
     }
 
-    /// Fails unless every broker reads the same store, in which a partition would otherwise seem to be empty.
-    fn check_brokers(&self, driver: &mut Driver) -> Result<(), Failure> {
-        let cluster =
-            request(driver, admin::describe_cluster(), admin::decode_describe_cluster)?.map_err(Failure::new)?;
-        for broker in cluster.brokers {
-            let resource = Resource { kind: BROKER_RESOURCE, name: broker.id.to_string() };
-            let configs = describe(driver, Target::Broker(broker.id), resource)?;
-            for (key, wanted) in [("corelog.remote.storage.url", self.from.as_str()), (ENABLE_KEY, "true")] {
-                if configs.get(key).map(|value| value.trim_end_matches('/')) != Some(wanted.trim_end_matches('/')) {
-                    return Err(Failure::new(format!("broker {} must be started with {key}={wanted}", broker.id)));
-                }
+    /// Chooses one generation of each topic that is to be restored.
+    fn select<'a>(
+        &self,
+        store: &Store,
+        all: &'a BTreeMap<String, Generations>,
+    ) -> Result<Vec<(&'a Generations, &'a SavedTopic)>, Failure> {
+        for wanted in &self.topic {
+            let is_id = all.values().flat_map(Generations::iter).any(|topic| topic.id.to_string() == *wanted);
+            if !is_id && !all.contains_key(wanted) {
+                return Err(store.lacks(wanted));
             }
         }
-        Ok(())
+
+        let mut selected = Vec::new();
+        for (name, generations) in all {
+            let by_id: Vec<_> = generations.iter().filter(|topic| self.topic.contains(&topic.id.to_string())).collect();
+            let chosen = match by_id[..] {
+                [] if self.topic.is_empty() || self.topic.contains(name) => generations.latest(),
+                [] => continue,
+                [topic] => Some(topic),
+                _ => None,
+            };
+            let Some(chosen) = chosen else {
+                let option = |topic: &SavedTopic| format!("--topic={} ({} offsets)", topic.id, topic.offset_count());
+                let options = generations.iter().map(option).collect::<Vec<_>>().join(", ");
+                return Err(Failure::new(format!(
+                    "the store has several topics {name} with different records; select one, here oldest first: {options}"
+                )));
+            };
+            selected.push((generations, chosen));
+        }
+        Ok(selected)
+    }
+}
+
+/// The restore of one topic.
+struct TopicRestore<'a> {
+    options: &'a Restore,
+    store: &'a Store,
+    generations: &'a Generations,
+    /// The generation whose records the cluster must have in the end.
+    topic: &'a SavedTopic,
+    groups: Groups,
+}
+
+impl TopicRestore<'_> {
+    fn name(&self) -> &str {
+        &self.topic.settings().name
     }
 
-    fn restore(&self, driver: &mut Driver, topic: &SavedTopic) -> Result<(), Failure> {
-        let name = &topic.newest().topic;
-        let resource = Resource { kind: TOPIC_RESOURCE, name: name.clone() };
-        if !self.create(driver, topic)?
-            && describe(driver, Target::Any, resource.clone())?.get(SOURCE_KEY) != Some(&topic.id.to_string())
-        {
-            return self.skip_existing(driver, topic);
-        }
+    fn run(&self, cluster: &mut Cluster) -> Result<(), Failure> {
+        let Some(existing) = cluster.topic(self.name())? else {
+            let id = self.create(cluster)?;
+            return self.finish(cluster, self.topic, id);
+        };
 
-        // A partition responds once it has taken over its segments.
-        let partitions: Vec<i32> = (0..topic.partition_count()).collect();
-        let ends =
-            offsets(driver, name, &partitions, Position::End, false, self.connect.timeout()).map_err(|error| {
-                Failure::new(format!(
-                    "topic {name} is not restored yet ({error}); see the brokers' logs, and run this again"
-                ))
-            })?;
-        if let Some((partition, manifest)) = topic.manifests.iter().find(|(partition, it)| ends[*partition] < it.end())
-        {
-            let message = format!("{name}-{partition} ends at {} instead of {}", ends[partition], manifest.end());
+        // The name proves nothing, since a client may have created the topic automatically.
+        let overrides = cluster.overrides(self.name())?;
+        let unfinished_from = overrides.get(SOURCE_KEY).and_then(|id| id.parse().ok());
+        let source = self.generations.get(unfinished_from.unwrap_or(existing.id));
+        let Some(source) = source.filter(|source| source.continues(self.topic) || existing.id == self.topic.id) else {
             return Err(Failure::new(format!(
-                "{message}; delete the topic, and check that all brokers see the same store"
+                "topic {} exists without the saved records; stop its clients, delete it, and run this again",
+                self.name()
             )));
-        }
+        };
 
-        for (group, committed) in &topic.groups {
-            // A group may have been ahead of the uploads.
-            let known = committed
-                .iter()
-                .filter_map(|(partition, offset)| Some((*partition, *offset.min(ends.get(partition)?))));
-            self.commit(driver, &group.as_str().into(), name, known.collect())?;
+        if source.id == existing.id {
+            self.take_over(cluster, source, &existing, overrides)?;
+        } else {
+            self.write_plans(source, existing.partitions.len() as i32)?;
         }
-
-        let change = ConfigChange { name: SOURCE_KEY.into(), operation: DELETE_OPERATION, value: None };
-        let call = admin::alter_configs(vec![(resource, vec![change])], false);
-        for (_, result) in request(driver, call, admin::decode_alter_configs)? {
-            result.map_err(|error| Failure::new(format!("cannot complete the restore of topic {name}: {error}")))?;
-        }
-        Ok(())
+        self.finish(cluster, source, existing.id)
     }
 
-    /// Fails unless an existing topic can be the result of an earlier run. A client may have created it automatically.
-    fn skip_existing(&self, driver: &mut Driver, topic: &SavedTopic) -> Result<(), Failure> {
-        let name = &topic.newest().topic;
-        let resource = Resource { kind: TOPIC_RESOURCE, name: name.clone() };
-        let configs = describe(driver, Target::Any, resource)?;
-        let mut is_restored = configs.get("remote.storage.enable").is_some_and(|value| value == "true");
-        if is_restored {
-            let partitions: Vec<i32> = topic.manifests.keys().copied().collect();
-            let ends = offsets(driver, name, &partitions, Position::End, false, self.connect.timeout());
-            let ends =
-                ends.map_err(|error| Failure::new(format!("topic {name} exists, but is unreadable: {error}")))?;
-            is_restored = topic.manifests.iter().all(|(partition, manifest)| ends[partition] >= manifest.end());
-        }
-
-        if !is_restored {
-            return Err(Failure::new(format!(
-                "topic {name} exists without the saved records; stop its clients, delete it, and run this again"
-            )));
-        }
-        notice(format_args!("skipping topic {name}: it exists"));
-        Ok(())
+    fn write_plans(&self, source: &SavedTopic, existing_partitions: i32) -> Result<(), Failure> {
+        self.store
+            .write((0..source.partition_count().max(existing_partitions)).map(|index| source.plan(index)).collect())
     }
 
-    /// Creates the topic. Returns false if it exists.
-    fn create(&self, driver: &mut Driver, topic: &SavedTopic) -> Result<bool, Failure> {
-        let saved = topic.newest();
-        let mut configs: BTreeMap<_, _> = saved.configs.iter().cloned().collect();
-        configs.retain(|key, _| !DROPPED_KEYS.contains(&key.as_str()));
+    /// Returns the overrides that give the topic the effective configs of `source`, and start its restore.
+    fn overrides(&self, cluster: &Cluster, source: &SavedTopic) -> Configs {
+        let settings = source.settings();
+        let mut configs = settings.inherited();
+        let is_given = self.options.config.iter().any(|(key, _)| key == "retention.ms");
+        if settings.defaults.is_none() && configs.contains_key("retention.ms") && !is_given {
+            let name = self.name();
+            notice(format_args!(
+                "release 0.3.0 did not save the default retention of topic {name}; it is now unlimited"
+            ));
+        }
+
+        configs.retain(|key, value| !cluster.is_default(key, value));
+        configs.extend(settings.overrides.iter().filter(|(key, _)| !DROPPED_KEYS.contains(&key.as_str())).cloned());
+        configs.extend(self.options.config.iter().cloned());
         configs.insert("remote.storage.enable".into(), "true".into());
-        configs.insert(SOURCE_KEY.into(), topic.id.to_string());
+        configs.insert(SOURCE_KEY.into(), source.id.to_string());
+        configs
+    }
 
-        let new = NewTopic {
-            name: saved.topic.clone(),
-            partitions: Some(topic.partition_count()),
-            replication_factor: self.replication_factor.or(i16::try_from(saved.replication_factor).ok()),
-            configs: configs.into_iter().collect(),
-        };
-        let results = request(driver, admin::create_topics(vec![new], false), admin::decode_create_topics)?;
-        match results.into_iter().find_map(|created| created.result.err()) {
-            None => Ok(true),
-            Some(error) if error.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
-            Some(error) => Err(Failure::new(format!("cannot create topic {}: {error}", saved.topic))),
+    fn create(&self, cluster: &mut Cluster) -> Result<TopicId, Failure> {
+        let overrides = self.overrides(cluster, self.topic);
+        let mut effective = self.topic.settings().inherited();
+        effective.extend(overrides.clone());
+        self.report_expired_records(&effective);
+
+        self.write_plans(self.topic, 0)?;
+        let saved_factor = i16::try_from(self.topic.settings().replication_factor).ok();
+        cluster.create(NewTopic {
+            name: self.name().into(),
+            partitions: Some(self.topic.partition_count()),
+            replication_factor: self.options.replication_factor.or(saved_factor),
+            configs: overrides.into_iter().collect(),
+        })
+    }
+
+    /// Tells of the records that have outlived their retention since the old cluster stopped.
+    fn report_expired_records(&self, configs: &Configs) {
+        let Some(retention_ms) = configs.get("retention.ms").and_then(|value| value.parse().ok()) else { return };
+        if configs.get("cleanup.policy").is_some_and(String::is_empty) {
+            return;
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let oldest_ms = now.saturating_sub(Duration::from_millis(retention_ms)).as_millis() as i64;
+
+        let mut count = 0;
+        for (_, manifest) in self.topic.manifests() {
+            let expired = manifest.segments.iter().take_while(|it| (0..oldest_ms).contains(&it.max_timestamp_ms));
+            count += expired.last().map_or(0, |last| last.end_offset - manifest.start);
+        }
+        if count > 0 {
+            notice(format_args!(
+                "{count} offsets of topic {} are older than its retention.ms, and expire at once; to keep them, delete the \
+                 topic and restore it with --config retention.ms=-1",
+                self.name()
+            ));
         }
     }
 
-    fn commit(
+    /// Fails if the cluster has other records at offsets that the store has too, because those would be replaced.
+    fn check_local_records(
         &self,
-        driver: &mut Driver,
-        group: &Arc<str>,
-        topic: &str,
-        offsets: Vec<(i32, i64)>,
+        cluster: &mut Cluster,
+        source: &SavedTopic,
+        existing: &TopicDescription,
     ) -> Result<(), Failure> {
-        let first_error = |results: &Vec<PartitionResult>| {
-            results.iter().find_map(|(.., done)| done.err()).unwrap_or(ErrorCode::NONE)
+        let name = self.name();
+        let count = existing.partitions.len() as i32;
+        let local_starts = cluster.offsets(name, count, Position::Timestamp(EARLIEST_LOCAL_TIMESTAMP))?;
+        let ends = cluster.offsets(name, count, Position::End)?;
+
+        for (index, manifest) in source.manifests().filter(|(index, _)| *index < count) {
+            // Two logs that have diverged differ from there on.
+            let offset = ends[&index].min(manifest.end()) - 1;
+            if offset < local_starts[&index] {
+                continue;
+            }
+
+            let problem = if offset >= manifest.start {
+                let local = cluster.batch_at(name, index, offset)?;
+                if self.store.read(|reader| reader.batch_at(manifest, index, offset))? == local {
+                    continue;
+                }
+                "has another record than the store"
+            } else if self.options.accept_loss {
+                continue;
+            } else {
+                "would lose a record that the store no longer has (--accept-loss allows that)"
+            };
+            return Err(Failure::new(format!(
+                "at offset {offset}, {name}-{index} {problem}; to keep both, restore into another cluster"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Makes a cluster whose metadata may be older than the store continue the store's history of its own topic.
+    fn take_over(
+        &self,
+        cluster: &mut Cluster,
+        source: &SavedTopic,
+        existing: &TopicDescription,
+        old_overrides: Configs,
+    ) -> Result<(), Failure> {
+        self.check_local_records(cluster, source, existing)?;
+        self.write_plans(source, existing.partitions.len() as i32)?;
+
+        let overrides = self.overrides(cluster, source);
+        let is_obsolete = |key: &String| !overrides.contains_key(key) && !DROPPED_KEYS.contains(&key.as_str());
+        let obsolete = old_overrides.into_keys().filter(is_obsolete).collect();
+        cluster.alter(self.name(), overrides, obsolete)?;
+
+        if source.partition_count() > existing.partitions.len() as i32 {
+            cluster.add_partitions(self.name(), source.partition_count())?;
+        }
+        Ok(())
+    }
+
+    /// Waits until topic `id` has taken over the records of `source`, verifies that, and ends the restore.
+    fn finish(&self, cluster: &mut Cluster, source: &SavedTopic, id: TopicId) -> Result<(), Failure> {
+        let name = self.name();
+        self.store.write(self.generations.pins(source, id))?;
+
+        let count = source.partition_count();
+        for index in 0..count {
+            wait(
+                cluster.timeout,
+                || self.store.read(|reader| reader.is_restored(id, index)),
+                || unfinished(name, format_args!("partition {index} has written no manifest")),
+            )?;
+        }
+        let timeout = cluster.timeout;
+        let has_all_offsets = || {
+            let ends = cluster.offsets(name, count, Position::End)?;
+            Ok(source.manifests().all(|(index, manifest)| ends.get(&index) >= Some(&manifest.end())))
         };
-        let call = |broker| groups::commit_offsets(broker, group.clone(), vec![(topic.into(), offsets.clone())]);
-        let timeout = self.connect.timeout();
-        let results =
-            groups::call_coordinator(driver, group, timeout, call, groups::decode_commit_offsets, first_error);
-        let reason = match results.as_ref().map(first_error) {
-            Ok(ErrorCode::NONE) => return Ok(()),
-            Ok(ErrorCode::UNKNOWN_MEMBER_ID) => "it has members; stop them".to_owned(),
-            Ok(error) => error.to_string(),
-            Err(error) => error.to_string(),
-        };
-        Err(Failure::new(format!("cannot restore the offsets of group {group}: {reason}")))
+        wait(timeout, has_all_offsets, || unfinished(name, "it ends before the saved records do"))?;
+
+        // A cluster that continues its own topic keeps its own group offsets.
+        if source.id != id {
+            if !self.store.topic(id)?.continues(&self.store.topic(source.id)?) {
+                return Err(Failure::new(format!(
+                    "the store has more records of topic {name} than were restored; stop the old cluster, delete the new \
+                     topic, and run this again"
+                )));
+            }
+            for (group, offsets) in &self.groups {
+                cluster.commit(group, name, offsets.clone().into_iter().collect())?;
+            }
+        }
+        cluster.alter(name, Configs::new(), vec![SOURCE_KEY.into()])
     }
 }
 
-fn request<T, E: ToString>(
-    driver: &mut Driver,
-    call: Call,
-    decode: impl Fn(&corelog_client::connection::Response) -> Result<T, E>,
-) -> Result<T, Failure> {
-    decode(&driver.call(call).map_err(Failure::new)?).map_err(Failure::new)
-}
-
-/// Returns the configs of a resource that have a value.
-fn describe(driver: &mut Driver, target: Target, resource: Resource) -> Result<BTreeMap<String, String>, Failure> {
-    let mut values = BTreeMap::new();
-    let call = admin::describe_configs(vec![resource], None, false).to(target);
-    for (_, result) in request(driver, call, admin::decode_describe_configs)? {
-        values.extend(result.map_err(Failure::new)?.into_iter().filter_map(|entry| Some((entry.name, entry.value?))));
+/// Polls until `is_done`. After `timeout`, returns the `failure`.
+fn wait(
+    timeout: Duration,
+    mut is_done: impl FnMut() -> Result<bool, Failure>,
+    failure: impl FnOnce() -> Failure,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + timeout;
+    while !is_done()? {
+        if Instant::now() >= deadline {
+            return Err(failure());
+        }
+        thread::sleep(POLL_INTERVAL);
     }
-    Ok(values)
+    Ok(())
 }

@@ -685,7 +685,8 @@ impl BrokerConfig {
     }
 
     /// Returns the value that a topic inherits for a key: that of the first synonym that is set, or else the default.
-    pub(super) fn topic_default(&self, row: &ConfigKey<TopicConfig>) -> Option<String> {
+    #[must_use]
+    pub fn topic_default(&self, row: &ConfigKey<TopicConfig>) -> Option<String> {
         for synonym in row.synonyms {
             if let Some(value) = self.effective_value(synonym.name) {
                 return Some(row.kind.normalize(&value.scaled(synonym.factor)).to_string());

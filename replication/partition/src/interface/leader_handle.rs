@@ -41,6 +41,8 @@ pub enum AdmissionError {
     NotEnoughReplicas,
     /// `min.insync.replicas` depends on a follower whose disk is nearly full.
     FollowersLackSpace,
+    /// The object store has newer history, with other records at the next offsets.
+    Outdated,
 }
 
 impl AdmissionError {
@@ -49,7 +51,7 @@ impl AdmissionError {
         match self {
             Self::MayBeDeposed => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             Self::NotEnoughReplicas => ErrorCode::NOT_ENOUGH_REPLICAS,
-            Self::FollowersLackSpace => ErrorCode::KAFKA_STORAGE_ERROR,
+            Self::FollowersLackSpace | Self::Outdated => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }
 }
@@ -106,6 +108,9 @@ impl<'a> LeaderHandle<'a> {
         let needs_follower_space = !uses_reserve && kind != WriteKind::DeadLetters;
         if needs_follower_space && self.replicas.lacks_follower_space(self.id) {
             return Err(AdmissionError::FollowersLackSpace);
+        }
+        if self.replicas.tiering().is_outdated(self.id) {
+            return Err(AdmissionError::Outdated);
         }
         Ok(Admitted { uses_reserve })
     }

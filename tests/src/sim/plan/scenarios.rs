@@ -79,6 +79,8 @@ pub enum Scenario {
     Tiering,
     /// Tiered topics on one node, with random faults of the node and of the object store
     StandaloneTiering,
+    /// An operator starts older copies of a tiered node, swaps its store, adds partitions and restores
+    Copies,
     /// Scheduled delivery on a cluster with random faults
     Schedules,
     /// Scheduled delivery on one node with random faults
@@ -126,6 +128,7 @@ impl Scenario {
             | Self::StandalonePlacement
             | Self::Tiering
             | Self::StandaloneTiering
+            | Self::Copies
             | Self::Schedules
             | Self::StandaloneSchedules
             | Self::AutoPlacement
@@ -218,7 +221,7 @@ impl Plan {
                 Scenario::Schedules | Scenario::StandaloneSchedules => {
                     Self::dense_schedules(seed, scenario == Scenario::Schedules)
                 }
-                Scenario::Tiering | Scenario::StandaloneTiering => {
+                Scenario::Tiering | Scenario::StandaloneTiering | Scenario::Copies => {
                     Self::dense_tiering(seed, scenario == Scenario::Tiering)
                 }
                 Scenario::Import | Scenario::StandaloneImport => {

@@ -22,6 +22,7 @@ impl Plan {
             ("corelog.remote.storage.url", "s3://simulated"),
             ("corelog.remote.chunk.bytes", *random.one_of(&["1024", "4096"])),
             ("remote.log.manager.task.interval.ms", "400"),
+            ("corelog.remote.orphan.grace.ms", if seed.is_multiple_of(3) { "3000" } else { "0" }),
             ("remote.fetch.max.wait.ms", *random.one_of(&["20", "500"])),
             ("remote.list.offsets.request.timeout.ms", "1000"),
         ];

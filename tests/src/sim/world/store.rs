@@ -11,6 +11,7 @@ use corelog_shard::node::Machine;
 use corelog_shard::shard::Event;
 
 use super::super::bucket::Bucket;
+use super::super::objects::describe;
 use super::super::plan::Plan;
 use super::super::random::Random;
 use super::super::trace::{self, Level};
@@ -88,32 +89,27 @@ impl Store {
     }
 
     /// Returns the result of a request, or a violation.
-    fn execute(&mut self, request: StoreRequest, fault: StoreFault) -> Result<StoreResult, String> {
-        Ok(match request {
-            _ if fault == StoreFault::Error => Err("injected error".to_owned()),
-            StoreRequest::Put { key, data, .. } => {
-                let data = if fault == StoreFault::Corruption { self.corrupted(&data, 1) } else { data };
-                if fault != StoreFault::LostWrite {
-                    self.bucket.objects.insert(key, data);
-                }
-                Ok(StoreResponse::Done)
+    fn execute(&mut self, mut request: StoreRequest, fault: StoreFault) -> Result<StoreResult, String> {
+        match request {
+            _ if fault == StoreFault::Error => return Ok(Err("injected error".to_owned())),
+            StoreRequest::InStore { identity, request } if self.bucket.objects.0.contains_key(&identity) => {
+                return self.execute(*request, fault);
             }
-            StoreRequest::Get { key, bytes_max } => match self.bucket.objects.get(&key).cloned() {
-                Some(data) if data.len() > bytes_max => Err("too large".to_owned()),
-                Some(data) if fault == StoreFault::Corruption => Ok(StoreResponse::Data(self.corrupted(&data, 2))),
-                Some(data) => Ok(StoreResponse::Data(data)),
-                None => Err("not found".to_owned()),
-            },
-            StoreRequest::List(directory) => {
-                let mut names = self.bucket.list(&directory);
-                names.sort_by_cached_key(|_| self.random.next_u64());
-                Ok(StoreResponse::Names(names))
+            StoreRequest::Put { .. } if fault == StoreFault::LostWrite => return Ok(Ok(StoreResponse::Done)),
+            StoreRequest::Put { ref mut data, .. } if fault == StoreFault::Corruption => {
+                *data = self.corrupted(data, 1)
             }
-            StoreRequest::Delete(path) => {
-                self.bucket.delete(&path)?;
-                Ok(StoreResponse::Done)
-            }
-        })
+            StoreRequest::Delete(ref path) => self.bucket.check_deletion(path)?,
+            _ => {}
+        }
+
+        let mut result = self.bucket.objects.execute(request);
+        match &mut result {
+            Ok(StoreResponse::Data(data)) if fault == StoreFault::Corruption => *data = self.corrupted(data, 2),
+            Ok(StoreResponse::Names(names)) => names.sort_by_cached_key(|_| self.random.next_u64()),
+            Ok(_) | Err(_) => {}
+        }
+        Ok(result)
     }
 }
 
@@ -163,10 +159,7 @@ impl World {
     pub(super) fn handle_store_event(&mut self, number: u64) {
         match self.store().pending.remove(&number).expect("one event per entry") {
             Pending::Request(sender, request, fault) => {
-                trace::record_at(Level::Replicas, self.now_us, || match &request {
-                    StoreRequest::Put { key, .. } => format!("store: Put({key:?}), {fault:?}"),
-                    request => format!("store: {request:?}, {fault:?}"),
-                });
+                trace::record_at(Level::Replicas, self.now_us, || format!("store: {}, {fault:?}", describe(&request)));
                 let result = match self.store().execute(request, fault) {
                     Ok(_) if fault == StoreFault::LostResponse => Err("injected loss of the response".to_owned()),
                     Ok(result) => result,

@@ -1,6 +1,7 @@
 //! A store that is unreachable, slow or corrupt.
 
 use corelog_tests::harness::client::batch_of_size;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
@@ -36,26 +37,61 @@ fn unreachable_store_blocks_only_remote_reads() {
 }
 
 #[test]
-fn empty_mount_point_takes_no_uploads() {
+fn unmounted_share_takes_no_uploads() {
+    const PARTITIONS: i32 = 16;
+    const ROUNDS: i64 = 4;
     let store = Store::new();
     let mut broker = store.options().start();
-    let mut partition = Partition::create(&broker, "t", TIERED);
-    partition.append(0..4);
-    partition.wait_until_remote(3);
+    let mut partition = Partition::create(&broker, "t", &format!("--partitions={PARTITIONS} {ALL_REMOTE}"));
 
+    // A write that is in flight during an unmount leaves such a directory.
+    let mount_point = store.0.path().join("mount-point");
+    fs::create_dir_all(mount_point.join("leftover")).unwrap();
+    let swap = || renameat2(AT_FDCWD, &store.objects(), AT_FDCWD, &mount_point, RenameFlags::RENAME_EXCHANGE).unwrap();
+
+    for offset in 0..ROUNDS {
+        let chunks = store.files(".log").len();
+        let batch = record(BatchBuilder::new(), offset);
+        assert!(partition.client.produce_to_all("t", PARTITIONS, &batch).unwrap().iter().all(|it| it.is_none()));
+        wait_until("the uploads have begun", || store.files(".log").len() > chunks);
+
+        swap();
+        let errors = metric(&broker, "errors_total");
+        wait_until("requests have failed", || metric(&broker, "errors_total") > errors + 10);
+        swap();
+    }
+    partition.wait_until_remote(ROUNDS);
+
+    // The restart empties the cache.
     broker.kill();
-    let share = store.0.path().join("share");
-    fs::rename(store.objects(), &share).unwrap();
+    broker.restart();
+    assert_eq!(run(&broker, "consume t --exit").lines().count(), PARTITIONS as usize * ROUNDS as usize);
+}
+
+#[test]
+fn replacement_of_a_lost_store_needs_its_identity_and_costs_no_local_record() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    Partition::create(&broker, "t", "remote.storage.enable=true").append(0..4);
+    restore::wait_for_manifest(&store, "t", 3);
+    broker.kill();
+
+    let identity = store.files(".identity").remove(0);
+    fs::remove_dir_all(store.objects()).unwrap();
     fs::create_dir(store.objects()).unwrap();
     broker.restart();
-    let mut new = Partition::create(&broker, "new", TIERED);
-    new.append(0..4);
-    wait_until("uploads have failed", || metric(&broker, "errors_total") > 20);
+    run(&broker, "config set topic:t local.retention.bytes=0");
+    let name = identity.file_name().unwrap().to_str().unwrap();
+    wait_until("the log names the identity", || broker.stderr().contains(&format!("since it lacks {name}")));
 
-    // This replaces only an empty directory.
-    fs::rename(&share, store.objects()).unwrap();
-    new.wait_until_remote(3);
-    new.assert_has(0..4);
+    fs::write(&identity, "").unwrap();
+    let mut partition = Partition::connect(&broker, "t");
+    partition.append(4..10);
+    restore::wait_for_manifest(&store, "t", 9);
+    assert_eq!(partition.offset(EARLIEST_LOCAL_TIMESTAMP), 0, "the first segment is only local now");
+
+    partition.client.delete_records("t", 0, 3).unwrap();
+    partition.wait_until_remote(9);
 }
 
 /// Kafka 4.4.0 discards such a read, so that the consumer never advances.

@@ -126,7 +126,7 @@ fn writes_after_the_last_sweep_of_a_deleted_topic_are_removed() {
     let store = Store::new();
     let mut cluster = Cluster::new(3, store.options().set("remote.log.manager.task.interval.ms", "10"));
     for id in 1..=3 {
-        let latency_ms = if id == 2 { "1000" } else { "0" };
+        let latency_ms = if id == 2 { "500" } else { "0" };
         let options = cluster.options(id).environment("RUST_LOG", "debug,glommio=error");
         cluster.spawn(id, options.set("corelog.remote.storage.added.latency.ms", latency_ms));
     }
@@ -141,6 +141,6 @@ fn writes_after_the_last_sweep_of_a_deleted_topic_are_removed() {
     wait_until("the uploads have begun", || !store.files(".log").is_empty());
     run(cluster.node(1), "topic delete t");
 
-    wait_until("the writes have ended", || cluster.node(2).stderr().contains("/0/ is deleted"));
+    wait_until("the writes have ended", || cluster.node(2).stderr().contains("swept for the last time"));
     store.wait_until_empty();
 }

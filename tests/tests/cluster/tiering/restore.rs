@@ -22,15 +22,19 @@ fn run_script(bootstrap: &str, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-pub(super) fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
-    let is_current = |path: &PathBuf| {
-        let manifest = fs::read(path).ok().and_then(|bytes| Manifest::decode(&bytes).ok());
-        manifest.is_some_and(|manifest| manifest.topic == topic && manifest.end() == end)
-    };
-    wait_until("the manifest is written", || store.files(".manifest").iter().any(is_current));
+fn manifests(store: &Store) -> impl Iterator<Item = Manifest> {
+    store.files(".manifest").into_iter().filter_map(|path| Manifest::decode(&fs::read(path).ok()?).ok())
 }
 
-fn wait_for_saved_offset(store: &Store, group: &str, offset: i64) {
+pub(super) fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
+    wait_until("the manifest is written", || manifests(store).any(|it| it.topic.name == topic && it.end() == end));
+}
+
+pub(super) fn wait_for_override(store: &Store, key: &str) {
+    wait_until("the config is saved", || manifests(store).flat_map(|it| it.topic.overrides).any(|it| it.0 == key));
+}
+
+pub(super) fn wait_for_saved_offset(store: &Store, group: &str, offset: i64) {
     let is_current = |path: &PathBuf| {
         let saved = fs::read(path).ok().and_then(|bytes| GroupOffsets::decode(&bytes).ok());
         saved.is_some_and(|saved| saved.offsets.contains(&(group.to_owned(), 0, offset)))
@@ -94,8 +98,7 @@ fn guide_restores_a_cluster() {
 #[test]
 fn restored_topic_can_be_restored_again() {
     let store = Store::new();
-    let restore = format!("restore --from {}", store.url());
-    let allowing = || store.options().set("corelog.remote.restore.enable", "true");
+    let restore = store.restore_command();
 
     // The group has read beyond the uploads.
     let first = store.options().start();
@@ -107,7 +110,7 @@ fn restored_topic_can_be_restored_again() {
     assert_fails(&first, &restore, "corelog.remote.restore.enable=true");
     drop(first);
 
-    let second = allowing().start();
+    let second = store.restore_options().start();
     assert_fails(&second, &format!("{restore} --topic other"), "has no topic other");
     run(&second, &restore);
     let mut partition = Partition::connect(&second, "t");
@@ -117,22 +120,23 @@ fn restored_topic_can_be_restored_again() {
     wait_for_saved_offset(&store, "g", 6);
     drop(second);
 
-    let third = allowing().start();
+    let third = store.restore_options().start();
     run(&third, &restore);
     let mut partition = Partition::connect(&third, "t");
     partition.append(9..10);
     partition.assert_has(0..10);
     drop(third);
 
-    fs::remove_dir_all(store.files("index")[0].parent().unwrap()).unwrap();
-    let fourth = allowing().start();
+    let oldest = store.segments().iter().position(|base_offset| *base_offset == 0).unwrap();
+    fs::remove_dir_all(store.files("index")[oldest].parent().unwrap()).unwrap();
+    let fourth = store.restore_options().start();
     assert_fails(&fourth, &restore, "topic t lacks");
 }
 
 #[test]
 fn corruption_or_a_conflict_stops_only_its_topic() {
     let store = Store::new();
-    let restore = format!("restore --from {}", store.url());
+    let restore = store.restore_command();
     let old = store.options().start();
     Partition::create(&old, "gap", TIERED).append(0..7);
     wait_for_manifest(&store, "gap", 6);
@@ -145,11 +149,11 @@ fn corruption_or_a_conflict_stops_only_its_topic() {
 
     fs::remove_dir_all(oldest).unwrap();
     for path in store.files(".manifest") {
-        if Manifest::decode(&fs::read(&path).unwrap()).unwrap().topic == "corrupt" {
+        if Manifest::decode(&fs::read(&path).unwrap()).unwrap().topic.name == "corrupt" {
             flip_last_byte(&path);
         }
     }
-    let new = store.options().set("corelog.remote.restore.enable", "true").start();
+    let new = store.restore_options().start();
     assert_fails(&new, &restore, "select other topics");
 
     assert_fails(&new, &format!("{restore} --topic gap"), "--accept-loss restores the other segments");
@@ -160,4 +164,125 @@ fn corruption_or_a_conflict_stops_only_its_topic() {
 
     run(&new, "topic create taken");
     assert_fails(&new, &format!("{restore} --topic taken"), "exists without the saved records");
+}
+
+/// Returns a stopped broker whose topic `t` has ten remote records.
+fn lost_cluster(options: Options, settings: &str) -> Broker {
+    let mut old = options.start();
+    let mut partition = Partition::create(&old, "t", &format!("{ALL_REMOTE} {settings}"));
+    partition.append(0..10);
+    partition.wait_until_remote(10);
+    old.kill();
+    old
+}
+
+#[test]
+fn restored_topic_keeps_the_defaults_of_its_cluster() {
+    let store = Store::new();
+    lost_cluster(store.options().set("log.retention.ms", "-1").set("message.max.bytes", "5000"), "");
+
+    // The records are an hour old. The old cluster had Kafka's default for `retention.bytes`.
+    let new = store.restore_options().set("log.retention.minutes", "1").set("log.retention.bytes", "1").start();
+    run(&new, &store.restore_command());
+    let mut partition = Partition::connect(&new, "t");
+    partition.append(10..11);
+    partition.wait_until_remote(11);
+    partition.assert_has(0..11);
+    assert!(run(&new, "config get topic:t").contains("5000"));
+}
+
+#[test]
+fn existing_topic_with_other_records_is_refused() {
+    let store = Store::new();
+    lost_cluster(store.options(), "");
+
+    let new = store.restore_options().start();
+    let mut partition = Partition::create(&new, "t", "remote.storage.enable=true remote.log.copy.disable=true");
+    partition.append(0..12);
+    wait_for_manifest(&store, "t", 0);
+    assert_fails(&new, &store.restore_command(), "exists without the saved records");
+
+    run(&new, "config set topic:t remote.log.copy.disable=false");
+    wait_for_manifest(&store, "t", 9);
+    assert_fails(&new, &store.restore_command(), "several topics t with different records");
+
+    run(&new, "topic delete t");
+    wait_until("its objects are deleted", || manifests(&store).all(|it| it.end() == 10));
+    run(&new, &store.restore_command());
+    Partition::connect(&new, "t").assert_has(0..10);
+}
+
+#[test]
+fn rehearsal_hides_no_later_records_and_the_old_cluster_deletes_no_restored_ones() {
+    let store = Store::new();
+    let mut old = lost_cluster(store.options(), "");
+    let rehearsal = store.restore_options().start();
+    run(&rehearsal, &store.restore_command());
+
+    old.restart();
+    Partition::connect(&old, "t").append(10..20);
+    wait_for_manifest(&store, "t", 20);
+    run(&rehearsal, "config set topic:t retention.ms=-1");
+    wait_for_override(&store, "retention.ms");
+    assert_fails(&rehearsal, &store.restore_command(), "exists without the saved records");
+
+    let new = store.restore_options().start();
+    run(&new, &store.restore_command());
+    run(&old, "topic delete t");
+    wait_until("the deleted topic is swept", || old.stderr().contains("not deleted, because the restored topic"));
+    Partition::connect(&new, "t").assert_has(0..20);
+}
+
+#[test]
+fn restore_can_be_interrupted_and_repeated() {
+    let store = Store::new();
+    let mut old = lost_cluster(store.options(), "--partitions=3");
+    old.restart();
+    run(&old, "group reset-offsets g --topic t:0 --to 4 --execute");
+    wait_for_saved_offset(&store, "g", 4);
+    drop(old);
+
+    let interrupt = |broker: &Broker| {
+        let pins = store.files(".pin").len();
+        let mut command = Command::new(binary());
+        command.args(store.restore_command().split(' ')).env("CORELOG_BOOTSTRAP", broker.bootstrap());
+        let mut child = command.spawn().unwrap();
+        wait_until("the topic is created", || store.files(".pin").len() > pins);
+        child.kill().unwrap();
+        child.wait().unwrap();
+    };
+    let slow = || store.restore_options().set("corelog.remote.storage.added.latency.ms", "50").start();
+
+    // This cluster saves a manifest but no offsets, and is lost too.
+    let second = slow();
+    interrupt(&second);
+    wait_for_override(&store, "corelog.remote.restore.from");
+    drop(second);
+
+    let third = slow();
+    interrupt(&third);
+    run(&third, &store.restore_command());
+    Partition::connect(&third, "t").append(10..12);
+    assert_eq!(run(&third, "consume t --group g --exit"), lines(4..12));
+
+    run(&third, &store.restore_command());
+    assert_eq!(run(&third, "consume t --group g --exit"), "");
+    assert_eq!(run(&third, "consume t --exit"), lines(0..12));
+}
+
+#[test]
+fn uploads_after_the_last_manifest_are_restored() {
+    let store = Store::new();
+    let mut old = lost_cluster(store.options(), "");
+    let saved: Vec<_> = store.files(".manifest").into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
+    old.restart();
+    Partition::connect(&old, "t").append(10..14);
+    wait_for_manifest(&store, "t", 14);
+    drop(old);
+
+    store.files(".manifest").iter().for_each(|path| fs::remove_file(path).unwrap());
+    saved.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    let new = store.restore_options().start();
+    run(&new, &store.restore_command());
+    Partition::connect(&new, "t").assert_has(0..14);
 }

@@ -209,7 +209,7 @@ fn read_committed_skips_a_transaction_whose_abort_marker_is_local() {
     // The store lacks the marker, so a restore writes it again.
     restore::wait_for_manifest(&store, "t", 13);
     drop(broker);
-    let restored = store.options().set("corelog.remote.restore.enable", "true").start();
+    let restored = store.restore_options().start();
     run(&restored, &format!("restore --from {}", store.url()));
     let mut partition = Partition::connect(&restored, "t");
     wait_until("the marker is written", || partition.offset(LATEST_TIMESTAMP) == 14);
@@ -286,6 +286,34 @@ fn deletion_and_retention_remove_objects() {
     store.wait_until_empty();
 }
 
+#[test]
+fn orphan_is_kept_for_its_grace_period() {
+    let store = Store::new();
+    let mut broker = store.options().set("corelog.remote.orphan.grace.ms", "3600000").start();
+    let mut partition = Partition::create(&broker, "t", TIERED);
+    partition.append(0..4);
+    partition.wait_until_remote(3);
+    partition.client.delete_records("t", 0, 1).unwrap();
+
+    let segment = store.files("index")[0].parent().unwrap().to_owned();
+    let plant = |base_offset: i64| {
+        let directory = segment.with_file_name(format!("{base_offset:020}-1-{:016x}", 7));
+        fs::create_dir(&directory).unwrap();
+        directory
+    };
+    let orphan = plant(3);
+    for _ in 0..2 {
+        let below_start = plant(0);
+        wait_until("a sweep has scanned the directory", || !below_start.exists());
+    }
+    assert!(orphan.exists());
+
+    broker.kill();
+    broker.change_options(|it| it.set("corelog.remote.orphan.grace.ms", "100"));
+    broker.restart();
+    wait_until("the orphan is deleted", || !orphan.exists() && broker.stderr().contains("never recorded"));
+}
+
 /// Kafka 4.4.0 documents this, but lets the remote segments expire.
 #[test]
 fn empty_cleanup_policy_keeps_remote_records() {
@@ -349,7 +377,7 @@ fn tiering_can_be_paused_disabled_and_enabled_again() {
     assert_eq!(partition.offset(LATEST_TIERED_TIMESTAMP), 2);
 
     run(&broker, "config set topic:t remote.storage.enable=false remote.log.delete.on.disable=true");
-    wait_until("the objects are deleted", || store.files("").is_empty());
+    wait_until("the objects are deleted", || store.files("") == store.files(".identity"));
     assert_eq!(partition.log_start(), 3);
 
     run(&broker, &format!("config set topic:t remote.log.copy.disable=false {TIERED}"));

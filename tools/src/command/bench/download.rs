@@ -17,8 +17,7 @@ pub(super) fn rate(url: &str, latency: Duration, parallelism: usize) -> Result<f
     let mut directories = vec![String::new()];
     while let Some(directory) = directories.pop() {
         let listing = client.run(StoreRequest::List(directory.clone())).map_err(Error::Process)?;
-        let StoreResponse::Names(names) = listing else { unreachable!("a listing returns names") };
-        for key in names.iter().map(|name| format!("{directory}{name}")) {
+        for key in listing.into_names().iter().map(|name| format!("{directory}{name}")) {
             if key.ends_with('/') {
                 directories.push(key);
             } else if key.ends_with(".log") {

@@ -1,12 +1,13 @@
-//! Reads the description of the topics from an object store.
+//! Reads the topics of an object store, and checks that they are complete.
 
+use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_base::store::{StoreRequest, StoreResponse};
+use corelog_base::store::StoreRequest;
 use corelog_engine::remote::StoreClient;
-use corelog_tiering::format::{GroupOffsets, Manifest, OBJECT_BYTES_MAX};
+use corelog_tiering::backup::{BackupError, Generations, Reader, SavedPartition, SavedTopic};
 use corelog_tiering::keys::{self, Entry};
 use corelog_wire::ids::TopicId;
 
@@ -15,201 +16,162 @@ use crate::output::notice;
 
 /// Requests in flight at once.
 const PARALLELISM: usize = 32;
+/// How often a read is tried. A running cluster may replace a manifest between its listing and its download.
+const ATTEMPTS: usize = 5;
 
-/// The topics in a store.
-pub(super) struct Backup {
-    /// In the order of their names.
-    pub(super) topics: Vec<SavedTopic>,
-}
+/// Committed offsets, by group and partition.
+pub(super) type Groups = BTreeMap<String, BTreeMap<i32, i64>>;
 
-/// One topic in a store.
-pub(super) struct SavedTopic {
-    pub(super) id: TopicId,
-    /// The newest manifest of each partition that has one. Not empty.
-    pub(super) manifests: BTreeMap<i32, Manifest>,
-    /// The committed offsets, by group and partition.
-    pub(super) groups: BTreeMap<String, BTreeMap<i32, i64>>,
-}
-
-impl SavedTopic {
-    /// Returns the manifest that has the topic's latest settings.
-    pub(super) fn newest(&self) -> &Manifest {
-        self.manifests.values().max_by_key(|manifest| manifest.written_ms).expect("a saved topic has a manifest")
-    }
-
-    fn is_named(&self, name_or_id: &str) -> bool {
-        self.newest().topic == name_or_id || self.id.to_string() == name_or_id
-    }
-
-    /// Returns whether an interrupted restore created the topic, and its source has all that it has.
-    fn is_unfinished_copy(&self) -> bool {
-        let mut segments = self.manifests.values().flat_map(|manifest| &manifest.segments);
-        self.newest().configs.iter().any(|(key, _)| key == super::SOURCE_KEY)
-            && segments.all(|it| it.topic_id != self.id.0)
-    }
-
-    pub(super) fn partition_count(&self) -> i32 {
-        let count = self.manifests.values().map(|manifest| manifest.partition_count).max().unwrap_or(0);
-        i32::try_from(count).unwrap_or(i32::MAX)
-    }
-}
-
-/// A store, with its URL for error messages.
-struct Reader<'a> {
-    url: &'a str,
+/// An object store.
+pub(super) struct Store {
+    url: String,
     client: StoreClient,
 }
 
-impl Reader<'_> {
-    fn run_all(&self, keys: &[String], request: fn(String) -> StoreRequest) -> Result<Vec<StoreResponse>, Failure> {
-        let mut results = BTreeMap::new();
-        self.client.run_all(keys.iter().cloned().map(request).collect(), PARALLELISM, |position, result| {
-            results.insert(position, result);
-        });
-        let describe = |key: &String, error| Failure::new(format!("cannot read {}/{key}: {error}", self.url));
-        keys.iter()
-            .zip(results.into_values())
-            .map(|(key, result)| result.map_err(|error| describe(key, error)))
-            .collect()
+impl Store {
+    pub(super) fn open(url: &str) -> Result<Self, Failure> {
+        let client = StoreClient::new(url, Duration::ZERO).map_err(Failure::new)?;
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), client })
     }
 
-    fn list(&self, directories: &[String]) -> Result<Vec<Vec<String>>, Failure> {
-        let names = |response| if let StoreResponse::Names(names) = response { names } else { Vec::new() };
-        Ok(self.run_all(directories, StoreRequest::List)?.into_iter().map(names).collect())
+    fn try_read<T>(&self, read: impl Fn(Reader<'_>) -> Result<T, BackupError>) -> Result<T, String> {
+        let reader = Reader(&|request| self.client.run(request));
+        let result = (1..ATTEMPTS).fold(read(reader), |result, _| result.or_else(|_| read(reader)));
+        result.map_err(|error| format!("cannot read {}/{error}", self.url))
     }
 
-    fn get(&self, keys: &[String]) -> Result<Vec<Bytes>, Failure> {
-        let data = |response| if let StoreResponse::Data(data) = response { data } else { Bytes::new() };
-        let responses = self.run_all(keys, |key| StoreRequest::Get { key, bytes_max: OBJECT_BYTES_MAX })?;
-        Ok(responses.into_iter().map(data).collect())
+    pub(super) fn read<T>(&self, read: impl Fn(Reader<'_>) -> Result<T, BackupError>) -> Result<T, Failure> {
+        self.try_read(read).map_err(Failure::new)
     }
 
-    /// Reads the manifests of a topic. Returns `None` if it has none, as while it is being deleted, or if `only` is not
-    /// empty and does not have it.
-    fn topic(&self, id: TopicId, only: &[String]) -> Result<Option<SavedTopic>, Failure> {
-        let names = self.list(&[keys::topic(id)])?.concat();
-        let partitions: Vec<i32> = names.iter().filter_map(|name| name.strip_suffix('/')?.parse().ok()).collect();
-        let directories: Vec<_> = partitions.iter().map(|partition| keys::partition(id, *partition)).collect();
+    pub(super) fn write(&self, writes: Vec<StoreRequest>) -> Result<(), Failure> {
+        let mut failure = None;
+        self.client.run_all(writes, PARALLELISM, |_, result| failure = failure.take().or(result.err()));
+        failure.map_or(Ok(()), |error| Err(Failure::new(format!("cannot write to {}: {error}", self.url))))
+    }
 
-        let mut found = Vec::new();
-        let mut manifest_keys = Vec::new();
-        for (partition, names) in partitions.iter().zip(self.list(&directories)?) {
-            if let Some(offset) = keys::newest_manifest(&names) {
-                found.push(*partition);
-                manifest_keys.push(keys::manifest(id, *partition, offset));
+    /// Reads all topics, by name. One that is unreadable is an error if `only` is empty or has its name or id.
+    pub(super) fn topics(&self, only: &[String]) -> Result<BTreeMap<String, Generations>, Failure> {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for id in self.read(|reader| reader.topics())? {
+            let (partitions, problem) = self.partitions(id)?;
+            let has_records = partitions.values().any(has_segments);
+            let topic = SavedTopic::new(id, partitions);
+
+            let name = topic.as_ref().map(|topic| &topic.settings().name);
+            let is_selected = only.is_empty() || only.iter().any(|it| Some(it) == name || *it == id.to_string());
+            match (topic, problem) {
+                (_, Some(problem)) if is_selected => {
+                    return Err(Failure::new(format!("{problem}; repair that, or select other topics with --topic")));
+                }
+                (_, Some(problem)) => notice(format_args!("skipping topic {id}: {problem}")),
+                (Some(topic), None) => by_name.entry(topic.settings().name.clone()).or_default().push(topic),
+                (None, None) if has_records => {
+                    notice(format_args!("skipping topic {id}: it has segments, but no manifest"))
+                }
+                (None, None) => {}
             }
         }
+        Ok(by_name.into_iter().map(|(name, topics)| (name, Generations::new(topics))).collect())
+    }
 
-        let mut manifests = BTreeMap::new();
-        let mut corruption = None;
-        for ((partition, key), data) in found.into_iter().zip(&manifest_keys).zip(self.get(&manifest_keys)?) {
-            match Manifest::decode(&data) {
-                Ok(manifest) => drop(manifests.insert(partition, manifest)),
-                Err(error) => corruption = Some(format!("{}/{key}: {error}", self.url)),
-            }
-        }
-
-        let topic = (!manifests.is_empty()).then(|| SavedTopic { id, manifests, groups: BTreeMap::new() });
-        let names_it = |name: &String| *name == id.to_string() || topic.as_ref().is_some_and(|it| it.is_named(name));
-        let is_selected = only.is_empty() || only.iter().any(names_it);
-        match corruption {
-            Some(corruption) if is_selected => Err(Failure::new(format!(
-                "{corruption}; remove it to use an older manifest or restore that partition empty, or select other \
-                 topics with --topic"
-            ))),
-            Some(corruption) => {
-                notice(format_args!("skipping {corruption}"));
-                Ok(None)
-            }
-            None => Ok(if is_selected { topic } else { None }),
+    /// Reads one topic, which must have a manifest.
+    pub(super) fn topic(&self, id: TopicId) -> Result<SavedTopic, Failure> {
+        match self.partitions(id)? {
+            (_, Some(problem)) => Err(Failure::new(problem)),
+            (partitions, None) => SavedTopic::new(id, partitions).ok_or_else(|| self.lacks(id)),
         }
     }
 
-    /// Fails unless the directory of every segment exists. It may belong to a topic that an earlier restore took over.
-    ///
-    /// With `accept_loss`, only the newest segment of each partition is required. Its index has the open transactions.
-    fn check_segments(&self, topic: &SavedTopic, accept_loss: bool) -> Result<(), Failure> {
-        let mut needed = Vec::new();
-        let mut directories = BTreeSet::new();
-        for (partition, manifest) in &topic.manifests {
-            for segment in &manifest.segments {
-                needed.push((keys::segment(segment, *partition), segment.end_offset == manifest.end()));
-                directories.insert(keys::partition(TopicId(segment.topic_id), *partition));
-            }
-        }
-
-        let directories: Vec<_> = directories.into_iter().collect();
-        let mut present = BTreeSet::new();
-        for (directory, names) in directories.iter().zip(self.list(&directories)?) {
-            present.extend(names.iter().map(|name| format!("{directory}{name}")));
-        }
-        for (missing, is_newest) in needed.iter().filter(|(segment, _)| !present.contains(segment)) {
-            let problem = format!("topic {} lacks {}/{missing}", topic.newest().topic, self.url);
-            if *is_newest {
-                return Err(Failure::new(format!("{problem}, its newest segment; put that back from a copy")));
-            }
-            if !accept_loss {
-                return Err(Failure::new(format!("{problem}; --accept-loss restores the other segments")));
-            }
-            notice(format_args!("{problem}; consumers must skip its offsets"));
-        }
-        Ok(())
+    pub(super) fn lacks(&self, topic: impl std::fmt::Display) -> Failure {
+        Failure::new(format!("{} has no topic {topic}", self.url))
     }
 
-    fn read_groups(&self, topic: &mut SavedTopic) -> Result<(), Failure> {
-        let directory = keys::partition(topic.id, 0);
-        let names = self.list(std::slice::from_ref(&directory))?.concat();
-        let names = names.iter().filter(|name| Entry::parse(name) == Some(Entry::GroupOffsets));
-        let keys: Vec<_> = names.map(|name| format!("{directory}{name}")).collect();
-        for (key, data) in keys.iter().zip(self.get(&keys)?) {
-            match GroupOffsets::decode(&data) {
-                Ok(saved) => {
-                    for (group, partition, offset) in saved.offsets {
-                        topic.groups.entry(group).or_default().insert(partition, offset);
+    /// Returns the readable partitions of a topic, and the problem of one of the others.
+    fn partitions(&self, id: TopicId) -> Result<(BTreeMap<i32, SavedPartition>, Option<String>), Failure> {
+        let mut partitions = BTreeMap::new();
+        let mut problem = None;
+        for indexes in self.read(|reader| reader.partitions(id))?.chunks(PARALLELISM) {
+            thread::scope(|scope| {
+                let read = |index: i32| scope.spawn(move || self.try_read(|reader| reader.partition(id, index)));
+                let threads: Vec<_> = indexes.iter().copied().map(read).collect();
+                for (index, thread) in indexes.iter().zip(threads) {
+                    match thread.join().expect("a read does not panic") {
+                        Ok(partition) => drop(partitions.insert(*index, partition)),
+                        Err(error) => problem = Some(error),
                     }
                 }
-                Err(error) => notice(format_args!("skipping the group offsets in {}/{key}: {error}", self.url)),
+            });
+        }
+        Ok((partitions, problem))
+    }
+
+    /// Fails unless every partition with segments has a manifest, and every segment of a manifest exists.
+    ///
+    /// With `accept_loss`, only the newest segment of each manifest is required. Its index has the open transactions.
+    pub(super) fn check_complete(&self, topic: &SavedTopic, accept_loss: bool) -> Result<(), Failure> {
+        let name = &topic.settings().name;
+        for index in 0..topic.partition_count() {
+            let Some(manifest) = topic.manifest(index) else {
+                if topic.partitions.get(&index).is_some_and(has_segments) && !accept_loss {
+                    let problem = format!("{name}-{index} has segments, but no manifest");
+                    return Err(Failure::new(format!("{problem}; --accept-loss restores it empty")));
+                }
+                notice(format_args!("{name}-{index} has no manifest, and will be empty"));
+                continue;
+            };
+
+            // A segment may belong to a topic that an earlier restore took over.
+            let mut directories = BTreeMap::<_, BTreeSet<_>>::new();
+            for segment in &manifest.segments {
+                let owner = TopicId(segment.topic_id);
+                if owner == topic.id && topic.partitions[&index].entries.contains(&Entry::of(segment)) {
+                    continue;
+                }
+                if let MapEntry::Vacant(directory) = directories.entry(owner) {
+                    directory.insert(self.read(|reader| reader.entries(owner, index))?);
+                }
+                if directories[&owner].contains(&Entry::of(segment)) {
+                    continue;
+                }
+
+                let problem = format!("topic {name} lacks {}/{}", self.url, keys::segment(segment, index));
+                if segment.end_offset == manifest.end() {
+                    return Err(Failure::new(format!("{problem}, its newest segment; put that back from a copy")));
+                }
+                if !accept_loss {
+                    return Err(Failure::new(format!("{problem}; --accept-loss restores the other segments")));
+                }
+                notice(format_args!("{problem}; consumers must skip its offsets"));
             }
         }
         Ok(())
+    }
+
+    /// Reads the offsets that `topic` has saved. Those that it lacks are taken from the generations that it continues.
+    pub(super) fn groups(&self, generations: &Generations, topic: &SavedTopic) -> Result<Groups, Failure> {
+        let earlier = generations.iter().filter(|other| other.id != topic.id && topic.continues(other));
+
+        let mut groups = Groups::new();
+        for generation in earlier.chain([topic]) {
+            for entry in generation.partitions.get(&0).into_iter().flat_map(|partition| &partition.entries) {
+                let Entry::GroupOffsets(number) = *entry else { continue };
+                let saved = self.read(|reader| reader.group_offsets(generation.id, number))?;
+                let saved = saved
+                    .inspect_err(|error| notice(format_args!("skipping the group offsets in {}/{error}", self.url)));
+
+                for (group, index, offset) in saved.unwrap_or_default().offsets {
+                    // A group may have been ahead of the uploads.
+                    if let Some(manifest) = generation.manifest(index) {
+                        groups.entry(group).or_default().insert(index, offset.min(manifest.end()));
+                    }
+                }
+            }
+        }
+        Ok(groups)
     }
 }
 
-impl Backup {
-    /// Reads the topics whose name or id is in `only`, or all if that is empty. Of several with one name, it takes the one saved last.
-    pub(super) fn read(url: &str, only: &[String], accept_loss: bool) -> Result<Self, Failure> {
-        let client = StoreClient::new(url, Duration::ZERO).map_err(Failure::new)?;
-        let reader = Reader { url: url.trim_end_matches('/'), client };
-
-        let mut found = Vec::new();
-        for id in reader.list(&[String::new()])?.concat().iter().filter_map(|name| keys::parse_topic(name)) {
-            found.extend(reader.topic(id, only)?);
-        }
-        found.sort_by_key(|topic| (!topic.is_unfinished_copy(), topic.newest().written_ms));
-
-        let mut by_name = BTreeMap::new();
-        for topic in found {
-            if let Some(older) = by_name.insert(topic.newest().topic.clone(), topic) {
-                let name = &older.newest().topic;
-                notice(format_args!("ignoring an older topic {name}; --topic={} selects it", older.id));
-            }
-        }
-        if let Some(missing) = only.iter().find(|name| !by_name.values().any(|topic| topic.is_named(name))) {
-            return Err(Failure::new(format!("{url} has no topic {missing}")));
-        }
-        if by_name.is_empty() {
-            return Err(Failure::new(format!("{url} has no topics")));
-        }
-
-        for (name, topic) in &mut by_name {
-            reader.check_segments(topic, accept_loss)?;
-            reader.read_groups(topic)?;
-            if topic.manifests.len() < topic.partition_count() as usize {
-                notice(format_args!(
-                    "topic {name} was not saved completely; partitions without a manifest will be empty"
-                ));
-            }
-        }
-        Ok(Self { topics: by_name.into_values().collect() })
-    }
+fn has_segments(partition: &SavedPartition) -> bool {
+    partition.entries.iter().any(|entry| matches!(entry, Entry::Segment { .. }))
 }

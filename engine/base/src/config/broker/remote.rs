@@ -19,6 +19,8 @@ pub struct RemoteConfig {
     pub url: Option<String>,
     /// `corelog.remote.restore.enable`.
     pub allows_restore: bool,
+    /// `corelog.remote.orphan.grace.ms`.
+    pub orphan_grace: Micros,
     /// `corelog.remote.chunk.bytes`.
     pub chunk_bytes: usize,
     /// `corelog.remote.storage.added.latency.ms`.
@@ -59,6 +61,16 @@ pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Size of the objects into which a segment is divided. Capped at 1/256 of a shard's memory.",
         |config, value| {
             config.remote.chunk_bytes = value.size();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.remote.orphan.grace.ms",
+        Kind::Long(0, i64::MAX),
+        Some("86400000"),
+        "How long a partition's leader keeps an uploaded segment that the metadata does not record.",
+        |config, value| {
+            config.remote.orphan_grace = duration(value.unsigned());
             Ok(())
         },
     ),

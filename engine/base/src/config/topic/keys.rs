@@ -488,7 +488,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Text,
         default: Some(""),
         synonyms: &[],
-        doc: "Set by `corelog restore`: the id of the topic whose remote segments the empty partitions take over.",
+        doc: "Set by `corelog restore`: the id of the topic whose remote segments the partitions take over.",
         effect: Effect::Field(|config, value| {
             config.tiering.restore_from = match value.text() {
                 "" => None,

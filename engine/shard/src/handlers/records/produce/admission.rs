@@ -120,6 +120,7 @@ fn admission_message(
                  satisfy the min.isr requirement of {needed} (min.insync.replicas)"
             )
         }
+        AdmissionError::Outdated => "The object store has newer records than this cluster; run corelog restore".into(),
         AdmissionError::FollowersLackSpace => "The disks of the in-sync followers are nearly full".into(),
     }
 }
