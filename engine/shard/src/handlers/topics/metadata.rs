@@ -1,7 +1,7 @@
 //! Metadata handler, including automatic topic creation.
 //!
-//! As in Kafka, the request that creates a topic reports it as unknown. The response waits until the topic is durable and
-//! applied, so the client's first retry finds it, unless a cluster takes long.
+//! The response is delayed until auto-created topics are durable and applied. If that takes long, they have
+//! `LEADER_NOT_AVAILABLE`. Kafka reports them as unknown, which kafka-go's group leader takes as final: it assigns nothing.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -56,6 +56,8 @@ struct MetadataQuery {
     selection: TopicSelection,
     /// Authorization and creation errors by topic name.
     errors: BTreeMap<String, ErrorCode>,
+    /// Whether missing topics are created.
+    may_create: bool,
     with_topic_operations: bool,
     with_cluster_operations: bool,
 }
@@ -90,13 +92,13 @@ pub(crate) fn handle(
         session: request_cx.session().clone(),
         selection,
         errors: BTreeMap::new(),
+        may_create: request.allow_auto_topic_creation && cx.config.auto_create_topics,
         with_topic_operations: request.include_topic_authorized_operations,
         with_cluster_operations: request.include_cluster_authorized_operations,
     };
 
-    let may_create = request.allow_auto_topic_creation && cx.config.auto_create_topics;
-    query.authorize_names(cx, request_cx, may_create);
-    if !may_create || !query.needs_auto_creation(cx) {
+    query.authorize_names(cx, request_cx);
+    if !query.may_create || !query.needs_auto_creation(cx) {
         return Ok(query.respond(cx, &services.identity.cluster_id));
     }
     if !cx.topology.is_metadata_shard() {
@@ -137,14 +139,14 @@ fn select_topics(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> T
 
 impl MetadataQuery {
     /// Fails the names that the client may not describe or, if they would be created, may not create.
-    fn authorize_names(&mut self, cx: &Context<'_>, request_cx: &RequestContext<'_>, may_create: bool) {
+    fn authorize_names(&mut self, cx: &Context<'_>, request_cx: &RequestContext<'_>) {
         if cx.authorizer.is_none() {
             return;
         }
 
         let TopicSelection::Names(names) = &self.selection else { return };
 
-        let needs_create = may_create && !request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
+        let needs_create = self.may_create && !request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
         for name in names {
             let authorize = |operation| request_cx.authorize(cx, operation, Resource::Topic(name));
             let mut outcome = authorize(AclOperation::Describe);
@@ -187,14 +189,12 @@ impl MetadataQuery {
         }
 
         for (entry, (name, result)) in results.into_iter().enumerate() {
-            let error = match result {
-                Ok(proposal) => {
-                    proposals.insert(proposal, entry);
-                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            match result {
+                Ok(proposal) => proposals.insert(proposal, entry),
+                Err(rejection) => {
+                    self.errors.insert(name, auto_creation_error(rejection.code));
                 }
-                Err(rejection) => auto_creation_error(rejection.code),
-            };
-            self.errors.insert(name, error);
+            }
         }
         proposals
     }
@@ -234,6 +234,9 @@ impl MetadataQuery {
         }
         match image.topic_by_name(name) {
             Some(topic) => TopicLookup::Topic(topic),
+            None if self.may_create && topic_name::validate(name).is_ok() => {
+                TopicLookup::UnknownName(name, ErrorCode::LEADER_NOT_AVAILABLE)
+            }
             None => TopicLookup::UnknownName(name, unknown_topic_error(name)),
         }
     }
@@ -421,6 +424,7 @@ fn auto_creation_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::INVALID_TOPIC_EXCEPTION | ErrorCode::INVALID_REPLICATION_FACTOR => error,
         ErrorCode::INVALID_REQUEST => ErrorCode::INVALID_TOPIC_EXCEPTION,
+        ErrorCode::THROTTLING_QUOTA_EXCEEDED | ErrorCode::NOT_CONTROLLER => ErrorCode::LEADER_NOT_AVAILABLE,
         _ => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
     }
 }

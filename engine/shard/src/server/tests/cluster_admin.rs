@@ -425,7 +425,7 @@ fn requests_end_with_retriable_errors_while_proposals_do_not_commit() {
         cluster.host.advance_ms(limits::AUTO_CREATION_WAIT_MS_MAX as u64);
         let reply = cluster.host.reply(cluster.connection);
         let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 12, &reply);
-        assert_eq!(response.topics.iter().map(|it| it.error_code.0).collect::<Vec<_>>(), [0, 3]);
+        assert_eq!(response.topics.iter().map(|it| it.error_code.0).collect::<Vec<_>>(), [0, 5]);
     }
     cluster.host.send(cluster.connection, 3, &FindCoordinatorRequest { key: "a", ..Default::default() });
     cluster.host.advance_ms(limits::AUTO_CREATION_WAIT_MS_MAX as u64);

@@ -12,7 +12,6 @@ use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinato
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
-use corelog_wire::error_code::ErrorCode;
 
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
 
@@ -36,13 +35,13 @@ fn for_each_listener(check: impl Fn(&mut TestBroker, ConnectionId, &str, i32)) {
 fn metadata_and_find_coordinator() {
     for_each_listener(|host, id, _, port| {
         // The first round creates topics on the metadata shard. The second is handled locally.
-        for expected in [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::NONE] {
+        for _ in 0..2 {
             let topics = [MetadataRequestTopic { name: Some("t"), ..Default::default() }];
             host.send(id, 1, &MetadataRequest { topics: Some((&topics).into()), ..Default::default() });
             host.apply_metadata();
             let reply = host.reply(id);
             let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 1, &reply);
-            assert_eq!(response.topics.first().unwrap().error_code, expected);
+            assert!(response.topics.first().unwrap().error_code.is_none());
             assert_eq!(Vec::from_iter(response.brokers.iter().map(|broker| broker.port)), [port]);
 
             host.send(id, 0, &FindCoordinatorRequest { key: "g", ..Default::default() });

@@ -180,7 +180,7 @@ fn response_waits_for_auto_creation() {
         let topic_id = host.image().topic_by_name(&name).unwrap().id();
         let created = found(version, &name, topic_id, 3);
         let expected = [
-            unknown(&name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+            created.clone(),
             found(version, "there", there, 1),
             unknown("bad/name", ErrorCode::INVALID_TOPIC_EXCEPTION),
         ];
@@ -210,7 +210,7 @@ fn reports_auto_creation_errors() {
     let id = host.open(1);
     host.overload_metadata();
     send(&mut host, id, 9, Some(&named(&["t"])), true);
-    assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);
+    assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::LEADER_NOT_AVAILABLE)]);
     host.apply_metadata();
     host.config().default_replication_factor = 2;
     send(&mut host, id, 9, Some(&named(&["t"])), true);
@@ -237,8 +237,7 @@ fn first_concurrent_creation_wins() {
     let records = created.into_iter().next().unwrap().outcome.unwrap().records;
     host.propose(&records);
     host.apply_metadata();
-    assert_eq!(read_topics(&mut host, id, 12), [unknown("t", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);
-    assert_eq!(host.image().topic_by_name("t").unwrap().partitions().len(), 1, "the first counts");
+    assert_eq!(read_topics(&mut host, id, 12)[0].partitions, 1, "the first counts");
     assert!(host.server().is_idle());
 }
 
