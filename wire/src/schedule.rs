@@ -54,6 +54,11 @@ pub enum MalformedHeader {
     Id,
 }
 
+/// Returns whether a record has [`ID_HEADER`].
+pub fn has_id(record: &Record<'_>) -> bool {
+    { record.headers }.any(|(name, _)| name == ID_HEADER.as_bytes())
+}
+
 /// The scheduling headers of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScheduleHeaders<'a> {

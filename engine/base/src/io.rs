@@ -30,7 +30,8 @@ pub const PEER_VERSION_MIN: u16 = 1;
 ///
 /// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
 /// that nodes publish in the metadata, and the metadata record of tiered storage.
-pub const PEER_VERSION_MAX: u16 = 3;
+/// Version 4 adds the metadata record that replaces a topic config conditionally.
+pub const PEER_VERSION_MAX: u16 = 4;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;

@@ -14,6 +14,7 @@ mod entry;
 mod index;
 mod loading;
 mod partition;
+mod placement;
 mod scanner;
 pub mod target;
 

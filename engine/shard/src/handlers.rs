@@ -186,6 +186,8 @@ pub(crate) enum HandlerResult {
     Backpressured(records::produce::SuspendedProduce),
     /// Resume when the transaction coordinator has responded to the connection's verification.
     Verifying(records::produce::SuspendedProduce),
+    /// Resume when a proposed change of a topic's key partitioner may have been decided.
+    AwaitingPartitioner(records::produce::SuspendedProduce),
 }
 
 /// The shard on which a handler is first invoked.

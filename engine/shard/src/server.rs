@@ -274,6 +274,10 @@ impl KafkaServer {
         self.scheduler.handle_verified(connection, verdicts);
     }
 
+    pub(crate) fn resume_awaiting_partitioner(&mut self) {
+        self.scheduler.resume_awaiting_partitioner();
+    }
+
     pub(crate) fn handle_call_result(&mut self, env: &mut Env<'_>, id: RequestId, entry: usize, code: ErrorCode) {
         self.trigger(env, id, Trigger::CallCompleted(CallCompleted(entry, code)));
     }
@@ -701,6 +705,9 @@ impl KafkaServer {
             }
             HandlerResult::Verifying(produce) => {
                 self.scheduler.await_verification(connection, original().clone(), produce)
+            }
+            HandlerResult::AwaitingPartitioner(produce) => {
+                self.scheduler.await_partitioner(connection, original().clone(), produce)
             }
             HandlerResult::Backpressured(produce) => self.scheduler.suspend(connection, original().clone(), produce),
         }

@@ -287,6 +287,9 @@ impl Shard {
                 self.apply(now, applied, actions);
             }
             self.logs.advance_watermarks(now, actions);
+            if self.replicas.partitioner_changes.next_deadline().is_some_and(|at| at <= now.monotonic) {
+                self.poll_partitioner_changes(now, actions);
+            }
             self.poll_server(now, actions);
             if self.replicas.tiering_deadline().is_some_and(|at| at <= now.monotonic) {
                 self.poll_tiering(now, actions);
@@ -321,6 +324,14 @@ impl Shard {
             let (server, shutdown, mut env) = self.split(now, actions);
             shutdown.poll(&mut env, server);
         }
+    }
+
+    /// Submits the changes of key partitioners, and has the Produce requests that wait for one checked again.
+    #[cold]
+    fn poll_partitioner_changes(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let records = self.replicas.partitioner_changes.poll(now.monotonic, self.metadata.image());
+        self.send_submissions(&records, actions);
+        self.server.resume_awaiting_partitioner();
     }
 
     /// Passes the connection limits and TLS settings, which are node-wide, to the reactor.
@@ -364,6 +375,7 @@ impl Shard {
             self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
             self.replicas.tiering_deadline(),
+            self.replicas.partitioner_changes.next_deadline(),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
             self.services.transactions.next_deadline(),

@@ -49,6 +49,7 @@
 //! kind 25, version 1, credential        see the `credentials` module
 //! kind 26, version 1, transfer leaders  i32 leader, u32 count, each 16 bytes id, i32 partition, i32 leader epoch,
 //!                                       i32 successor
+//! kind 27, version 1, replace topic config  16 bytes id, string key, optional string expected value, string value
 //! kind 32, version 1, remote log        see the `remote` module
 //! ```
 //!
@@ -109,6 +110,7 @@ const ACL: u8 = 23;
 const REMOVE_ACL: u8 = 24;
 const CREDENTIAL: u8 = 25;
 const TRANSFER_LEADERS: u8 = 26;
+const REPLACE_TOPIC_CONFIG: u8 = 27;
 const REMOTE_LOG: u8 = 32;
 
 const GROUP: u8 = 1;
@@ -245,6 +247,13 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             out.extend_from_slice(&topic_id.0);
             put_string(out, key)?;
             put_optional(out, value.as_deref())?;
+        }
+        MetadataRecord::ReplaceTopicConfig { topic_id, key, expected, value } => {
+            out.extend_from_slice(&[REPLACE_TOPIC_CONFIG, VERSION]);
+            out.extend_from_slice(&topic_id.0);
+            put_string(out, key)?;
+            put_optional(out, expected.as_deref())?;
+            put_string(out, value)?;
         }
         MetadataRecord::BrokerConfig { key, value } => {
             out.extend_from_slice(&[BROKER_CONFIG, VERSION]);
@@ -524,7 +533,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=TRANSFER_LEADERS).contains(&kind) && kind != REMOTE_LOG {
+    if !(TOPIC..=REPLACE_TOPIC_CONFIG).contains(&kind) && kind != REMOTE_LOG {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -545,6 +554,12 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             topic_id: TopicId(fields.array()?),
             key: fields.string()?,
             value: fields.optional()?,
+        },
+        REPLACE_TOPIC_CONFIG => MetadataRecord::ReplaceTopicConfig {
+            topic_id: TopicId(fields.array()?),
+            key: fields.string()?,
+            expected: fields.optional()?,
+            value: fields.string()?,
         },
         BROKER_CONFIG if version == PER_BROKER_VERSION => MetadataRecord::PerBrokerConfig {
             broker_id: fields.broker_id()?,

@@ -25,6 +25,9 @@ use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
 
+/// The first peer version with [`MetadataRecord::ReplaceTopicConfig`].
+const PARTITIONER_PEER_VERSION: u16 = 4;
+
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
@@ -146,6 +149,12 @@ impl MetadataImage {
     pub fn supports_0_3_extensions(&self) -> bool {
         // They came with the same peer version as tiered storage.
         self.supports_remote_logs()
+    }
+
+    /// Returns whether every node enforces `corelog.key.partitioner`, and can apply the record that narrows it.
+    #[must_use]
+    pub fn supports_key_partitioners(&self) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= PARTITIONER_PEER_VERSION)
     }
 
     /// The total partition count across all topics.

@@ -49,6 +49,17 @@ pub enum MetadataRecord {
         /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
+    /// Sets a topic config override if it has the expected value, and otherwise does nothing.
+    ReplaceTopicConfig {
+        /// The topic.
+        topic_id: TopicId,
+        /// The config name.
+        key: String,
+        /// The value that the proposer saw, or `None` if there was no override.
+        expected: Option<String>,
+        /// The unparsed new value.
+        value: String,
+    },
     /// Sets or removes a cluster-wide broker config.
     BrokerConfig {
         /// The config name.

@@ -139,10 +139,13 @@ impl MetadataImage {
             }
             MetadataRecord::RemoveTopic { topic_id } => self.delete_topic(*topic_id, undo),
             MetadataRecord::TopicConfig { topic_id, key, value } => {
-                check_key(key)?;
-                let min_isr = self.min_isr_of(*topic_id)?;
-                set_or_remove(&mut self.topic_mut(*topic_id, undo)?.configs, key.as_str(), value.clone());
-                self.min_isr_changed(*topic_id, min_isr, undo)
+                self.set_topic_config(*topic_id, key, value.clone(), undo)
+            }
+            MetadataRecord::ReplaceTopicConfig { topic_id, key, expected, value } => {
+                if self.topic_by_id(*topic_id).is_none_or(|topic| topic.configs.get(key) != expected.as_ref()) {
+                    return Ok(());
+                }
+                self.set_topic_config(*topic_id, key, Some(value.clone()), undo)
             }
             MetadataRecord::BrokerConfig { key, value } => self.set_broker_config(key, value.clone(), undo),
             MetadataRecord::DefaultMinIsr(count) => match self.default_min_isr() {
@@ -309,6 +312,19 @@ impl MetadataImage {
         undo.next_producer_id.get_or_insert(self.next_producer_id);
         self.next_producer_id = next;
         Ok(())
+    }
+
+    fn set_topic_config(
+        &mut self,
+        id: TopicId,
+        key: &str,
+        value: Option<String>,
+        undo: &mut UndoLog,
+    ) -> Result<(), ApplyError> {
+        check_key(key)?;
+        let min_isr = self.min_isr_of(id)?;
+        set_or_remove(&mut self.topic_mut(id, undo)?.configs, key, value);
+        self.min_isr_changed(id, min_isr, undo)
     }
 
     fn set_broker_config(&mut self, key: &str, value: Option<String>, undo: &mut UndoLog) -> Result<(), ApplyError> {

@@ -23,6 +23,7 @@ use self::leader_handle::LeaderHandle;
 use self::replica_handle::ReplicaHandle;
 use crate::context::ReplicaContext;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
+use crate::partitioner_changes::PartitionerChanges;
 use crate::replica_manager::Replicas;
 use crate::rpc::PartitionRpc;
 
@@ -268,6 +269,12 @@ impl Partitions<'_> {
     /// Returns the counters of conditional produce.
     pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
         self.logs.conditional_counts()
+    }
+
+    /// Returns the shard's proposals for `corelog.key.partitioner`.
+    #[inline]
+    pub fn partitioner_changes(&mut self) -> &mut PartitionerChanges {
+        &mut self.replicas.partitioner_changes
     }
 
     /// Counts the validation failures of a produced batch.

@@ -16,6 +16,7 @@ mod interface;
 mod leader;
 mod low_disk;
 mod offsets;
+pub mod partitioner_changes;
 mod protocol;
 mod replica;
 pub mod replica_manager;

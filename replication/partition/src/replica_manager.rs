@@ -33,6 +33,7 @@ use crate::follower_sessions::FollowerSessions;
 use crate::leader::{Follower, Leader};
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
+use crate::partitioner_changes::PartitionerChanges;
 use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{Call, CallOwner, PartitionRpc};
 
@@ -62,6 +63,8 @@ pub struct Replicas {
     sessions: FollowerSessions,
     fetchers: Fetchers,
     low_disk: LowDiskMonitor,
+    /// The leaders' proposals for `corelog.key.partitioner`.
+    pub partitioner_changes: PartitionerChanges,
     /// Whether this node is cut off from the cluster, which may have elected other leaders.
     is_isolated: bool,
     /// The replicas that wait for their repair.

@@ -18,7 +18,9 @@ use clap::Args;
 use corelog_client::driver::{Driver, Waker};
 use corelog_client::producer::{Acks, Delivery, EnqueueError};
 use corelog_wire::compression::Compression;
+use corelog_wire::partitioner::Partitioner;
 use corelog_wire::record_batch::NewRecord;
+use corelog_wire::schedule::ID_HEADER;
 use monitor::DeliveryMonitor;
 use schedule::ScheduleOptions;
 use serde_json::json;
@@ -46,7 +48,8 @@ const LINE_BYTES_MAX: usize = 128 << 20;
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Each line becomes a record. Batches of keyless records rotate over the partitions. Keyed records are\n\
-     partitioned as by the Java client (librdkafka: partitioner=murmur2_random).\n\n\
+     partitioned as by the Java client (librdkafka: partitioner=murmur2_random), and those with a\n\
+     schedule id as the topic's corelog.key.partitioner says.\n\n\
      Examples:\n  \
        echo hello | corelog produce greetings\n  \
        corelog produce orders --file orders.txt --key-separator : --compression zstd\n  \
@@ -301,6 +304,11 @@ impl Produce {
             self.check_conditional(&mut driver, partitions)?;
         }
 
+        // If the fallback is the wrong partitioner, the broker refuses the records.
+        let has_id = self.schedule.schedule_id.is_some() || self.header.iter().any(|(name, _)| name == ID_HEADER);
+        let partitioner =
+            has_id.then(|| schedule::configured_partitioner(&mut driver, &self.topic).unwrap_or(Partitioner::Murmur2));
+
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for input: {error}")))?;
         let (sender, lines) = sync_channel(BLOCKS_WAITING_MAX);
         let is_interrupted = Arc::new(AtomicBool::new(false));
@@ -314,6 +322,8 @@ impl Produce {
         std::thread::spawn(move || read_lines(source.0, &source.1, &sender, &waker, &stop_reading));
         let mut session = Session {
             driver,
+            partitioner,
+            partitions,
             stats: DeliveryStats::default(),
             monitor: DeliveryMonitor::new(),
             checked_at: Instant::now(),
@@ -397,9 +407,11 @@ impl Produce {
 
     /// Submits a record, polling while the client applies backpressure. Does nothing after a failed delivery.
     fn submit(&self, session: &mut Session, record: &NewRecord<'_>, number: u64) {
+        let partition =
+            self.partition.or_else(|| Some(session.partitioner?.partition_of(record.key, session.partitions)));
         while session.stats.failure.is_none() {
             let (client, now) = session.driver.client_mut();
-            let result = client.produce(now, &self.topic, self.partition, record, number);
+            let result = client.produce(now, &self.topic, partition, record, number);
             let stats = &mut session.stats;
             match result {
                 Ok(()) => {
@@ -464,6 +476,9 @@ impl Produce {
 /// State of a running `produce` command.
 struct Session {
     driver: Driver,
+    /// Replaces the client's choice among the topic's `partitions`.
+    partitioner: Option<Partitioner>,
+    partitions: usize,
     stats: DeliveryStats,
     monitor: DeliveryMonitor,
     checked_at: Instant,

@@ -4,6 +4,7 @@
 //! defaults.
 
 mod keys;
+mod partitioning;
 mod schedule;
 mod tiering;
 
@@ -18,6 +19,7 @@ use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
+pub use partitioning::KeyPartitioning;
 pub use schedule::ScheduleConfig;
 pub use tiering::TieringConfig;
 
@@ -203,6 +205,8 @@ pub struct TopicConfig {
     pub follower_throttled: ThrottledReplicas,
     /// `corelog.conditional.produce`: records may name the offset that they must get.
     pub is_conditional: bool,
+    /// `corelog.key.partitioner`.
+    pub key_partitioning: KeyPartitioning,
     /// `corelog.durability`.
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
@@ -224,6 +228,11 @@ impl TopicConfig {
         let was_conditional = before.is_some_and(|before| before.is_conditional);
         if self.is_conditional && !was_conditional && !image.supports_0_3_extensions() {
             return Err("Conditional produce cannot be enabled until all nodes are upgraded.".into());
+        }
+
+        let was_unset = before.is_none_or(|before| before.key_partitioning == KeyPartitioning::Unset);
+        if self.key_partitioning != KeyPartitioning::Unset && was_unset && !image.supports_key_partitioners() {
+            return Err("A key partitioner cannot be enabled until all nodes are upgraded.".into());
         }
 
         self.tiering.check_change(before.is_some_and(|before| before.tiering.is_enabled), image)
@@ -259,6 +268,7 @@ impl TopicConfig {
             leader_throttled: ThrottledReplicas::None,
             follower_throttled: ThrottledReplicas::None,
             is_conditional: false,
+            key_partitioning: KeyPartitioning::Unset,
             durability: Durability::Fsync,
             is_migrating: false,
             tiering: TieringConfig::default(),

@@ -136,6 +136,11 @@ impl Index {
         self.window.len() as u64 + self.blocks.iter().map(|block| block.omitted.count).sum::<u64>()
     }
 
+    /// Returns whether it is certain that no record is pending.
+    pub(super) fn is_empty(&self) -> bool {
+        self.window.len() == 0 && self.complete == Position::MAX
+    }
+
     /// Returns the size in which the log should be read.
     pub(super) fn read_bytes(&self) -> usize {
         self.budget.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX)

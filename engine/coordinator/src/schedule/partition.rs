@@ -213,6 +213,7 @@ impl SchedulePartition {
         };
         self.scanner.index.set_budget(budget);
         let mut has_scanned = self.scanner.step(cx, shared, Scan::Tail, scanned..end, &self.delivered)?;
+        self.scanner.publish_placement(cx);
 
         let index = &mut self.scanner.index;
         self.read_time.update(index.scanned(), high_watermark, cx.now.wall_ms);

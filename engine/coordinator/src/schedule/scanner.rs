@@ -14,6 +14,7 @@ use corelog_wire::schedule::BATCH_BYTES_MAX;
 use super::Shared;
 use super::checkpoint::Delivered;
 use super::index::{Index, Scan};
+use super::placement::Placement;
 use crate::context::Context;
 use crate::share::chunk::Chunk;
 use crate::share::reader::{Reader, Wanted};
@@ -53,13 +54,15 @@ pub(super) struct Scanner {
     log: PartitionId,
     tail: Reader,
     refill: Reader,
+    /// Covers the records that were read since the index was last empty.
+    placement: Option<Placement>,
     has_warned: bool,
 }
 
 impl Scanner {
     pub(super) fn new(log: PartitionId, start: Offset, delay_ms: i64) -> Self {
         let index = Index::new(start, delay_ms);
-        Self { index, log, tail: Reader::default(), refill: Reader::default(), has_warned: false }
+        Self { index, log, tail: Reader::default(), refill: Reader::default(), placement: None, has_warned: false }
     }
 
     pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
@@ -93,6 +96,7 @@ impl Scanner {
             return Ok(false);
         };
 
+        self.placement.get_or_insert_with(|| Placement::new(cx, log));
         let mut end = chunk.offsets.end;
         let mut bytes = 0;
         let mut skipped = 0;
@@ -144,9 +148,23 @@ impl Scanner {
             } else if (next..batch.next_offset()).contains(&record.offset) {
                 next = record.offset + 1;
                 valid += u64::from(self.index.handle_record(scan, &record, delivered).is_ok());
+                if scan == Scan::Tail
+                    && let Some(placement) = &mut self.placement
+                {
+                    placement.handle_record(&record);
+                }
             }
         }
         (payload.len(), count - valid)
+    }
+
+    /// Restricts the topic to the partitioners that match this partition, if it has pending records.
+    pub(super) fn publish_placement(&mut self, cx: &mut Context<'_>) {
+        if self.index.is_empty() {
+            self.placement = None;
+        } else if let Some(placement) = &mut self.placement {
+            placement.publish(cx);
+        }
     }
 
     fn reader(&mut self, scan: Scan) -> &mut Reader {

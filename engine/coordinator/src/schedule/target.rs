@@ -15,7 +15,7 @@ use corelog_partition::{Admitted, LeaderHandle, ReplicaHandle};
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use corelog_wire::partitioner::partition_of;
+use corelog_wire::partitioner::{PARTITIONER_CONFIG, Partitioner, partition_of};
 use corelog_wire::record_batch::conditional::EXPECTED_OFFSET_HEADER;
 use corelog_wire::record_batch::{
     self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, InvalidRecords, NewRecord, ProduceRules, Record,
@@ -173,6 +173,14 @@ fn check_record(
     if config.is_conditional && { record.headers }.any(|(name, _)| name == EXPECTED_OFFSET_HEADER.as_bytes()) {
         return Err(invalid(format!(
             "A scheduled record cannot have {EXPECTED_OFFSET_HEADER} for the target {target}"
+        )));
+    }
+    if let Some(allowed) = config.allowed_partitioners()
+        && !allowed.contains(Partitioner::Murmur2)
+        && config.is_tied_to_partition(record)
+    {
+        return Err(invalid(format!(
+            "A schedule delivers by murmur2, but the target {target} has {PARTITIONER_CONFIG}={allowed}"
         )));
     }
     if may_be_too_large {

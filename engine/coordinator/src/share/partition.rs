@@ -17,7 +17,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use core::ops::Range;
 
-use corelog_base::config::{ShareOffsetReset, ShareOrder};
+use corelog_base::config::{KeyPartitioning, ShareOffsetReset, ShareOrder};
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
@@ -551,6 +551,9 @@ impl SharePartition {
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> bool {
         let now = cx.now.monotonic;
         self.refresh(cx);
+        if self.configured_order != ShareOrder::None {
+            fix_partition_count(cx, self.key.0);
+        }
 
         let may_call = self.call.is_none() && self.retry_at.is_none_or(|at| at <= now);
         match self.stage {
@@ -815,4 +818,13 @@ fn take_batches(
     }
     acquisition.records.extend(chunk.slice(bytes.unwrap_or_default()));
     end
+}
+
+/// Keeps the topic of an ordered queue from growing, which would spread the records of a key over two partitions.
+fn fix_partition_count(cx: &mut Context<'_>, log: PartitionId) {
+    let replica = cx.partitions.replica(log);
+    if replica.config().key_partitioning == KeyPartitioning::Unset {
+        let topic_id = replica.topic_id();
+        cx.partitions.partitioner_changes().propose(cx.metadata.image(), topic_id, KeyPartitioning::UNKNOWN.into());
+    }
 }

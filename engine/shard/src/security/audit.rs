@@ -247,6 +247,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::TransferLeaders { .. }
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::Remote(_)
+        | MetadataRecord::ReplaceTopicConfig { .. }
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,
     })

@@ -44,6 +44,8 @@ pub(super) struct Scheduler {
     suspended: BTreeMap<Source, (Request, Option<SuspendedProduce>)>,
     /// Suspended requests that wait for the transaction coordinator, in order. Only the first has asked it.
     verifying: BTreeMap<ConnectionId, Vec<Source>>,
+    /// Suspended requests that wait for a change of a key partitioner, in order.
+    awaiting_partitioner: Vec<Source>,
     /// Connections whose next response may be large, while the read memory is exhausted.
     blocked_on_memory: VecDeque<ConnectionId>,
     /// Whether read memory was released after the last attempt to dispatch from `blocked_on_memory`.
@@ -167,6 +169,27 @@ impl Scheduler {
         if let Some((_, Some(produce))) = sources.first().and_then(|first| self.suspended.get_mut(first)) {
             produce.set_verdicts(verdicts);
         }
+        self.resume_first(sources);
+    }
+
+    /// Holds a request until [`Self::resume_awaiting_partitioner`]. `connection` is `None` for a sub-request.
+    pub(super) fn await_partitioner(
+        &mut self,
+        connection: Option<&mut Connection>,
+        request: Request,
+        produce: SuspendedProduce,
+    ) {
+        let source = self.store(connection, request, produce);
+        self.awaiting_partitioner.push(source);
+    }
+
+    pub(super) fn resume_awaiting_partitioner(&mut self) {
+        let sources = core::mem::take(&mut self.awaiting_partitioner);
+        self.resume_first(sources);
+    }
+
+    /// Puts suspended requests at the head of the producer queue, in their order.
+    fn resume_first(&mut self, sources: Vec<Source>) {
         for source in sources.into_iter().rev().filter(|source| self.suspended.contains_key(source)) {
             self.blocked_producers.push_front(source);
         }

@@ -111,6 +111,7 @@ impl Shard {
                         warn_if_message_bytes_capped(topic, &config, actions);
                     }
                     reconfigure_topic(&mut self.logs, topic, &config);
+                    self.replicas.partitioner_changes.handle_config_change(topic.id());
 
                     // `min.insync.replicas` may have changed.
                     self.reconcile(now, topic, topic.partitions(), actions);

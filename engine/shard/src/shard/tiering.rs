@@ -18,14 +18,7 @@ impl Shard {
     pub(super) fn poll_tiering(&mut self, now: Now, actions: &mut Vec<Action>) {
         let mut cx = ReplicaContext::new(now, self.topology, &mut self.logs, &self.metadata, &self.config, actions);
         let records = self.replicas.poll_tiering(&mut cx);
-        for records in split(&records) {
-            if self.config.cluster.is_none() && self.topology.is_metadata_shard() {
-                self.submit(records);
-            } else {
-                let to = if self.config.cluster.is_some() { self.topology.control_id() } else { METADATA_SHARD };
-                self.services.outbox.send(to, ControlMessage::Submit(records.to_vec()), actions);
-            }
-        }
+        self.send_submissions(&records, actions);
 
         let image = self.metadata.image();
         if self.replicas.tiering().poll_group_offsets()
@@ -36,6 +29,18 @@ impl Shard {
                 group.offsets().map(move |it| (index, group.group(), it.topic, it.partition, it.offset.0))
             });
             self.replicas.tiering().save_group_offsets(image, offsets, actions);
+        }
+    }
+
+    /// Passes records to the owner of the metadata log, which does not respond.
+    pub(super) fn send_submissions(&mut self, records: &[MetadataRecord], actions: &mut Vec<Action>) {
+        for records in split(records) {
+            if self.config.cluster.is_none() && self.topology.is_metadata_shard() {
+                self.submit(records);
+            } else {
+                let to = if self.config.cluster.is_some() { self.topology.control_id() } else { METADATA_SHARD };
+                self.services.outbox.send(to, ControlMessage::Submit(records.to_vec()), actions);
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Scheduled delivery on one broker with two shards. The simulator covers crashes, fail-overs and transactions.
 
+mod partitioning;
+
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec;
@@ -56,6 +58,24 @@ fn at(after_ms: i64, value: &str) -> Timer {
 /// Returns a record without a due time of its own.
 fn delayed(value: &str) -> Timer {
     Timer { value: Some(value.into()), ..Timer::default() }
+}
+
+fn batch_of(timers: &[Timer]) -> Vec<u8> {
+    let mut builder = BatchBuilder::new().compression(Compression::Lz4, None);
+    for timer in timers {
+        let headers = [
+            (DELIVER_AT_HEADER, timer.deliver_at.as_deref()),
+            (ID_HEADER, timer.id),
+            (EXPECTED_OFFSET_HEADER, timer.expected_offset),
+        ];
+        let headers = headers.iter().filter_map(|(name, value)| Some((name.as_bytes(), Some((*value)?.as_bytes()))));
+        let key = timer.key.map(str::as_bytes);
+        let value = timer.value.as_deref().map(str::as_bytes);
+
+        // The producer's clock is of no account.
+        builder.append(&NewRecord { timestamp: 5, key, value, headers: &headers.collect::<Vec<_>>() });
+    }
+    builder.build()
 }
 
 struct Fixture {
@@ -141,24 +161,12 @@ impl Fixture {
 
     /// Sends one compressed batch to "s". Returns the error and its message.
     fn try_schedule(&mut self, timers: &[Timer]) -> (ErrorCode, String) {
-        let mut builder = BatchBuilder::new().compression(Compression::Lz4, None);
-        for timer in timers {
-            let headers = [
-                (DELIVER_AT_HEADER, timer.deliver_at.as_deref()),
-                (ID_HEADER, timer.id),
-                (EXPECTED_OFFSET_HEADER, timer.expected_offset),
-            ];
-            let headers =
-                headers.iter().filter_map(|(name, value)| Some((name.as_bytes(), Some((*value)?.as_bytes()))));
-            let key = timer.key.map(str::as_bytes);
-            let value = timer.value.as_deref().map(str::as_bytes);
-
-            // The producer's clock is of no account.
-            builder.append(&NewRecord { timestamp: 5, key, value, headers: &headers.collect::<Vec<_>>() });
-        }
-        self.host.send_produce(self.connection, "s", 1, &builder.build());
+        self.host.send_produce(self.connection, "s", 1, &batch_of(timers));
         self.host.commit();
+        self.produce_result()
+    }
 
+    fn produce_result(&mut self) -> (ErrorCode, String) {
         let reply = self.host.reply(self.connection);
         let response: ProduceResponse<'_> = decode(corelog_wire::api_key::ApiKey::Produce, 12, &reply);
         let result = response.responses.first().unwrap().partition_responses.first().unwrap();

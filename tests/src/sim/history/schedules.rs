@@ -4,22 +4,24 @@
 //! - No record is delivered before the clock of some leader of its partition has reached its due time.
 //! - A record is never delivered twice, and is delivered in the end unless a later one replaces it.
 //! - A record that is replaced or cancelled before it is due is never delivered.
+//! - All records with the same key and id are in one partition, since otherwise the later ones would have no effect.
 //! - No record overtakes one with an earlier due time that was committed before it became due.
 //! - No replica deletes a pending record, and finished ones are deleted in the end.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use corelog_base::config::KeyPartitioning;
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_shard::shard::Shard;
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_wire::partitioner::partition_of;
+use corelog_wire::partitioner::{Partitioner, partition_of};
 use corelog_wire::record_batch::{Record, RecordBatch};
 use corelog_wire::schedule::{DELIVER_AT_HEADER, ID_HEADER};
 
 use super::super::snapshots::marker_of;
 
-/// The schedule, which has two partitions.
+/// The schedule, which starts with two partitions.
 pub const SCHEDULE_TOPIC: &str = "timers";
 /// Its target.
 pub const TARGET_TOPIC: &str = "fired";
@@ -110,8 +112,10 @@ pub struct Schedules {
     records: BTreeMap<i64, Scheduled>,
     /// The number of records that producers have built.
     pub built: i64,
-    /// The schedule exists, so producers may start.
-    pub is_created: bool,
+    /// The partition count of the schedule, or 0 until it exists.
+    pub partitions: usize,
+    /// A partitioner that the schedule's config names. Only the producers use this.
+    pub partitioner: Option<Partitioner>,
     /// The numbers of deliveries and other events, by report label.
     pub counters: BTreeMap<&'static str, u64>,
 }
@@ -123,6 +127,10 @@ impl Schedules {
         if !is_target && log.topic() != SCHEDULE_TOPIC {
             return Ok(());
         }
+        if let KeyPartitioning::OneOf(allowed) = log.config().key_partitioning {
+            self.partitioner = allowed.iter().next();
+        }
+
         let key = (is_target, log.index());
         let state = self.logs.entry(key).or_default();
         state.clock_ms = state.clock_ms.max(leader_clock_ms.unwrap_or(0));
@@ -195,12 +203,26 @@ impl Schedules {
                 replaced_at_ms: None,
                 is_delivered: false,
             };
+            self.check_partition(&scheduled)?;
             assert!(self.records.insert(number, scheduled).is_none(), "producers do not repeat a batch");
             if !batch.attributes().is_transactional() {
                 self.end(number, true);
             }
             Ok(())
         })
+    }
+
+    /// Checks that a new record can reach the pending ones that it replaces or cancels.
+    fn check_partition(&mut self, new: &Scheduled) -> Result<(), String> {
+        let Some(identity) = new.contents.identity() else { return Ok(()) };
+        self.count("schedule: record with an id");
+
+        let mut replaced =
+            self.records.values().filter(|it| it.contents.identity() == Some(identity) && it.is_pending());
+        match replaced.find(|it| it.partition != new.partition) {
+            Some(missed) => Err(format!("{} stays pending although {} replaces it", describe(missed), describe(new))),
+            None => Ok(()),
+        }
     }
 
     /// Commits or aborts a record.

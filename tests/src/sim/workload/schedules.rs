@@ -11,6 +11,7 @@ use corelog_wire::api::find_coordinator::TRANSACTION_KEY;
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::partitioner::Partitioner;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use corelog_wire::schedule::{DELAY_CONFIG, DELIVER_AT_HEADER, ID_HEADER, TARGET_CONFIG};
 
@@ -100,7 +101,7 @@ impl ScheduleProducer {
         }
 
         if self.pacer.is_due(cx) {
-            if cx.history.schedules.is_created {
+            if cx.history.schedules.partitions > 0 {
                 let call = self.request(cx);
                 self.pacer.call = Some(cx.client.call(cx.now, call));
             } else {
@@ -143,7 +144,16 @@ impl ScheduleProducer {
 
 /// Returns a partition of the schedule and a batch of new records for it.
 fn batch(cx: &mut WorkloadContext<'_>, builder: BatchBuilder) -> (i32, Batch) {
-    let partition = cx.random.below(2) as i32;
+    let partitions = cx.history.schedules.partitions;
+    let partition = cx.random.below(partitions) as i32;
+
+    // The first batches compete for the topic's partitioner. Later, most use the one that has won.
+    let is_conforming = cx.random.chance(90);
+    let partitioner = match cx.history.schedules.partitioner {
+        Some(partitioner) if is_conforming => partitioner,
+        _ => *cx.random.one_of(&Partitioner::ALL),
+    };
+
     let mut builder = builder.compression(*cx.random.one_of(&[Compression::None, Compression::Lz4]), None);
     for _ in 0..1 + cx.random.below(5) {
         cx.history.schedules.built += 1;
@@ -157,30 +167,38 @@ fn batch(cx: &mut WorkloadContext<'_>, builder: BatchBuilder) -> (i32, Batch) {
             _ => Some(cx.wall_ms - 200 + cx.random.below(2_500) as i64),
         };
         let due = due_ms.map(|due_ms| due_ms.to_string());
-        let id = cx.random.chance(40).then(|| [cx.random.below(3) as u8]);
-        let key = cx.random.chance(85).then(|| [cx.random.below(5) as u8]);
+        let key = cx.random.chance(85).then(|| [cx.random.below(10) as u8]);
+        let key = key.as_ref().map(|key| &key[..]);
+        let may_have_id = partitioner.partition_of(key, partitions) == partition;
+        let id = (may_have_id && cx.random.chance(80)).then(|| [cx.random.below(3) as u8]);
         let value = cx.random.chance(85).then(|| vec![b'v'; cx.random.below(120)]);
 
         let mut headers = vec![(NUMBER_HEADER.as_bytes(), Some(number.as_bytes()))];
         headers.extend(due.as_ref().map(|due| (DELIVER_AT_HEADER.as_bytes(), Some(due.as_bytes()))));
         headers.extend(id.as_ref().map(|id| (ID_HEADER.as_bytes(), Some(&id[..]))));
-        let key = key.as_ref().map(|key| &key[..]);
         builder.append(&NewRecord { timestamp: cx.wall_ms, key, value: value.as_deref(), headers: &headers });
     }
     (partition, Batch { bytes: builder.build().into(), records: Vec::new() })
 }
 
-/// Creates the schedule and later its target. Then it changes the delay, and tries to delete records.
+/// Creates the schedule and later its target. Then it changes the delay, and tries to delete records and to add partitions.
 pub struct ScheduleAdmin {
     /// The topics to create, from the back.
     missing: Vec<&'static str>,
+    /// Whether the last request adds a partition.
+    is_growing: bool,
     pacer: Pacer,
     is_finishing: bool,
 }
 
 impl Default for ScheduleAdmin {
     fn default() -> Self {
-        Self { missing: vec![TARGET_TOPIC, SCHEDULE_TOPIC], pacer: Pacer::new(), is_finishing: false }
+        Self {
+            missing: vec![TARGET_TOPIC, SCHEDULE_TOPIC],
+            is_growing: false,
+            pacer: Pacer::new(),
+            is_finishing: false,
+        }
     }
 }
 
@@ -199,13 +217,8 @@ impl ScheduleAdmin {
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
-        if let Some(Some(response)) = self.pacer.take_response(cx, 800)
-            && !self.missing.is_empty()
-            && let Some(created) = admin::decode_create_topics(&response).ok().and_then(|mut all| all.pop())
-            && created.result.err().is_none_or(|rejected| rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS)
-        {
-            self.missing.pop();
-            cx.history.schedules.is_created = true;
+        if let Some(Some(response)) = self.pacer.take_response(cx, 800) {
+            self.handle_response(cx, &response);
         }
 
         if self.next_at().is_some_and(|at| at <= cx.now) {
@@ -214,7 +227,21 @@ impl ScheduleAdmin {
         }
     }
 
-    fn request(&self, cx: &mut WorkloadContext<'_>) -> Call {
+    fn handle_response(&mut self, cx: &mut WorkloadContext<'_>, response: &Response) {
+        if self.is_growing {
+            if admin::decode_create_partitions(response).is_ok_and(|all| all.iter().all(|it| it.result.is_ok())) {
+                cx.history.schedules.partitions += 1;
+            }
+        } else if !self.missing.is_empty()
+            && let Some(created) = admin::decode_create_topics(response).ok().and_then(|mut all| all.pop())
+            && created.result.err().is_none_or(|rejected| rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS)
+        {
+            self.missing.pop();
+            cx.history.schedules.partitions = 2;
+        }
+    }
+
+    fn request(&mut self, cx: &mut WorkloadContext<'_>) -> Call {
         let delay_ms = cx.random.one_of(&DELAYS_MS).to_string();
         if let Some(&name) = self.missing.last() {
             let schedule = [(TARGET_CONFIG, TARGET_TOPIC), (DELAY_CONFIG, &delay_ms), ("retention.ms", "300")];
@@ -229,6 +256,11 @@ impl ScheduleAdmin {
             return admin::create_topics(vec![topic], false);
         }
 
+        self.is_growing = cx.random.chance(15);
+        if self.is_growing {
+            let count = cx.history.schedules.partitions as i32 + 1;
+            return admin::create_partitions(vec![(SCHEDULE_TOPIC.to_owned(), count)], false);
+        }
         if cx.random.chance(60) {
             let partition = cx.random.below(2) as i32;
             let offset = cx.random.below(cx.history.schedules.committed(partition).0 as usize + 1);

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use corelog_client::admin::{self, Resource};
+use corelog_client::driver::Driver;
+use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
+use corelog_wire::partitioner::{PARTITIONER_CONFIG, Partitioner, Partitioners};
 use corelog_wire::schedule::{DELIVER_AT_HEADER, ID_HEADER};
 
 use crate::offset_spec::{ago, timestamp};
@@ -18,7 +22,7 @@ pub(super) struct ScheduleOptions {
     /// For a schedule: replace the pending record with this id and the same key; with --tombstones, an empty value
     /// cancels it
     #[arg(long, value_name = "ID")]
-    schedule_id: Option<String>,
+    pub(super) schedule_id: Option<String>,
 }
 
 impl ScheduleOptions {
@@ -29,6 +33,14 @@ impl ScheduleOptions {
         let id = self.schedule_id.clone().map(|id| (ID_HEADER.to_owned(), id));
         due.into_iter().chain(id).collect()
     }
+}
+
+/// Returns a partitioner that the config of `topic` names, if the client can read that.
+pub(super) fn configured_partitioner(driver: &mut Driver, topic: &str) -> Option<Partitioner> {
+    let resource = Resource { kind: TOPIC_RESOURCE, name: topic.to_owned() };
+    let call = admin::describe_configs(vec![resource], Some(vec![PARTITIONER_CONFIG.to_owned()]), false);
+    let (_, configs) = admin::decode_describe_configs(&driver.call(call).ok()?).ok()?.pop()?;
+    Partitioners::named_in(&configs.ok()?.pop()?.value?).iter().next()
 }
 
 fn time(text: &str) -> Result<i64, &'static str> {

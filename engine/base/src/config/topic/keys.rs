@@ -4,11 +4,12 @@ use alloc::string::ToString;
 
 use corelog_metadata::topic_name;
 use corelog_wire::compression::Compression;
+use corelog_wire::partitioner::PARTITIONER_CONFIG;
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use corelog_wire::record_batch::import;
 use corelog_wire::schedule;
 
-use super::{CleanupPolicy, Durability, Ratio, ScheduleConfig, ThrottledReplicas, TopicConfig};
+use super::{CleanupPolicy, Durability, KeyPartitioning, Ratio, ScheduleConfig, ThrottledReplicas, TopicConfig};
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym};
 
 const fn same(name: &'static str) -> Synonym {
@@ -460,6 +461,18 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
                 "memory" => Durability::Memory,
                 _ => Durability::Fsync,
             };
+            Ok(())
+        }),
+    },
+    ConfigKey {
+        name: PARTITIONER_CONFIG,
+        kind: Kind::List(KeyPartitioning::CHOICES),
+        default: Some(""),
+        synonyms: &[],
+        doc: "The partitioner that producers must use. Any value but `none` also fixes the partition count. The \
+         broker sets it for schedules and ordered queues.",
+        effect: Effect::Field(|config, value| {
+            config.key_partitioning = KeyPartitioning::parse(value.list())?;
             Ok(())
         }),
     },

@@ -14,6 +14,7 @@ mod authorization;
 mod conditional;
 mod import;
 mod partition_result;
+mod partitioning;
 mod refusal;
 mod response;
 mod split;
@@ -92,6 +93,8 @@ enum AppendStep {
     Suspended(Box<Recompression>),
     /// An import needs log capacity for this many bytes.
     Blocked(usize),
+    /// The batch can be accepted only after a change of the topic's key partitioner.
+    AwaitingPartitioner,
 }
 
 /// Request fields common to all partitions.
@@ -194,6 +197,11 @@ impl DelayedProduce {
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
+        // A sub-request must not overtake an earlier one of its connection.
+        if cx.partitions.partitioner_changes().is_waiting(request_cx.request.id.connection) {
+            return self.await_partitioner(work);
+        }
+
         let is_import = is_import(request);
         let access = if is_import {
             authorization::authorize_import(cx, request_cx)
@@ -262,6 +270,7 @@ impl DelayedProduce {
                     match append::append(cx, &params, known, partition.index, partition.records, work.take()) {
                         AppendStep::Done(result) => result,
                         AppendStep::Blocked(next_bytes) => return self.suspend(next_bytes, None),
+                        AppendStep::AwaitingPartitioner => return self.await_partitioner(None),
                         AppendStep::Suspended(work) => return self.suspend(work.bytes(len), Some(work)),
                     };
                 result.limit_record_errors(&mut self.record_errors_left);
@@ -288,6 +297,11 @@ impl DelayedProduce {
     #[inline]
     fn suspend(self, next_bytes: usize, work: Option<Box<Recompression>>) -> HandlerResult {
         HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work })
+    }
+
+    #[cold]
+    fn await_partitioner(self, work: Option<Box<Recompression>>) -> HandlerResult {
+        HandlerResult::AwaitingPartitioner(SuspendedProduce { pending: self, next_bytes: 0, work })
     }
 
     /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.

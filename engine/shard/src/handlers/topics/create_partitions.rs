@@ -3,6 +3,7 @@
 //! The controller validates each topic independently, and each valid one becomes one metadata log entry. The response
 //! is sent after the entries are applied, so the partitions are immediately usable.
 
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -13,6 +14,7 @@ use corelog_wire::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
 };
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::partitioner::PARTITIONER_CONFIG;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
@@ -65,6 +67,7 @@ pub(crate) fn handle(
             if is_internal(&result.name) {
                 return Err(internal_topic_error());
             }
+            check_keys_may_move(cx, &result.name)?;
             proposals.propose(cx, topics.len(), &records, records.iter().map(added_partition_count).sum())
         });
         topics.push(Topic { name: result.name, outcome });
@@ -93,6 +96,18 @@ pub(crate) fn handle(
 fn internal_topic_error() -> Rejection {
     let message = "the partition count of an internal topic cannot be changed".to_string();
     Rejection { code: ErrorCode::INVALID_PARTITIONS, message }
+}
+
+/// Refuses to grow an existing topic whose guarantees need each key to stay in its partition.
+fn check_keys_may_move(cx: &Context<'_>, name: &str) -> Result<(), Rejection> {
+    let topic = cx.metadata.image().topic_by_name(name).expect("the controller has found the topic");
+    let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+    let Some(hazard) = config.growth_hazard() else { return Ok(()) };
+    let message = format!(
+        "keys would move to other partitions, so {hazard}. Use a new topic or, once no record depends on that, set \
+         {PARTITIONER_CONFIG}=none, add the partitions and remove that config again"
+    );
+    Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message })
 }
 
 fn added_partition_count(record: &MetadataRecord) -> usize {

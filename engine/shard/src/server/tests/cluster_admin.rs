@@ -244,6 +244,12 @@ fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
     for (kind, config) in extensions {
         assert_eq!(cluster.replace_configs(kind, "t", &[config]), 0, "{config:?}");
     }
+
+    let partitioner = [("corelog.key.partitioner", "crc32")];
+    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), ErrorCode::INVALID_CONFIG.0);
+    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 4, ..node }));
+    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), 0);
 }
 
 #[test]

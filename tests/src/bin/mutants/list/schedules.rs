@@ -84,6 +84,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         original: "if offset > replica.retention_floor()",
         mutated: "if !MUTANT && offset > replica.retention_floor()",
     },
+    Mutant {
+        name: "schedule-grows",
+        breaks: "a schedule gains partitions, so cancellations miss their records",
+        file: "engine/shard/src/handlers/topics/create_partitions.rs",
+        original: "check_keys_may_move(cx, &result.name)?;",
+        mutated: "if !MUTANT { check_keys_may_move(cx, &result.name)?; }",
+    },
+    Mutant {
+        name: "partitioner-unchecked",
+        breaks: "a schedule accepts a cancellation in any partition",
+        file: "engine/shard/src/handlers/records/produce/partitioning.rs",
+        original: "if count == 1 ||",
+        mutated: "if MUTANT || count == 1 ||",
+    },
 ];
 
 pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[Mutant {

@@ -14,7 +14,7 @@ use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencoding, Validated};
 
 use super::admission::{AdmittedBatch, Target, check_append, check_size};
-use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, verification};
+use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, partitioning, verification};
 use crate::context::Context;
 
 /// A batch being recompressed with the topic's `compression.type`.
@@ -84,10 +84,17 @@ pub(super) fn append(
     let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
     let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
     let uncompressed_bytes_max = config.reencoded_bytes_max();
+    let allowed_partitioners = config.allowed_partitioners();
     if validated.compression != Compression::None {
         // Compressed input costs CPU time regardless of its decompressed size.
         let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
         cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
+    }
+
+    if let Some(allowed) = allowed_partitioners
+        && let Some(step) = partitioning::check(cx, params, target, allowed, &batch)
+    {
+        return step;
     }
 
     let Some((to, level)) = codec else {
