@@ -152,7 +152,7 @@ const CRATES: &[(&str, &[&str])] = &[
 
 /// The top-level modules of the shard, lowest first. Each may import only those before it.
 const SHARD_LAYERS: &str =
-    "purgatory fetch_session quota security telemetry context handlers server shard node recovery";
+    "epoch_bumps purgatory fetch_session quota security telemetry context handlers server shard node recovery";
 
 /// The top-level directories of the broker and its libraries. The files of their crates must not form import cycles.
 const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/"];

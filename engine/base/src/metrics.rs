@@ -93,6 +93,17 @@ pub struct LogCounts {
     pub invalid: InvalidRecords,
     /// Checks of conditional produce.
     pub conditional: ConditionalCounts,
+    /// Warnings about idempotent producers that raise their epoch.
+    pub epoch_bumps: EpochBumpCounts,
+}
+
+/// Warnings about idempotent producers that raise their epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EpochBumpCounts {
+    /// A producer whose conditional batch was refused has also written to another partition.
+    pub mixed_producers: u64,
+    /// The first batch of an epoch resembles one of the previous epoch.
+    pub suspected_duplicates: u64,
 }
 
 /// Produced batches that name an expected offset, by the result of the check. Duplicates are not counted.

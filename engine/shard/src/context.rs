@@ -17,6 +17,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::FrameBuffer;
 
+use crate::epoch_bumps::RefusedProducers;
 use crate::quota::Quotas;
 use crate::security::authorizer::Operations;
 use crate::security::{AuditEvent, AuditLog, Authorizer, Resource};
@@ -29,6 +30,7 @@ pub(crate) struct Context<'a> {
     /// Calls to the leaders of other partitions.
     pub(crate) calls: &'a mut PartitionRpc,
     pub(crate) transaction_writes: &'a mut TransactionWrites,
+    pub(crate) refused_producers: &'a mut RefusedProducers,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
     /// `None` if ACLs are not enforced.

@@ -9,6 +9,7 @@
 extern crate alloc;
 
 mod context;
+mod epoch_bumps;
 mod fetch_session;
 mod handlers;
 pub mod node;

@@ -41,6 +41,7 @@ use shard_sync::ShardSync;
 use shutdown::Shutdown;
 
 use crate::context::Context;
+use crate::epoch_bumps::{RefusedProducer, RefusedProducers};
 pub use crate::handlers::messages::Message;
 use crate::handlers::messages::ShardMessage;
 use crate::handlers::{Env, Services};
@@ -67,6 +68,7 @@ pub struct Shard {
     replicas: Replicas,
     calls: PartitionRpc,
     transaction_writes: TransactionWrites,
+    refused_producers: RefusedProducers,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
@@ -128,6 +130,7 @@ impl Shard {
             replicas,
             calls: PartitionRpc::default(),
             transaction_writes: TransactionWrites::default(),
+            refused_producers: RefusedProducers::default(),
             metadata,
             server,
             services,
@@ -310,6 +313,12 @@ impl Shard {
                 self.services.outbox.send(to, ShardMessage::QuotaUsage(used.clone()), actions);
             }
         }
+        while let Some(producer) = self.refused_producers.poll() {
+            self.report_mixed_use(producer, actions);
+            for to in self.topology.others() {
+                self.services.outbox.send(to, ShardMessage::ProducerRefused(producer), actions);
+            }
+        }
         self.audit.poll(now.monotonic, actions);
 
         // Requests may be waiting for a budget that was used up.
@@ -332,6 +341,11 @@ impl Shard {
         let records = self.replicas.partitioner_changes.poll(now.monotonic, self.metadata.image());
         self.send_submissions(&records, actions);
         self.server.resume_awaiting_partitioner();
+    }
+
+    #[cold]
+    fn report_mixed_use(&mut self, producer: RefusedProducer, actions: &mut Vec<Action>) {
+        producer.report_mixed_use(&mut Partitions::new(&mut self.logs, &mut self.replicas), actions);
     }
 
     /// Passes the connection limits and TLS settings, which are node-wide, to the reactor.
@@ -401,6 +415,7 @@ impl Shard {
             partitions: Partitions::new(&mut self.logs, &mut self.replicas),
             calls: &mut self.calls,
             transaction_writes: &mut self.transaction_writes,
+            refused_producers: &mut self.refused_producers,
             metadata: &mut self.metadata,
             quotas: &mut self.quotas,
             authorizer: self.authorizer.as_ref(),
@@ -501,6 +516,7 @@ impl Shard {
                 server.handle_move_decision(&mut env, connection, is_accepted.then_some(from));
             }
             ShardMessage::Moved(_) => unreachable!("delivered with its connection"),
+            ShardMessage::ProducerRefused(producer) => self.report_mixed_use(producer, actions),
             ShardMessage::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             ShardMessage::Idle | ShardMessage::WriteBack => self.shutdown.handle_drained(),
         }

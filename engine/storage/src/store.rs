@@ -9,7 +9,7 @@ use corelog_base::config::{CleanerConfig, SegmentReads, TopicConfig};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask};
 use corelog_base::limits;
-use corelog_base::metrics::{CommitStats, ConditionalCounts, LogCounts, LogStats};
+use corelog_base::metrics::{CommitStats, ConditionalCounts, EpochBumpCounts, LogCounts, LogStats};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -366,6 +366,11 @@ impl LogStore {
     /// Returns the counters of conditional produce.
     pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
         &mut self.counts.conditional
+    }
+
+    /// Returns the counters of warnings about raised producer epochs.
+    pub fn epoch_bump_counts(&mut self) -> &mut EpochBumpCounts {
+        &mut self.counts.epoch_bumps
     }
 
     /// Counts the validation failures of a produced batch.

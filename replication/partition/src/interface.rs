@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::Action;
-use corelog_base::metrics::ConditionalCounts;
+use corelog_base::metrics::{ConditionalCounts, EpochBumpCounts};
 use corelog_base::types::{Now, Offset, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
@@ -269,6 +269,11 @@ impl Partitions<'_> {
     /// Returns the counters of conditional produce.
     pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
         self.logs.conditional_counts()
+    }
+
+    /// Returns the counters of warnings about raised producer epochs.
+    pub fn epoch_bump_counts(&mut self) -> &mut EpochBumpCounts {
+        self.logs.epoch_bump_counts()
     }
 
     /// Returns the shard's proposals for `corelog.key.partitioner`.

@@ -25,6 +25,7 @@ use corelog_wire::sasl::Mechanism;
 use super::client_info::ClientInfo;
 use super::records::fetch::sub_request::SubFetch;
 use super::{Request, RequestError, SubResponse};
+use crate::epoch_bumps::RefusedProducer;
 use crate::quota::UsageReport;
 
 /// A message from one shard to another, opaque to the reactor.
@@ -58,6 +59,8 @@ pub(crate) enum ShardMessage {
     MoveDecision { connection: ConnectionId, is_accepted: bool },
     /// The payload of an [`corelog_base::io::Action::Move`].
     Moved(Box<MovedConnection>),
+    /// The sender has refused a conditional batch of this producer.
+    ProducerRefused(RefusedProducer),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.

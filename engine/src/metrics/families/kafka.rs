@@ -130,6 +130,11 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     family.sample(&[("result", "met")], conditional().map(|counts| counts.met).sum())?;
     family.sample(&[("result", "unmet")], conditional().map(|counts| counts.unmet).sum())?;
     family.sample(&[("result", "malformed")], conditional().map(|counts| counts.malformed).sum())?;
+    let bumps = || page.snapshots().map(|(_, reactor)| reactor.shard.logs.counts.epoch_bumps);
+    out.counter("corelog_conditional_mixed_producers", "Warnings about a refused producer with other partitions.")?
+        .sample(&[], bumps().map(|counts| counts.mixed_producers).sum())?;
+    out.counter("corelog_suspected_duplicates", "Producer epochs that start with a probable copy of a stored batch.")?
+        .sample(&[], bumps().map(|counts| counts.suspected_duplicates).sum())?;
     let mut family = out.gauge("corelog_topic_leaders", "Partitions of a topic that this node leads.")?;
     for (name, topic) in &page.topics {
         family.sample(&[("topic", name)], topic.partitions)?;

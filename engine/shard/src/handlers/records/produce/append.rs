@@ -16,6 +16,7 @@ use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencod
 use super::admission::{AdmittedBatch, Target, check_append, check_size};
 use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, partitioning, verification};
 use crate::context::Context;
+use crate::epoch_bumps;
 
 /// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
@@ -197,6 +198,9 @@ fn append_batch(
         if let Some(refused) = conditional::check(cx, target, result.index, batch, validated) {
             return refused;
         }
+        leader = target.leader(cx);
+    } else if validated.producer_epoch > 0 && validated.base_sequence == 0 && !validated.is_transactional {
+        epoch_bumps::report_duplicate(&mut cx.partitions, target.id, batch, cx.actions);
         leader = target.leader(cx);
     }
 

@@ -22,6 +22,7 @@ use corelog_wire::record_batch::{RecordBatch, Validated};
 use super::PartitionResult;
 use super::admission::Target;
 use crate::context::Context;
+use crate::epoch_bumps::RefusedProducer;
 
 /// The result of comparing the headers of a batch with the offsets that its records would get.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +69,7 @@ pub(super) fn check(
         cx.partitions.charge_recompression(validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED);
     }
     let replica = cx.partitions.replica(target.id);
-    let topic = RefusedTopic::Id(replica.topic_id());
+    let topic_id = replica.topic_id();
     let log_end = replica.offsets().log_end;
     let bytes_max = replica.config().reencoded_bytes_max().min(DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT);
     let payload = match batch.decompressed_payload(bytes_max) {
@@ -105,7 +106,13 @@ pub(super) fn check(
     // An unknown producer may start at any sequence. If its next batch were stored and this response lost, the producer
     // would conclude that this batch was stored too.
     if is_unknown_producer {
-        cx.partitions.record_refusal(now, topic, index, batch, refused.error);
+        cx.partitions.record_refusal(now, RefusedTopic::Id(topic_id), index, batch, refused.error);
+    }
+
+    // A transaction is aborted as a whole, so it leaves no duplicates.
+    if batch.producer_id() >= 0 && !validated.is_transactional {
+        cx.refused_producers
+            .handle_refusal(now.monotonic, RefusedProducer { id: batch.producer_id(), topic_id, index });
     }
     Some(refused)
 }

@@ -200,3 +200,40 @@ fn markers_and_aborted_records_take_offsets() {
     assert_eq!(f.produce(&expecting("1")), unmet(0, 1, 2));
     assert_eq!(f.produce(&expecting("2")), Ok(2));
 }
+
+fn warnings(host: &TestBroker, text: &str) -> usize {
+    host.messages.iter().filter(|(_, message)| message.contains(text)).count()
+}
+
+#[test]
+fn every_shard_reports_a_refused_producer_with_other_partitions() {
+    let mut host = TestBroker::with_shards(2, |_| {});
+    host.create_topic("t", 1, &[(CONDITIONAL_CONFIG, "true")]);
+    host.create_topic("ordinary", 2, &[]);
+    host.produce("t", 1, &idempotent(0, 0, "0"));
+    host.produce("t", 1, &idempotent(0, 1, "0"));
+    assert_eq!(warnings(&host, "also writes to"), 0);
+
+    host.advance_ms(60_000);
+    host.produce("ordinary", 2, &idempotent(1, 0, "ignored"));
+    for epoch in 1..3 {
+        host.produce("t", 1, &idempotent(epoch, 0, "0"));
+        assert_eq!(warnings(&host, "also writes to ordinary-"), 2, "once per shard and interval");
+    }
+}
+
+#[test]
+fn a_batch_that_is_repeated_in_a_new_epoch_is_reported() {
+    let mut host = TestBroker::new();
+    host.create_topic("ordinary", 1, &[]);
+    // New records in a new epoch, an ordinary retry, and a retry in a new epoch.
+    for (epoch, timestamp) in
+        [(0, 1_700_000_000_000), (1, 1_700_000_000_001), (1, 1_700_000_000_001), (2, 1_700_000_000_001)]
+    {
+        let mut builder = BatchBuilder::new().producer(7, epoch, 0);
+        builder.append(&NewRecord { timestamp, key: None, value: Some(b"v"), headers: &[] });
+        host.produce("ordinary", 1, &builder.build());
+    }
+    assert_eq!(warnings(&host, "ordinary-0: offset 2 probably repeats offset 1"), 1);
+    assert_eq!(host.logs().counts().epoch_bumps.suspected_duplicates, 1);
+}
