@@ -50,7 +50,7 @@ def outcome(code):
     except (KafkaException, SystemError):
         assert "Fatal" in run.text
         return "fatal"
-    return "success" if run.errors == [None] else "raised epoch" if "epoch bump" in run.text else f"{code} keeps the epoch"
+    return "success" if run.errors[0] is None else "raised epoch" if "epoch bump" in run.text else f"{code} keeps the epoch"
 
 outcomes = collections.Counter(outcome(code) for code in [-1, *range(1, 134)])
 print(outcomes)

@@ -43,4 +43,20 @@ for topic in by-broker-later by-client; do
 done
 placement() { within 60 kcat -b "$broker" -C -t "$1" -e -q -f '%k %p\n' | sort; }
 assert_eventually "keys go to the partitions of Java's partitioner" "$(placement by-client)" placement by-broker
+
+# Cancellations reach the records of librdkafka's default partitioner, or are refused.
+cli() { within 60 "$corelog" "$@" --bootstrap "$broker"; }
+with_id() { within 60 kcat -b "$broker" -P -t expiries-later -K : -Z -H corelog-schedule-id=a "$@"; }
+outcome() { if "$@" >/dev/null 2>&1; then echo accepted; else echo refused; fi; }
+expired() { within 60 kcat -b "$broker" -C -t expiries -e -q; }
+cli topic create expiries >/dev/null
+cli topic create expiries-later --partitions 3 --config corelog.schedule.target=expiries --config corelog.schedule.delay.ms=3600000 >/dev/null
+seq -f 'key-%g:cancelled' 100 | with_id
+assert_equal "a schedule cannot grow" refused "$(outcome cli topic alter expiries-later --partitions 4)"
+assert_equal "another partitioner cannot cancel" refused "$(seq -f 'key-%g:' 100 | outcome with_id -X partitioner=murmur2_random)"
+seq -f 'key-%g:' 50 | with_id
+seq -f 'key-%g:' 51 100 | cli produce expiries-later --key-separator : --schedule-id a --tombstones
+for partition in 0 1 2; do echo last | cli produce expiries-later --partition $partition; done
+cli topic alter expiries-later --config corelog.schedule.delay.ms=0 >/dev/null
+assert_eventually "no cancelled record is delivered" $'last\nlast\nlast' expired
 finish

@@ -23,7 +23,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
 use corelog_partition::share_state::{DeferredKey, KeyedState, ShareState, StateKey, StateOperation};
-use corelog_partition::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget};
+use corelog_partition::{FoundOffset, Lookup, PartitionId, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;

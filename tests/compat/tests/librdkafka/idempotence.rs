@@ -15,9 +15,11 @@ use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, wait_until};
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 use rdkafka::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
 const TOPIC: &str = "once";
@@ -170,6 +172,17 @@ fn forward(listener: TcpListener, target: SocketAddr) -> Arc<AtomicBool> {
     discards
 }
 
+/// Starts three nodes. The first is reached through [`forward`].
+fn start_with_proxy(options: Options) -> (Cluster, Arc<AtomicBool>) {
+    let mut cluster = Cluster::new(3, options);
+    let proxy = TcpListener::bind(ANY_PORT).unwrap();
+    cluster.spawn(1, cluster.options(1).argument(&format!("--advertise={}", proxy.local_addr().unwrap())));
+    let discards = forward(proxy, cluster.address(1));
+    (2..=3).for_each(|id| cluster.spawn(id, cluster.options(id)));
+    cluster.wait_ready();
+    (cluster, discards)
+}
+
 #[test]
 #[ignore = "full tier"]
 fn retry_after_a_fail_over_is_recognized_despite_many_other_producers() {
@@ -177,14 +190,8 @@ fn retry_after_a_fail_over_is_recognized_despite_many_other_producers() {
     /// The smallest limit of a shard, and with it that of this memory budget.
     const STATES_MAX: i32 = 16_384;
 
-    // The first node is reached through a proxy.
     let options = Cluster::small().set("corelog.memory.bytes", "134217728").set("broker.session.timeout.ms", "6000");
-    let mut cluster = Cluster::new(3, options);
-    let proxy = TcpListener::bind(ANY_PORT).unwrap();
-    cluster.spawn(1, cluster.options(1).argument(&format!("--advertise={}", proxy.local_addr().unwrap())));
-    let discards = forward(proxy, cluster.address(1));
-    (2..=3).for_each(|id| cluster.spawn(id, cluster.options(id)));
-    cluster.wait_ready();
+    let (mut cluster, discards) = start_with_proxy(options);
 
     let mut admin = ClusterClient::new(&cluster.address(2).to_string());
     admin.wait_for_brokers(&[1, 2, 3]);
@@ -227,4 +234,49 @@ fn retry_after_a_fail_over_is_recognized_despite_many_other_producers() {
 
     assert!(accepted <= STATES_MAX + PARTITIONS, "{accepted} producer states exceed the limit");
     cluster.node(leader).stderr_when(|log| log.contains("refusing new idempotent producers"));
+}
+
+/// No response prevents this duplicate; see `docs/coordination.md`.
+#[test]
+#[ignore = "full tier"]
+fn duplicate_after_a_conditional_refusal_is_reported() {
+    let (mut cluster, discards) = start_with_proxy(Cluster::small().set("broker.session.timeout.ms", "6000"));
+    let mut admin = ClusterClient::new(&cluster.address(2).to_string());
+    admin.wait_for_brokers(&[1, 2, 3]);
+    admin.create_topic(TOPIC, 3, 3);
+    let mut client = Client::connect(cluster.address(1)).unwrap();
+    assert_eq!(client.create_topic_with("state", 3, &[(CONDITIONAL_CONFIG, "true")]).unwrap(), ErrorCode::NONE);
+    let states = admin.wait_for_partitions("state", |it| it.leader.is_some());
+    let state = states.iter().position(|it| it.leader == Some(2)).unwrap() as i32;
+    let partition = admin.wait_in_sync(TOPIC, 3).iter().position(|it| it.leader == Some(1)).unwrap() as i32;
+
+    let mut writer = Writer::new(&cluster.address(2).to_string(), 3);
+    let send_conditional = |writer: &Writer| {
+        let headers = OwnedHeaders::new().insert(Header { key: EXPECTED_OFFSET_HEADER, value: Some("0") });
+        writer.producer.send(BaseRecord::<(), _>::to("state").partition(state).payload("v").headers(headers)).unwrap();
+    };
+    send_conditional(&writer);
+    writer.send(partition, 1);
+    writer.producer.flush(WAIT_MAX).unwrap();
+
+    // The second ordinary record loses its acknowledgement, and the second conditional one is refused.
+    discards.store(true, Ordering::SeqCst);
+    writer.send(partition, 1);
+    wait_until("the record is committed", || client.fetch(TOPIC, partition, 0, 1).unwrap().high_watermark == 2);
+    send_conditional(&writer);
+    wait_until("the producer has the refusal", || {
+        writer.producer.poll(Duration::from_millis(10));
+        writer.producer.context().failures.lock().unwrap().len() == 1
+    });
+    assert!(cluster.node_mut(1).stop().success());
+    writer.producer.flush(WAIT_MAX).unwrap();
+
+    let mut admin = ClusterClient::new(&cluster.address(2).to_string());
+    let partitions = admin.wait_for_partitions(TOPIC, |it| it.leader.is_some_and(|leader| leader != 1));
+    let leader = partitions[partition as usize].leader.unwrap();
+    let fetched = Client::connect(cluster.address(leader)).unwrap().fetch(TOPIC, partition, 0, 1).unwrap();
+    assert_eq!(fetched.high_watermark, 3, "librdkafka no longer stores the record twice");
+    for (node, warning) in [(2, "also writes to once-"), (leader, "offset 2 probably repeats offset 1")] {
+        wait_until(warning, || cluster.node(node).stderr().contains(warning));
+    }
 }

@@ -94,6 +94,20 @@ impl Fixture {
     }
 }
 
+#[test]
+fn the_topic_of_an_ordered_group_cannot_grow() {
+    for (order, partitions) in [("false", 2), ("true", 1), ("key", 1)] {
+        let mut f = Fixture::new(&[("corelog.share.ordered", order)]);
+        f.produce(1);
+        let mut a = f.member("a");
+        assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 1)]);
+
+        let topics = [CreatePartitionsTopic { name: "t", count: 2, assignments: None }];
+        f.call(&CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: 1_000, validate_only: false });
+        assert_eq!(f.host.image().topic_by_name("t").unwrap().partitions().len(), partitions, "{order}");
+    }
+}
+
 /// Kafka 4.4.0: the first heartbeat has epoch 2 and no partitions, and the next epoch 3. A fetch before that gets -1.
 /// A new topic starts at its end, but an added partition at 0.
 #[test]
