@@ -41,6 +41,7 @@ use shard_sync::ShardSync;
 use shutdown::Shutdown;
 
 use crate::context::Context;
+use crate::epoch_bumps::{RefusedProducer, RefusedProducers};
 pub use crate::handlers::messages::Message;
 use crate::handlers::messages::ShardMessage;
 use crate::handlers::{Env, Services};
@@ -67,6 +68,7 @@ pub struct Shard {
     replicas: Replicas,
     calls: PartitionRpc,
     transaction_writes: TransactionWrites,
+    refused_producers: RefusedProducers,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
@@ -128,6 +130,7 @@ impl Shard {
             replicas,
             calls: PartitionRpc::default(),
             transaction_writes: TransactionWrites::default(),
+            refused_producers: RefusedProducers::default(),
             metadata,
             server,
             services,
@@ -287,6 +290,9 @@ impl Shard {
                 self.apply(now, applied, actions);
             }
             self.logs.advance_watermarks(now, actions);
+            if self.replicas.partitioner_changes.next_deadline().is_some_and(|at| at <= now.monotonic) {
+                self.poll_partitioner_changes(now, actions);
+            }
             self.poll_server(now, actions);
             if self.replicas.tiering_deadline().is_some_and(|at| at <= now.monotonic) {
                 self.poll_tiering(now, actions);
@@ -307,6 +313,12 @@ impl Shard {
                 self.services.outbox.send(to, ShardMessage::QuotaUsage(used.clone()), actions);
             }
         }
+        while let Some(producer) = self.refused_producers.poll() {
+            self.report_mixed_use(producer, actions);
+            for to in self.topology.others() {
+                self.services.outbox.send(to, ShardMessage::ProducerRefused(producer), actions);
+            }
+        }
         self.audit.poll(now.monotonic, actions);
 
         // Requests may be waiting for a budget that was used up.
@@ -321,6 +333,19 @@ impl Shard {
             let (server, shutdown, mut env) = self.split(now, actions);
             shutdown.poll(&mut env, server);
         }
+    }
+
+    /// Submits the changes of key partitioners, and has the Produce requests that wait for one checked again.
+    #[cold]
+    fn poll_partitioner_changes(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let records = self.replicas.partitioner_changes.poll(now.monotonic, self.metadata.image());
+        self.send_submissions(&records, actions);
+        self.server.resume_awaiting_partitioner();
+    }
+
+    #[cold]
+    fn report_mixed_use(&mut self, producer: RefusedProducer, actions: &mut Vec<Action>) {
+        producer.report_mixed_use(&mut Partitions::new(&mut self.logs, &mut self.replicas), actions);
     }
 
     /// Passes the connection limits and TLS settings, which are node-wide, to the reactor.
@@ -364,6 +389,7 @@ impl Shard {
             self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
             self.replicas.tiering_deadline(),
+            self.replicas.partitioner_changes.next_deadline(),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
             self.services.transactions.next_deadline(),
@@ -389,6 +415,7 @@ impl Shard {
             partitions: Partitions::new(&mut self.logs, &mut self.replicas),
             calls: &mut self.calls,
             transaction_writes: &mut self.transaction_writes,
+            refused_producers: &mut self.refused_producers,
             metadata: &mut self.metadata,
             quotas: &mut self.quotas,
             authorizer: self.authorizer.as_ref(),
@@ -489,6 +516,7 @@ impl Shard {
                 server.handle_move_decision(&mut env, connection, is_accepted.then_some(from));
             }
             ShardMessage::Moved(_) => unreachable!("delivered with its connection"),
+            ShardMessage::ProducerRefused(producer) => self.report_mixed_use(producer, actions),
             ShardMessage::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             ShardMessage::Idle | ShardMessage::WriteBack => self.shutdown.handle_drained(),
         }

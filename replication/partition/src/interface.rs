@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::Action;
-use corelog_base::metrics::ConditionalCounts;
+use corelog_base::metrics::{ConditionalCounts, EpochBumpCounts};
 use corelog_base::types::{Now, Offset, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
@@ -23,6 +23,7 @@ use self::leader_handle::LeaderHandle;
 use self::replica_handle::ReplicaHandle;
 use crate::context::ReplicaContext;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
+use crate::partitioner_changes::PartitionerChanges;
 use crate::replica_manager::Replicas;
 use crate::rpc::PartitionRpc;
 
@@ -268,6 +269,17 @@ impl Partitions<'_> {
     /// Returns the counters of conditional produce.
     pub fn conditional_counts(&mut self) -> &mut ConditionalCounts {
         self.logs.conditional_counts()
+    }
+
+    /// Returns the counters of warnings about raised producer epochs.
+    pub fn epoch_bump_counts(&mut self) -> &mut EpochBumpCounts {
+        self.logs.epoch_bump_counts()
+    }
+
+    /// Returns the shard's proposals for `corelog.key.partitioner`.
+    #[inline]
+    pub fn partitioner_changes(&mut self) -> &mut PartitionerChanges {
+        &mut self.replicas.partitioner_changes
     }
 
     /// Counts the validation failures of a produced batch.

@@ -244,6 +244,12 @@ fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
     for (kind, config) in extensions {
         assert_eq!(cluster.replace_configs(kind, "t", &[config]), 0, "{config:?}");
     }
+
+    let partitioner = [("corelog.key.partitioner", "crc32")];
+    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), ErrorCode::INVALID_CONFIG.0);
+    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 4, ..node }));
+    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), 0);
 }
 
 #[test]
@@ -425,7 +431,7 @@ fn requests_end_with_retriable_errors_while_proposals_do_not_commit() {
         cluster.host.advance_ms(limits::AUTO_CREATION_WAIT_MS_MAX as u64);
         let reply = cluster.host.reply(cluster.connection);
         let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 12, &reply);
-        assert_eq!(response.topics.iter().map(|it| it.error_code.0).collect::<Vec<_>>(), [0, 3]);
+        assert_eq!(response.topics.iter().map(|it| it.error_code.0).collect::<Vec<_>>(), [0, 5]);
     }
     cluster.host.send(cluster.connection, 3, &FindCoordinatorRequest { key: "a", ..Default::default() });
     cluster.host.advance_ms(limits::AUTO_CREATION_WAIT_MS_MAX as u64);

@@ -14,8 +14,9 @@ use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencoding, Validated};
 
 use super::admission::{AdmittedBatch, Target, check_append, check_size};
-use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, verification};
+use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, partitioning, verification};
 use crate::context::Context;
+use crate::epoch_bumps;
 
 /// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
@@ -84,10 +85,17 @@ pub(super) fn append(
     let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
     let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
     let uncompressed_bytes_max = config.reencoded_bytes_max();
+    let allowed_partitioners = config.allowed_partitioners();
     if validated.compression != Compression::None {
         // Compressed input costs CPU time regardless of its decompressed size.
         let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
         cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
+    }
+
+    if let Some(allowed) = allowed_partitioners
+        && let Some(step) = partitioning::check(cx, params, target, allowed, &batch)
+    {
+        return step;
     }
 
     let Some((to, level)) = codec else {
@@ -190,6 +198,9 @@ fn append_batch(
         if let Some(refused) = conditional::check(cx, target, result.index, batch, validated) {
             return refused;
         }
+        leader = target.leader(cx);
+    } else if validated.producer_epoch > 0 && validated.base_sequence == 0 && !validated.is_transactional {
+        epoch_bumps::report_duplicate(&mut cx.partitions, target.id, batch, cx.actions);
         leader = target.leader(cx);
     }
 
