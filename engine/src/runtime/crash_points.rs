@@ -153,6 +153,7 @@ fn dir_kind(path: &str) -> &'static str {
         None if path == "metadata" => "metadata directory",
         None if path.starts_with("shard-") => "shard directory",
         Some(("topics", name)) if name.ends_with("-delete") => "deleted partition directory",
+        Some(("topics", name)) if name.starts_with(".incarnation.") => "topics marker",
         Some(("topics", _)) => "partition directory",
         _ => "unknown directory",
     }

@@ -19,6 +19,9 @@ pub const MARKER: &str = "log-dir.metadata";
 /// first. Renaming it is atomic and needs no free space.
 pub const INCARNATION_PREFIX: &str = "incarnation-";
 
+/// Prefix of the empty directory in the first `topics/` that is named after the last incarnation. No partition has such a name.
+pub const TOPICS_INCARNATION_PREFIX: &str = ".incarnation.";
+
 /// The identity of a log directory other than the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogDirMarker {

@@ -26,6 +26,8 @@ const OPERATIONS: &[&str] = &[
     "sync data directory",
     "create metadata directory",
     "create topics directory",
+    "create topics marker",
+    "rename topics marker",
     "create shard directory",
     // Journal files are preallocated, written, and synced during recovery.
     "open journal",

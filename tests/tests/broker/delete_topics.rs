@@ -94,7 +94,7 @@ fn dirs(broker: &Broker, prefix: &str) -> Vec<String> {
     poll(REMOVAL_MAX, || {
         let entries = Path::read_dir(&broker.data_dir().join("topics")).expect("a directory for topics");
         let names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
-        let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix)).collect();
+        let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix) && !name.starts_with('.')).collect();
         names.sort();
         names.iter().all(|name| !name.ends_with("-delete")).then_some(names)
     })

@@ -141,6 +141,31 @@ fn stale_metadata_requires_accept_loss() {
 }
 
 #[test]
+fn newer_topics_directory_is_refused_and_its_unknown_topics_are_kept() {
+    let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
+    create_topic(&mut node, "t", TOPIC);
+    let older = stop(node);
+    let (mut node, _) = start(older.clone(), false).unwrap();
+    create_topic(&mut node, "new", TopicId([2; 16]));
+    produce_to(&mut node, TopicId([2; 16]), b"kept");
+    let mut disk = stop(node);
+    let written = segment_bytes(&disk, "topics/new-0");
+    assert!(written > 0);
+
+    for part in ["superblock-", "metadata/", "shard-"] {
+        restore(&mut disk, &older, part);
+    }
+    let marker = "topics/.incarnation.2";
+    let mut disk = assert_startup_keeps_failing(disk, marker);
+
+    // Copies from within one run have no newer marker either.
+    disk.run(Step::RemoveDir { path: marker.to_owned() }).unwrap();
+    let (node, report) = start(disk, false).unwrap();
+    assert!(report_contains(&report, "moved 1 partition directories"), "{:?}", report.lines);
+    assert_eq!(segment_bytes(&stop(node), "topics/stray."), written);
+}
+
+#[test]
 fn stale_shard_requires_accept_loss() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);

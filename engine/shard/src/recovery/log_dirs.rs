@@ -3,16 +3,16 @@
 //! A directory that the superblock counts must have its marker. An empty one is offline. It is initialized if it is no
 //! unmounted disk and no replica needs the old one, or else with `--accept-loss`. A new directory holds no records until a layout change has counted it.
 //!
-//! The other directories also record the last incarnation. If only the first were restored from a backup, recovery would
+//! The other directories and `topics/` also record the last incarnation. If only the rest were restored from a backup, recovery would
 //! otherwise discard their newer records and topics.
 
 use alloc::string::String;
 use alloc::{format, vec};
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
-use corelog_base::io::{ENOSPC, OpenMode, Step};
+use corelog_base::io::{ENOSPC, OpenMode, Step, is_full};
 use corelog_storage::ab_file::read_file;
-use corelog_storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER};
+use corelog_storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER, TOPICS_INCARNATION_PREFIX};
 use corelog_storage::paths;
 use corelog_storage::superblock::{self, Contents};
 use corelog_storage::writeback::steps::write_small_file;
@@ -146,6 +146,37 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Refuses a `topics/` that is newer than the checkpoints, since its later records would be overwritten. Returns the
+    /// path of its marker, if it has one.
+    pub(super) fn check_topics_age(&mut self, contents: &Contents) -> Result<Option<String>, StartError> {
+        let entries = self.disk.list(paths::TOPICS).map_err(start_error)?;
+        let recorded = entries.iter().filter_map(|it| it.name.strip_prefix(TOPICS_INCARNATION_PREFIX)?.parse().ok());
+        let Some(incarnation) = recorded.max() else { return Ok(None) };
+
+        let marker = topics_marker(incarnation);
+        if incarnation > contents.incarnation && !self.report.is_new {
+            let message = format!(
+                "topics/ is newer than the rest of the data directory (partial restore?); restore everything from one \
+                 backup, into an empty directory, or remove {marker} to give up the newer records"
+            );
+            return Err(StartError { message, kind: StartErrorKind::Corrupt });
+        }
+        Ok(Some(marker))
+    }
+
+    /// Records this incarnation in `topics/`, once it is durable in the superblock. A marker that a crash reverts is harmless.
+    pub(super) fn mark_topics(&mut self, previous: Option<String>) -> Result<(), StartError> {
+        let path = topics_marker(self.incarnation);
+        let step = match previous {
+            Some(from) => Step::Rename { from, to: path },
+            None => Step::CreateDir { path, is_new: false },
+        };
+        match self.disk.run(step) {
+            Err(error) if !is_full(&error) => Err(start_error(error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the last incarnation that used a log directory.
     fn recorded_incarnation(&mut self, number: u8) -> Result<Option<u64>, StartError> {
         let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
@@ -172,4 +203,8 @@ impl Recovery<'_> {
         let found = found.or_else(|| partitions.into_iter().find(|entry| paths::is_partition_dir(&entry.name)));
         Ok(found.map(|entry| entry.name))
     }
+}
+
+fn topics_marker(incarnation: u64) -> String {
+    format!("{}/{TOPICS_INCARNATION_PREFIX}{incarnation}", paths::TOPICS)
 }

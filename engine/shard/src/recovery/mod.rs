@@ -232,6 +232,7 @@ fn recover_directory(
         move_throttle: MoveThrottle::default(),
         incarnation: 0,
         is_metadata_lost: false,
+        stored_topics: BTreeSet::new(),
         has_stale_shard: false,
         repair: RepairPolicy::new(&config),
         salvage: SalvageState::Empty,
@@ -365,6 +366,8 @@ struct Recovery<'a> {
     incarnation: u64,
     /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
     is_metadata_lost: bool,
+    /// The topics in the checkpoints and journals. The metadata is at least as new, so it has deleted those that it lacks.
+    stored_topics: BTreeSet<TopicId>,
     /// A shard directory restored from an older backup was accepted.
     has_stale_shard: bool,
     repair: RepairPolicy,
@@ -441,12 +444,14 @@ impl Recovery<'_> {
         // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
         metadata_files.check_incarnation(self.disk, superblock.contents().incarnation)?;
         self.check_other_layouts(layout, superblock)?;
+        let topics_marker = self.check_topics_age(superblock.contents())?;
         self.check_stale_marker()?;
 
         let was_clean = superblock.begin_incarnation(self.disk, &mut self.ids).map_err(start_error)?;
         self.report.was_clean = was_clean || self.report.is_new;
         self.incarnation = superblock.contents().incarnation;
         self.record_incarnation()?;
+        self.mark_topics(topics_marker)?;
 
         self.read_repair_marker()?;
         self.find_salvage()?;

@@ -80,6 +80,7 @@ impl Recovery<'_> {
     /// Determines the held replicas that the metadata still has.
     pub(super) fn find_offline_replicas(&mut self, image: &MetadataImage, node: BrokerId) {
         let held = self.offline.held.iter().flat_map(|held| &held.replicas);
+        self.stored_topics.extend(held.clone().map(|((topic, _), _)| *topic));
         let current = held.filter(|(key, identity)| image.has_replica(node, **key, **identity));
         self.offline_replicas = current.map(|(key, identity)| (*key, *identity)).collect();
     }

@@ -1,9 +1,9 @@
 //! Reconciles partition directories with the recovered partitions.
 //!
 //! A directory recorded in a checkpoint is always kept. Any other is adopted only if its `partition.metadata` has the
-//! right topic id. Records are removed only if their topic was deleted; a dropped replica has removed its segments
-//! before its directory. Other directories are quarantined, as are all unknown ones after data loss, when deleted topics
-//! cannot be told from lost ones.
+//! right topic id. Records are removed only if their topic was deleted: a shard has state for it, and the metadata, which
+//! is at least as new, lacks it. A dropped replica has removed its segments before its directory. Other directories are
+//! quarantined, as are all unknown ones after data loss, when deleted topics cannot be told from lost ones.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -189,7 +189,8 @@ impl UnclaimedDirs {
 
         if self.strays > 0 {
             recovery.report.warn(format!(
-                "moved {} partition directories with untracked data to {}",
+                "moved {} partition directories with untracked data to {}; read them with `corelog dump --records`, and \
+                 remove them if they are not needed",
                 self.strays,
                 recovery.stray_dir(TOPICS)
             ));
@@ -201,9 +202,9 @@ impl UnclaimedDirs {
         Ok(())
     }
 
-    /// Renames a directory to its deletion path and removes it, or quarantines it after data loss.
+    /// Renames a directory to its deletion path and removes it, or quarantines it unless it is known to be obsolete.
     fn discard(&mut self, recovery: &mut Recovery<'_>, path: String, deletion_path: String) -> Result<(), StartError> {
-        if (recovery.is_metadata_lost || recovery.report.needs_repair) && !path.ends_with(DELETED_SUFFIX) {
+        if !is_known_obsolete(recovery, &path)? {
             return self.quarantine(recovery, path);
         }
 
@@ -231,6 +232,23 @@ impl UnclaimedDirs {
         let to = format!("{stray_dir}/{name}");
         let steps = [Step::CreateDir { path: stray_dir, is_new: false }, Step::Rename { from: path, to }];
         run_chain(recovery.disk, steps).map(|_| ()).map_err(start_error)
+    }
+}
+
+/// Returns whether a directory that no partition claims may be removed.
+fn is_known_obsolete(recovery: &mut Recovery<'_>, path: &str) -> Result<bool, StartError> {
+    if path.ends_with(DELETED_SUFFIX) {
+        return Ok(true);
+    }
+    if recovery.is_metadata_lost || recovery.report.needs_repair {
+        return Ok(false);
+    }
+
+    match read_topic_id(recovery.disk, path, &mut recovery.ids)? {
+        // The topic may be newer than the metadata.
+        Some(id) if !recovery.stored_topics.contains(&id) => Ok(!has_records(recovery.disk, path)?),
+        // A directory without an id was being created or removed.
+        Some(_) | None => Ok(true),
     }
 }
 

@@ -168,6 +168,11 @@ impl Replay {
         topic.partitions().iter().filter(is_local).collect()
     }
 
+    /// Returns the topics that have state in the checkpoint or the journal, with repetitions.
+    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.checkpointed.keys().chain(self.records.keys()).chain(self.references.keys()).map(|(topic, _)| *topic)
+    }
+
     /// Returns whether a partition has records that are only in its segments.
     pub(super) fn needs_segments(&self, key: (TopicId, i32)) -> bool {
         let is_flushed = |state: &PartitionCheckpoint| state.flushed_position > 0 || !state.sealed.is_empty();

@@ -211,6 +211,7 @@ impl ShardFiles {
 
         check_metadata_offset(&self.dir, applied, image, recovery)?;
         check_corruption(self.topology, &journal.corruption, &replay, &recovery_point, image, recovery)?;
+        recovery.stored_topics.extend(replay.topics());
         recovery.report.entries += replay.entries;
         Ok(Ok(RecoveredShard {
             topology: self.topology,

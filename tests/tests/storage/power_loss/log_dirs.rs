@@ -95,6 +95,7 @@ fn partition_dirs(disk: &mut FaultDisk, offline: LogDirSet) -> Vec<String> {
         .complement(3)
         .flat_map(|number| disk.list(&paths::topics(number)).unwrap())
         .map(|entry| entry.name)
+        .filter(|name| !name.starts_with('.'))
         .collect()
 }
 
