@@ -8,7 +8,7 @@
 //! - Raft requests are sent only to, and responses accepted only from, the data directory that the local image lists
 //!   for a node id. A node that lost its disk thus neither votes nor acknowledges in place of its former self.
 //! - A connection through an inter-broker listener shows only whether the other broker runs and has a controller.
-//! - A node that is refused stops without deleting anything.
+//! - A node that is refused, or that has metadata which the leader lacks, stops without deleting anything.
 //! - Without changes, the work per tick does not depend on the number of partitions.
 
 mod change_log;
@@ -73,6 +73,9 @@ pub const STALE_MESSAGE: &str = "stale data directory: the cluster has seen a ne
     restored from a backup or cloned; start this node with an empty data directory, and it will fetch its data from the \
     other replicas";
 
+/// The start of the error of a node whose leader has gone back in time.
+pub const DIVERGED_MESSAGE: &str = "the active controller lacks metadata that this node has applied";
+
 /// Time without a message from the leader after which the node searches for another one.
 const LEADER_SILENCE_MAX: Micros = Micros::from_secs(1);
 /// Time allowed for another voter to take over at shutdown.
@@ -86,7 +89,7 @@ const ISR_SHRINKS_MAX: usize = 64;
 struct Context<'a> {
     /// The time on the control plane's [`Clock`].
     now: Instant,
-    /// Unix time in milliseconds, for reports only.
+    /// Unix time in milliseconds. No timeout depends on it.
     wall_ms: i64,
     config: &'a BrokerConfig,
     cluster: &'a ClusterConfig,
@@ -348,6 +351,17 @@ fn control_address(cluster: &ClusterConfig, image: &MetadataImage, node: &NodeIm
     (Endpoint { host: endpoint.host.clone(), port: endpoint.port }, true)
 }
 
+fn diverged_message(image: &MetadataImage, leader: BrokerId) -> String {
+    format!(
+        "{DIVERGED_MESSAGE} (term {}, offset {}): the quorum of node {leader} was forced on a lagging survivor or restored \
+         from a backup. Following it could delete topics and records, so this node stops. To keep them, stop all nodes, move \
+         the data of that quorum's nodes aside, and use --force-new-quorum on the node with the newest metadata. To discard \
+         them, force that quorum if it was restored, and start this node once with --accept-loss",
+        image.term(),
+        image.offset()
+    )
+}
+
 fn shrinks_isr(records: &[MetadataRecord]) -> bool {
     records.iter().any(|record| match record {
         MetadataRecord::AlterIsr { changes, .. } => changes.iter().any(|change| !change.remove.is_empty()),
@@ -563,11 +577,12 @@ impl Node {
             return;
         }
 
-        match cx.log.quorum.handle_message(bytes) {
+        match cx.log.handle_message(bytes) {
             Ok(()) | Err(MessageError::Overloaded) => {}
 
             // The leader knows of an acknowledgement for entries that this log lacks.
             Err(MessageError::LogTooShort { .. }) if !quorum::is_response(bytes) => self.mark_stale(cx),
+            Err(MessageError::Diverged) => return self.exit(cx, diverged_message(cx.log.image(), peer.node)),
             Err(error) => {
                 cx.log(LogLevel::Warn, format!("closing the control connection to node {}: {error}", peer.node));
                 if let Route::Peer(connection) = from {
@@ -750,7 +765,9 @@ impl Node {
             cx.log(LogLevel::Info, "this node is no longer the active controller".into());
         }
         if self.controller.is_none() && cx.log.quorum.caught_up() {
-            self.controller = Some(Controller::new(cx));
+            // A node that has joined has compared its metadata with that of a running controller.
+            let may_be_restored = !self.member.has_joined() && cx.log.image().nodes().len() > 1;
+            self.controller = Some(Controller::new(cx, may_be_restored));
             self.member.request_heartbeat();
             self.has_changed = true;
         }
@@ -769,6 +786,10 @@ impl Node {
 
     /// Sends the changes of the image to the shards.
     fn publish(&mut self, cx: &mut Context<'_>) {
+        if let Some(abandoned) = cx.log.take_abandoned_image() {
+            self.member.handle_accepted_loss(cx, &abandoned);
+        }
+
         while let Some(update) = cx.log.poll_update() {
             self.has_changed = true;
             match update {
@@ -853,6 +874,8 @@ impl Node {
         self.member.poll_heartbeat(cx, report);
 
         if !is_stopping && self.member.poll_ready(cx, applied) {
+            // The operator's consent was for this start only.
+            cx.log.quorum.set_accepts_loss(false);
             self.publish_access(cx);
             cx.actions.push(Action::Ready);
         }

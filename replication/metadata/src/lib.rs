@@ -20,6 +20,7 @@ mod error;
 pub mod ids;
 pub mod image;
 pub mod limits;
+mod lineage;
 mod offline_replicas;
 pub mod partition;
 pub mod placement;
@@ -42,6 +43,7 @@ pub use image::{
     ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
     MetadataImage,
 };
+pub use lineage::BranchPoint;
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment};
 pub use record::MetadataRecord;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};

@@ -8,6 +8,7 @@
 //! - A message is released only after the state that it depends on is durable. A leader replicates entries while it
 //!   writes them, but not before its term is durable.
 //! - A restarted node never leads in its previous term.
+//! - Without consent, nothing is accepted from a leader that is found to lack applied entries (`lineage.rs`).
 //! - Membership changes one node at a time, and takes effect when its entry is applied.
 //! - Every proposal is returned once, by [`Quorum::take_committed`] or [`Quorum::take_abandoned`].
 //! - Protobuf never decodes stored or received bytes. Messages are validated, but peers are trusted to follow Raft.
@@ -65,6 +66,8 @@ pub struct Quorum {
     membership: Membership,
     timer: Timer,
     may_campaign: bool,
+    /// Whether the snapshot of a forced quorum may replace entries that it lacks.
+    accepts_loss: bool,
     /// The leader's request to take over, deferred until this node can campaign.
     timeout_now: Option<eraftpb::Message>,
     outbox: Outbox,
@@ -145,6 +148,7 @@ impl Quorum {
             membership,
             timer,
             may_campaign,
+            accepts_loss: false,
             timeout_now: None,
             outbox: Outbox::default(),
             uploads: BTreeMap::new(),
@@ -256,6 +260,11 @@ impl Quorum {
         self.may_campaign = may_campaign;
     }
 
+    /// Allows or forbids following a forced quorum that lacks entries which this node has applied.
+    pub fn set_accepts_loss(&mut self, accepts_loss: bool) {
+        self.accepts_loss = accepts_loss;
+    }
+
     /// Makes a leader send heartbeats now. Every running member responds.
     pub fn ping(&mut self) {
         self.raft.ping();
@@ -333,11 +342,11 @@ impl Quorum {
         Ok(())
     }
 
-    /// Processes a [`Transmit`] from another node.
+    /// Processes a [`Transmit`] from another node. `applied` is the caller's current image.
     ///
     /// # Errors
     /// If the message is foreign, malformed or cannot be accepted now. The Raft state is then unchanged.
-    pub fn handle_message(&mut self, bytes: &[u8]) -> Result<(), MessageError> {
+    pub fn handle_message(&mut self, bytes: &[u8], applied: &MetadataImage) -> Result<(), MessageError> {
         let Message { from, term, body, .. } = Message::decode(bytes, self.cluster_id, self.node_id())?;
         self.step();
         if self.unpersisted.front().is_some_and(|oldest| self.produced.0 - oldest.0 >= UNPERSISTED_STEPS_MAX) {
@@ -345,9 +354,10 @@ impl Quorum {
         }
 
         match body {
+            Body::Raft(message) if self.is_diverged_append(&message, applied) => return Err(MessageError::Diverged),
             Body::Raft(message) => self.handle_raft(message)?,
             Body::SnapshotChunk(_) | Body::SnapshotAck { .. } if term != self.term() => {}
-            Body::SnapshotChunk(chunk) => self.handle_chunk(from, chunk)?,
+            Body::SnapshotChunk(chunk) => self.handle_chunk(from, chunk, applied)?,
             Body::SnapshotAck { offset, position } => self.handle_chunk_ack(from, offset, position),
         }
         self.step();
@@ -538,6 +548,25 @@ impl Quorum {
         self.download.take_if(|download| download.meta.offset.0 <= self.raft.raft.raft_log.committed);
     }
 
+    /// Returns whether a current leader sends entries of another history than that of `applied`.
+    fn is_diverged_append(&self, message: &eraftpb::Message, applied: &MetadataImage) -> bool {
+        if message.msg_type != MessageType::MsgAppend || message.term < self.term() {
+            return false;
+        }
+        // Raft rejects entries after a gap, and `applied` is obsolete once a snapshot has been accepted.
+        if message.index > self.last().0 || self.installing.is_some() {
+            return false;
+        }
+
+        let conflicts = |entry: &Entry| {
+            let records = decode_payload(&entry.data).expect("decoding a message validates its entries");
+            applied.conflicts_with_entry(MetadataOffset(entry.index), entry.term)
+                || records.iter().any(|record| applied.conflicts_with_record(record))
+        };
+        applied.conflicts_with_entry(MetadataOffset(message.index), message.log_term)
+            || message.entries.iter().any(conflicts)
+    }
+
     /// Checks a message against the local state and passes it to Raft.
     fn handle_raft(&mut self, mut message: eraftpb::Message) -> Result<(), MessageError> {
         let term = self.term();
@@ -577,7 +606,7 @@ impl Quorum {
     }
 
     /// Adds a chunk to the download, and acknowledges the position that the leader should send next.
-    fn handle_chunk(&mut self, from: BrokerId, chunk: Chunk) -> Result<(), MessageError> {
+    fn handle_chunk(&mut self, from: BrokerId, chunk: Chunk, applied: &MetadataImage) -> Result<(), MessageError> {
         let Chunk { meta, size, membership, .. } = chunk;
 
         // If the snapshot is not needed, acknowledging all of it ends the transfer.
@@ -598,17 +627,23 @@ impl Quorum {
             if position < size {
                 self.download = Some(Download { meta, data });
             } else {
-                self.install(from, Snapshot { meta, membership, data: data.into() })?;
+                self.install(from, Snapshot { meta, membership, data: data.into() }, applied)?;
             }
         }
         self.send(from, self.term(), Body::SnapshotAck { offset: meta.offset, position });
         Ok(())
     }
 
-    fn install(&mut self, from: BrokerId, received: Snapshot) -> Result<(), MessageError> {
+    fn install(&mut self, from: BrokerId, received: Snapshot, applied: &MetadataImage) -> Result<(), MessageError> {
         let image = snapshot::from_bytes(&received.data)?;
         let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
         message::require(meta == received.meta, "the snapshot has a different offset or term")?;
+
+        // Only a forced quorum has skipped the epochs that this node's records may have.
+        let is_loss_accepted = self.accepts_loss && applied.is_superseded_by(&image);
+        if applied.diverges_from(&image) && !is_loss_accepted {
+            return Err(MessageError::Diverged);
+        }
 
         let mut message = eraftpb::Message {
             msg_type: MessageType::MsgSnapshot,

@@ -611,10 +611,17 @@ impl Replicas {
     }
 
     fn reconcile_key(&mut self, cx: &mut ReplicaContext<'_>, topic_id: TopicId, index: i32) {
-        if let Some(topic) = cx.image.topic_by_id(topic_id)
-            && let Some(partition) = topic.partition(PartitionIndex(index))
-        {
-            self.reconcile(cx, topic, partition);
+        let Some(topic) = cx.image.topic_by_id(topic_id) else { return };
+        if let Some(partition) = topic.partition(PartitionIndex(index)) {
+            return self.reconcile(cx, topic, partition);
+        }
+
+        // A topic shrinks only if the operator accepts a loss of metadata. A later partition must not inherit this log.
+        let Some(id) = cx.logs.find(topic_id, index) else { return };
+        self.table.take_offline(cx.logs, id);
+        if !cx.logs.partition(id).is_truncating() && !cx.logs.is_stopping() {
+            self.offline.remove(&id);
+            cx.logs.drop_replica(id, cx.actions).expect("no other change is in progress");
         }
     }
 

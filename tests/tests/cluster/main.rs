@@ -13,6 +13,7 @@ mod membership;
 mod refusals;
 mod repair;
 mod replication;
+mod rewind;
 mod roles;
 mod tiering;
 mod upgrade;

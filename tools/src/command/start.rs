@@ -81,8 +81,8 @@ pub(crate) struct Start {
     /// Broker setting, such as num.partitions=4; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = crate::units::setting)]
     set: Vec<(String, String)>,
-    /// Start despite corruption, discarding unrecoverable acknowledged records. Use only after a failed start has
-    /// listed them
+    /// Start despite corruption or a forced quorum with older metadata, discarding acknowledged records. Use only after
+    /// a failed start has reported the loss
     #[arg(long)]
     accept_loss: bool,
     /// Exit when the parent process, which has this id, does
@@ -156,7 +156,7 @@ struct ClusterOptions {
     #[arg(long, value_name = "NAME")]
     rack: Option<String>,
     /// Make this node the only voter of the metadata quorum. Use once, and only after a majority of the voters is
-    /// permanently lost
+    /// permanently lost, on the survivor with the newest metadata
     #[arg(long)]
     force_new_quorum: bool,
 }

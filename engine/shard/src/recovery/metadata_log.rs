@@ -156,6 +156,7 @@ impl Recovery<'_> {
             election_timeout: config.replication.election_timeout(),
         };
         let mut log = MetadataLog::recover(options, log, journal).map_err(unrecoverable)?;
+        log.quorum.set_accepts_loss(self.options.accept_loss);
         if self.is_metadata_lost {
             // Otherwise the next start would report the same corruption.
             log.request_snapshot();
@@ -216,7 +217,7 @@ impl Recovery<'_> {
              are lost; do not use --force-new-quorum at the next start",
             log.image().offset()
         ));
-        let mut log = log.force_new_quorum().map_err(unrecoverable)?;
+        let mut log = log.force_new_quorum(self.options.now.wall_ms).map_err(unrecoverable)?;
         self.drive_metadata(&mut log)?;
         log.discard_updates();
         Ok(log)

@@ -44,6 +44,7 @@ pub(crate) struct Host {
     pub(crate) settings: Vec<(&'static str, &'static str)>,
     pub(crate) is_standalone: bool,
     pub(crate) force_new_quorum: bool,
+    pub(crate) accept_loss: bool,
 }
 
 impl Default for Host {
@@ -54,6 +55,7 @@ impl Default for Host {
             settings: Vec::new(),
             is_standalone: false,
             force_new_quorum: false,
+            accept_loss: false,
         }
     }
 }
@@ -125,7 +127,7 @@ impl TestCluster {
             directory_id: state.directory_id.get_or_insert(DirectoryId(u128::from(seed).to_le_bytes())).0,
             advertised: vec![("broker.example".into(), host)],
             shards: 1,
-            accept_loss: false,
+            accept_loss: core::mem::take(&mut state.accept_loss),
             is_joining,
             force_new_quorum: core::mem::take(&mut state.force_new_quorum),
         };

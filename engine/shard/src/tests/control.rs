@@ -408,12 +408,47 @@ fn forced_quorum_skips_lost_epochs_and_keeps_other_survivors() {
     // The new quorum is durable before the node serves.
     cluster.kill(4);
     cluster.join(4);
+    cluster.start(3).unwrap();
+    cluster.expect_fatal(3, "lacks metadata that this node has applied");
+    cluster.host(3).accept_loss = true;
     cluster.join(3);
     assert_eq!((cluster.controller(), cluster.members(3, Voter)), (Some(4), [4].into()));
     assert!(epochs(&cluster, 3).into_iter().all(|epoch| epoch > highest));
     *cluster.host(1) = Host::default();
     cluster.join(1);
     assert_eq!(cluster.members(1, Voter), [1, 3, 4]);
+}
+
+#[test]
+fn running_broker_refuses_restored_controllers() {
+    // The terms of the two histories are equal, or either is higher.
+    for (voters, restarts) in [(1, 0), (1, 1), (1, 3), (3, 0), (3, 1), (3, 3)] {
+        let mut cluster = TestCluster::default();
+        for host in (1..=voters).chain([4]) {
+            cluster.host(host).settings = [("process.roles", if host == 4 { "broker" } else { "controller" })].into();
+            cluster.join(host);
+        }
+        let backup = cluster.hosts.clone();
+        for _ in 0..restarts {
+            (1..=voters).for_each(|host| cluster.kill(host));
+            (1..=voters).for_each(|host| cluster.start(host).unwrap());
+            cluster.wait(|cluster| (1..=voters).all(|host| cluster.is_ready(host)));
+        }
+        assert_eq!(cluster.create_topic(4, "t", 1), ErrorCode::NONE);
+
+        for host in 1..=voters {
+            cluster.kill(host);
+            *cluster.host(host) = backup[&host].clone();
+            cluster.start(host).unwrap();
+        }
+        cluster.expect_fatal(4, "lacks metadata that this node has applied");
+
+        // Consent is not enough, since these controllers would assign the same leader epochs again.
+        cluster.host(4).accept_loss = true;
+        cluster.start(4).unwrap();
+        assert!(cluster.image(4).topic_by_name("t").is_some());
+        cluster.expect_fatal(4, "lacks metadata that this node has applied");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //!   therefore restores an image that has no uncommitted entries and is at least as new as any shard's state.
 //! - A snapshot is taken only while no journal write is in flight, and replaces all earlier writes.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,8 +19,8 @@ use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ShardId};
 use corelog_metadata::encoding::{self, EncodeError};
 use corelog_metadata::ids::{ClusterId, MetadataOffset};
 use corelog_metadata::quorum::{
-    Committed, HardState, LogEntry, Membership, ProposalId, ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered,
-    Snapshot, SnapshotMeta,
+    Committed, HardState, LogEntry, Membership, MessageError, ProposalId, ProposeError, Quorum, QuorumConfig,
+    ReadyNumber, Recovered, Snapshot, SnapshotMeta,
 };
 use corelog_metadata::{ApplyError, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot};
 use corelog_storage::ab_file::Slot;
@@ -167,6 +168,8 @@ pub struct MetadataLog {
     /// The term of that proposal. In a later term, it may have been overwritten.
     node_change_term: u64,
     is_retiring: bool,
+    /// The image that the snapshot of a forced quorum has replaced, although it had later entries.
+    abandoned_image: Option<Box<MetadataImage>>,
 }
 
 impl MetadataLog {
@@ -213,6 +216,7 @@ impl MetadataLog {
             node_change_offset: MetadataOffset(0),
             node_change_term: 0,
             is_retiring: false,
+            abandoned_image: None,
             image,
             journal,
         };
@@ -226,9 +230,9 @@ impl MetadataLog {
 
     /// Makes this node the only voter of a new quorum that starts from the image. The other members become learners.
     /// The change is durable once the log has been polled until it is idle.
-    pub fn force_new_quorum(self) -> Result<Self, MetadataError> {
+    pub fn force_new_quorum(self, wall_ms: i64) -> Result<Self, MetadataError> {
         let Self { options, quorum, mut image, journal, generation, .. } = self;
-        image.skip_lost_history(quorum.term());
+        image.skip_lost_history(quorum.term(), wall_ms);
         let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
         let membership = quorum.membership().with_sole_voter(options.local.id);
         let snapshot = Snapshot { meta, membership: membership.clone(), data: snapshot::to_bytes(&image).into() };
@@ -272,6 +276,16 @@ impl MetadataLog {
     /// A node does not campaign while it shuts down, or while its id belongs to another data directory.
     fn update_candidacy(&mut self) {
         self.quorum.set_may_campaign(!self.is_retiring && !self.options.local.is_foreign_id(&self.image));
+    }
+
+    /// Passes a message from another node to the quorum.
+    pub(crate) fn handle_message(&mut self, bytes: &[u8]) -> Result<(), MessageError> {
+        self.quorum.handle_message(bytes, &self.image)
+    }
+
+    /// Returns the previous image once, after the loss of its last entries was accepted.
+    pub(crate) fn take_abandoned_image(&mut self) -> Option<Box<MetadataImage>> {
+        self.abandoned_image.take()
     }
 
     /// Proposes records if this node is the leader and the journal has room.
@@ -379,7 +393,10 @@ impl MetadataLog {
     fn apply_committed(&mut self) -> bool {
         let before = self.image.offset();
         if let Some(image) = self.quorum.take_image() {
-            self.image = image;
+            let previous = core::mem::replace(&mut self.image, image);
+            if previous.diverges_from(&self.image) {
+                self.abandoned_image = Some(Box::new(previous));
+            }
             self.updates.push_back(Update::Image(Arc::new(self.image.clone())));
             self.update_candidacy();
         }

@@ -19,7 +19,7 @@ use corelog_metadata::controller::{
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
 use corelog_metadata::quorum::{MembershipChange, ProposalId, Role};
-use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage};
+use corelog_metadata::{BranchPoint, MetadataImage, MetadataRecord, NodeImage};
 
 use super::Context;
 use super::fencing::PendingFencing;
@@ -52,6 +52,8 @@ pub(super) struct Controller {
     pub(super) term: u64,
     pub(super) sessions: Sessions,
     pending_fencing: PendingFencing,
+    /// Whether a [`BranchPoint`] must precede the other proposals.
+    needs_branch_point: bool,
     /// The offset of the controller's last proposal.
     busy_until: MetadataOffset,
     /// The controller's proposals that have not been reported as applied.
@@ -69,7 +71,8 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    pub(super) fn new(cx: &Context<'_>) -> Self {
+    /// `may_be_restored` means that other nodes could have metadata which the disks of the voters lack.
+    pub(super) fn new(cx: &Context<'_>, may_be_restored: bool) -> Self {
         assert!(cx.log.quorum.caught_up(), "a controller starts from an image with all committed entries");
 
         let mut sessions = Sessions::default();
@@ -78,6 +81,7 @@ impl Controller {
             term: cx.log.quorum.term(),
             sessions,
             pending_fencing: PendingFencing::default(),
+            needs_branch_point: may_be_restored,
             busy_until: MetadataOffset(0),
             proposals: Vec::new(),
             paused_until: Instant::ZERO,
@@ -140,6 +144,16 @@ impl Controller {
         self.sessions.update(cx);
         if cx.log.image().offset() < self.busy_until || !cx.log.quorum.is_accepting_proposals() {
             return;
+        }
+
+        if self.needs_branch_point {
+            let point =
+                BranchPoint { offset: cx.log.quorum.last(), term: self.term, wall_ms: cx.wall_ms, is_forced: false };
+            let record = cx.log.image().branch_record(point);
+            if !self.propose(cx, &[record]) {
+                return;
+            }
+            self.needs_branch_point = false;
         }
 
         let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);

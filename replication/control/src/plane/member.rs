@@ -10,6 +10,7 @@ use corelog_base::io::{LogLevel, PEER_VERSION_MAX};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::BrokerEpoch;
 use corelog_metadata::quorum::Role;
+use corelog_metadata::{MetadataImage, MetadataRecord, encoding};
 
 use super::Context;
 use super::links::Route;
@@ -94,6 +95,37 @@ impl Member {
         self.status = Some(status);
     }
 
+    /// Handles the replacement of `abandoned` by the older metadata of a forced quorum.
+    ///
+    /// That may count replicas as in sync which this node has dropped since. The registration reports them as lost, or an
+    /// empty one could be elected.
+    pub(super) fn handle_accepted_loss(&mut self, cx: &mut Context<'_>, abandoned: &MetadataImage) {
+        let message = format!(
+            "discarding the metadata up to offset {} that the forced quorum lacks, and the records that depend on it",
+            abandoned.offset()
+        );
+        cx.log(LogLevel::Warn, message);
+
+        let Some(registration) = &mut self.registration else { return };
+        let broker_id = cx.log.local().id;
+        let mut partitions = Vec::new();
+        for topic in cx.log.image().topics() {
+            for partition in topic.partitions().iter().filter(|it| it.replicas.contains(&broker_id)) {
+                if abandoned.partition(topic.id(), partition.index).is_some_and(|it| !it.replicas.contains(&broker_id))
+                {
+                    partitions.push((topic.id(), partition.index));
+                }
+            }
+        }
+
+        let mut records = encoding::decode(registration).expect("recovery has encoded the registration");
+        records.insert(0, MetadataRecord::ReplicasLost { broker_id, partitions });
+        match encoding::encode(&records) {
+            Ok(encoded) => *registration = encoded,
+            Err(error) => cx.log(LogLevel::Error, format!("cannot report the dropped replicas: {error}")),
+        }
+    }
+
     /// Makes the next poll send a heartbeat.
     pub(super) fn request_heartbeat(&mut self) {
         self.next_heartbeat = Instant::ZERO;
@@ -176,7 +208,12 @@ impl Member {
 
         let voters: Vec<_> = cx.log.quorum.membership().with_role(Role::Voter).map(|id| id.0).collect();
         let reason = match self.status {
-            None => format!("no response from an active controller; the last known voters are {voters:?}"),
+            None => format!(
+                "no response from an active controller; the last known voters are {voters:?}; this node's metadata ends in \
+                 term {} at offset {}",
+                cx.log.quorum.last_term(),
+                cx.log.quorum.last()
+            ),
             Some(status) => format!("at metadata offset {applied} of {}", status.offset),
         };
         cx.log(LogLevel::Warn, format!("still waiting to join the cluster: {reason}"));

@@ -77,6 +77,8 @@ pub enum MessageError {
     InvalidSnapshot(#[from] SnapshotError),
     #[error("the metadata log ends at {last}, but a peer saw it reach {expected}; the data directory may be stale")]
     LogTooShort { expected: MetadataOffset, last: MetadataOffset },
+    #[error("the leader lacks entries that this node has applied")]
+    Diverged,
     /// Transient: the sender retransmits.
     #[error("metadata writes or snapshots are too far behind")]
     Overloaded,

@@ -236,7 +236,7 @@ impl Cluster {
         node.quorum.handle_time(node.clock);
         assert!(node.quorum.next_timeout() > node.clock);
         while let Some(due) = self.inboxes[index].first_entry().filter(|first| first.key().0 <= self.now) {
-            let result = node.quorum.handle_message(&due.remove());
+            let result = node.quorum.handle_message(&due.remove(), &node.image);
             assert!(result.is_ok() || self.corruption > 0, "a valid message was rejected: {result:?}");
         }
         node.writes.extend(core::iter::from_fn(|| node.quorum.poll_ready()));

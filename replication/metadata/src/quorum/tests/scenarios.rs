@@ -10,6 +10,13 @@ use super::cluster::{CLUSTER, Cluster, Node, id};
 use super::timer::ELECTION_TICKS_MIN;
 use super::*;
 
+impl Quorum {
+    /// Handles a message on a node that has applied nothing.
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), MessageError> {
+        self.handle_message(bytes, &MetadataImage::default())
+    }
+}
+
 /// Returns a converged cluster that node 0 leads.
 fn started(voters: usize, size: usize) -> Cluster {
     let mut cluster = Cluster::new(1, voters, size);
@@ -49,7 +56,7 @@ fn learner_never_campaigns() {
     assert_eq!(cluster.quorum(0).transfer_leadership(id(1)), Err(MembershipError::NotVoter(id(1))));
     cluster.nodes[1].compact(true);
     cluster.crash(1);
-    cluster.quorum(1).handle_message(&encode(MessageType::MsgTimeoutNow, 1, |_| ())).unwrap();
+    cluster.quorum(1).receive(&encode(MessageType::MsgTimeoutNow, 1, |_| ())).unwrap();
     (0..100).for_each(|_| cluster.quorum(1).tick());
     assert_eq!((cluster.quorum(1).term(), cluster.quorum(1).poll_transmit()), (1, None));
 }
@@ -197,7 +204,7 @@ fn responds_only_after_persist() {
     let mut quorum = follower().quorum;
     for request in [encode(MessageType::MsgRequestVote, 1, |_| ()), append(0, &[vec![]])] {
         // The duplicate causes no write of its own.
-        (0..2).for_each(|_| quorum.handle_message(&request).unwrap());
+        (0..2).for_each(|_| quorum.receive(&request).unwrap());
         let ready = quorum.poll_ready().unwrap();
         assert_eq!((quorum.poll_transmit(), quorum.take_committed()), (None, vec![]));
         quorum.persisted(ready.number);
@@ -221,7 +228,7 @@ fn leader_waits_for_its_term_but_not_its_entries() {
 fn torn_write_recovers_at_most_one_membership_change_behind() {
     let Node { mut quorum, disk, .. } = follower();
     let changes = [4, 5].map(|voters| Membership::from_voters((0..voters).map(id)).to_bytes());
-    quorum.handle_message(&append(0, &changes)).unwrap();
+    quorum.receive(&append(0, &changes)).unwrap();
     let ready = quorum.poll_ready().unwrap();
     for (writes, committed) in [(1, 0), (2, 0), (3, 1)] {
         let mut disk = disk.clone();
@@ -236,7 +243,7 @@ fn entry_is_not_applied_while_a_write_may_replace_it() {
     let writes = [(1, 1, 0), (2, 2, 0), (3, 1, 1)].map(|(term, entry_term, commit)| {
         let entries = vec![raft_entry(1, entry_term, Bytes::new())].into();
         let message = encode(MessageType::MsgAppend, term, |raft| (raft.entries, raft.commit) = (entries, commit));
-        quorum.handle_message(&message).unwrap();
+        quorum.receive(&message).unwrap();
         quorum.poll_ready().unwrap().number
     });
     for (write, committed) in writes.into_iter().zip([0, 0, 1]) {
@@ -271,11 +278,11 @@ fn rejects_foreign_and_malformed_messages() {
         (append(0, &[vec![1, 1]]), DecodeError::Truncated.into()),
         (append(0, &[Membership::default().to_bytes()]), DecodeError::InvalidMembership.into()),
     ] {
-        assert_eq!(quorum.handle_message(&bytes), Err(error));
+        assert_eq!(quorum.receive(&bytes), Err(error));
     }
-    assert!((0..valid.len()).all(|length| quorum.handle_message(&valid[..length]).is_err()));
+    assert!((0..valid.len()).all(|length| quorum.receive(&valid[..length]).is_err()));
     assert_eq!((quorum.poll_ready(), quorum.poll_transmit()), (None, None));
-    assert_eq!(fresh().handle_message(&patched(1, &[0; 16])), Err(MessageError::ForeignCluster(ClusterId::ZERO)));
+    assert_eq!(fresh().receive(&patched(1, &[0; 16])), Err(MessageError::ForeignCluster(ClusterId::ZERO)));
 }
 
 #[test]
@@ -284,24 +291,24 @@ fn full_log_rejects_appends_until_compacted() {
     let value = Some("v".repeat(limits::STRING_BYTES_MAX));
     let large = [encoding::encode(&vec![MetadataRecord::BrokerConfig { key: "k".to_string(), value }; 31]).unwrap()];
     let count = limits::LOG_BYTES_MAX.div_ceil(large[0].len()) as u64;
-    (0..count).for_each(|index| quorum.handle_message(&append(index, &large)).unwrap());
-    assert_eq!(quorum.handle_message(&append(count, &large)), Err(MessageError::Overloaded));
+    (0..count).for_each(|index| quorum.receive(&append(index, &large)).unwrap());
+    assert_eq!(quorum.receive(&append(count, &large)), Err(MessageError::Overloaded));
     while let Some(ready) = quorum.poll_ready() {
         quorum.persisted(ready.number);
         quorum.take_committed();
     }
     quorum.compact(SnapshotMeta { offset: quorum.applied(), term: 1 });
-    assert_eq!(quorum.handle_message(&append(count, &large)), Ok(()));
+    assert_eq!(quorum.receive(&append(count, &large)), Ok(()));
 }
 
 #[test]
 fn stalled_disk_and_transport_use_bounded_memory() {
     let mut quorum = follower().quorum;
     let heartbeat = encode(MessageType::MsgHeartbeat, 1, |_| ());
-    (0..=UNPERSISTED_STEPS_MAX).for_each(|_| quorum.handle_message(&heartbeat).unwrap());
-    assert_eq!(quorum.handle_message(&heartbeat), Err(MessageError::Overloaded));
+    (0..=UNPERSISTED_STEPS_MAX).for_each(|_| quorum.receive(&heartbeat).unwrap());
+    assert_eq!(quorum.receive(&heartbeat), Err(MessageError::Overloaded));
     run_until_idle(&mut quorum, &mut Disk::default(), &mut MetadataImage::default());
-    assert_eq!(quorum.handle_message(&heartbeat), Ok(()));
+    assert_eq!(quorum.receive(&heartbeat), Ok(()));
 
     let mut outbox = Outbox::default();
     for _ in 0..9 {
