@@ -9,6 +9,7 @@ mod compaction;
 mod conditional;
 mod consumer_groups;
 mod fault_free;
+mod forced_quorum;
 mod limited_disk;
 mod minority;
 mod placement;
@@ -220,6 +221,11 @@ pub enum Fault {
     Join,
     /// Drains, stops and unregisters a broker.
     Retire,
+    /// Stops all nodes, and forces a new metadata quorum on the target.
+    ForceQuorum {
+        /// The nodes that return with empty disks.
+        lost: Target,
+    },
     /// Not a fault: asserts that the first partition commits records within this time.
     ExpectCommits(Duration),
 }
@@ -229,7 +235,7 @@ impl Fault {
     pub const SINGLE_NODE_KINDS: usize = 12;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 21] = [
+    pub const KINDS: [&str; 22] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -251,6 +257,7 @@ impl Fault {
         "fault: client partition",
         "availability check",
         "segment restored",
+        "forced quorum",
     ];
 
     /// Returns the report label.
@@ -275,6 +282,7 @@ impl Fault {
             Self::ClientPartition(_) => 18,
             Self::ExpectCommits(_) => 19,
             Self::RestoreSegment => 20,
+            Self::ForceQuorum { .. } => 21,
         }]
     }
 }

@@ -5,8 +5,9 @@
 //! - All replicas agree below their high watermarks.
 //! - Every member of the ISR and ELR durably holds all committed records, and none that DeleteRecords has deleted.
 //!
-//! A partition may lose committed records in two cases: all members of its ISR and ELR have lost data, or its topic
-//! allows an unclean election. From then on it is *lossy*, and the last two invariants are checked only at the end.
+//! A partition may lose committed records in three cases: all members of its ISR and ELR have lost data, its topic
+//! allows an unclean election, or a forced quorum has lost metadata.
+//! From then on it is *lossy*, and the last two invariants are checked only at the end.
 
 mod files;
 
@@ -245,6 +246,29 @@ impl ReplicaChecker {
                 }
             }
         }
+    }
+
+    /// Continues from the image of a forced quorum that has lost metadata. Any ISR may be outdated.
+    pub(super) fn rewind(&mut self, now_us: u64, image: &MetadataImage, history: &mut History) {
+        let lost = std::mem::replace(&mut history.metadata, image.clone());
+        for topic in lost.topics().chain(image.topics()) {
+            for assignment in topic.partitions() {
+                let partition = self.partitions.entry((topic.id(), assignment.index.0)).or_default();
+                partition.set_lossy(now_us, topic, assignment.index, history);
+                // The deletion of a topic that has now returned has cleared this.
+                history.set_lossy(topic.name(), assignment.index.0);
+            }
+        }
+    }
+
+    /// Returns the end of the records in `log` that are known to have been committed.
+    pub(super) fn committed_end(&self, log: &PartitionLog) -> Offset {
+        let Some(partition) = self.partitions.get(&(log.topic_id(), log.index())) else { return Offset(0) };
+        let is_committed = |offset: &i64| {
+            let epoch = partition.committed.get(*offset as usize).copied().flatten();
+            epoch.is_some() && epoch == log.epochs().epoch_at(Offset(*offset))
+        };
+        Offset((log.log_start().0..log.log_end().0).rfind(is_committed).map_or(0, |last| last + 1))
     }
 
     /// Returns the lowest high watermark of the replicas of a partition, or zero if one is not running.

@@ -10,6 +10,7 @@ mod broker;
 mod clients;
 mod cluster;
 mod faults;
+mod forced_quorum;
 mod latency;
 mod limited_disk;
 mod minority;
@@ -26,6 +27,7 @@ use clients::Actor;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::Action;
 use corelog_base::types::{ConnectionId, Now, ShardId};
+use forced_quorum::ForcedQuorum;
 use latency::LatencyChecker;
 use peers::PeerNetwork;
 use sasl::SaslState;
@@ -163,6 +165,8 @@ struct Node {
     is_wiped: bool,
     /// The number of replaced disks.
     wipes: u8,
+    /// The node starts with `--accept-loss`.
+    accepts_loss: bool,
     /// The host does not respond before this time.
     powered_off_until: u64,
     /// Clients cannot connect before this time.
@@ -200,6 +204,7 @@ pub struct World {
     next_link: u64,
     peers: PeerNetwork,
     checker: ReplicaChecker,
+    forced_quorum: Option<ForcedQuorum>,
     sasl: Option<SaslState>,
     store: Option<Store>,
     latencies: Option<LatencyChecker>,
@@ -227,6 +232,7 @@ impl World {
             is_enabled: node.is_initial,
             is_wiped: false,
             wipes: 0,
+            accepts_loss: false,
             powered_off_until: 0,
             cut_from_clients_until: 0,
             disk: Some(new_disk(node, plan.seed ^ index << 32)),
@@ -252,6 +258,7 @@ impl World {
             next_link: 1,
             peers: PeerNetwork::default(),
             checker: ReplicaChecker::default(),
+            forced_quorum: None,
             sasl: SaslState::new(&plan),
             store: Store::new(&plan),
             latencies: plan.latency_max.map(LatencyChecker::new),

@@ -36,7 +36,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 25] = [
+const LISTS: [(&[Mutant], &[&str]); 26] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -53,6 +53,7 @@ const LISTS: [(&[Mutant], &[&str]); 25] = [
     (replication::MUTANTS, &["--cluster"]),
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
+    (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (queues::KEY_ORDER_MUTANTS, &["--scenario", "standalone-key-order"]),
     (conditional::MUTANTS, &["--cluster", "--scenario", "conditional"]),

@@ -41,6 +41,8 @@ pub enum Scenario {
     RollingRestart,
     /// A compacted partition is copied to a new leader while its old leader is away
     CompactedMoves,
+    /// A new metadata quorum is forced on a survivor that may lag, on a cluster with random faults
+    ForcedQuorum,
     /// Transactions on a cluster with random faults
     Transactions,
     /// Transactions on one node with random faults
@@ -109,6 +111,7 @@ impl Scenario {
         let broker = |index: u64| Target::Node(3 + index as usize);
         Some(match self {
             Self::CompactedMoves
+            | Self::ForcedQuorum
             | Self::Transactions
             | Self::StandaloneTransactions
             | Self::ConsumerGroups
@@ -205,6 +208,7 @@ impl Plan {
                 Scenario::AutoPlacement => Self::auto_placement(seed),
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                Scenario::ForcedQuorum => Self::forced_quorum(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),

@@ -97,7 +97,7 @@ impl World {
             directory_id: self.directory_id(node),
             advertised: [(host(node), PORT)].into(),
             shards: self.nodes[node].shards,
-            accept_loss: false,
+            accept_loss: self.nodes[node].accepts_loss,
             is_joining: node > 0 || self.nodes[node].wipes > 0,
             force_new_quorum: false,
         }
@@ -130,6 +130,7 @@ impl World {
             self.report.increment(&format!("recovery: {event}"));
         }
         if self.plan.is_cluster() {
+            self.protect_newer_logs(node);
             (0..cores).for_each(|core| self.inspect(node, core));
         } else if let Err(message) = self.check_recovered_state(node, last_shutdown, report.was_clean) {
             self.history.fail(format!("{message} after {last_shutdown:?}"));
@@ -162,6 +163,9 @@ impl World {
     /// Handles a fatal shard error, which only a full or faulty disk justifies. After a disk fault the power is cut,
     /// because the page cache hides the effects of a failed sync.
     fn handle_fatal(&mut self, node: usize, message: String) {
+        if self.handle_refusal(node, &message) {
+            return;
+        }
         let full_until = self.nodes[node].full_until;
         let is_full = full_until > 0 && self.now_us < full_until + DISK_FULL_GRACE_US;
         if !is_full && !self.has_disk_faults() {
@@ -354,6 +358,7 @@ impl World {
         if let Some(shard) = process.cores[core].machine.as_shard() {
             self.checker.inspect(self.now_us, BrokerId(node as i32), process.incarnation, shard, &mut self.history);
         }
+        self.check_protected_logs(node);
     }
 
     /// Passes the logs of a core's shard to the checker of scheduled delivery.

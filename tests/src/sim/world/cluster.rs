@@ -60,7 +60,8 @@ impl World {
             let pending = world.pending_replication(true).or_else(|| world.stray_replica());
             pending.or_else(|| world.request_state()).or_else(|| world.unrepaired_replica())
         });
-        if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
+        let must_be_lossless = self.plan.scenario.is_some() && self.forced_quorum.is_none();
+        if must_be_lossless && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
         }
         for topic in self.history.metadata.topics() {

@@ -31,6 +31,7 @@ impl World {
             }
             Fault::Join => nodes.iter().for_each(|node| self.join(*node)),
             Fault::ExpectCommits(duration) => self.expect_commits(duration),
+            Fault::ForceQuorum { lost } => self.force_quorum(nodes[0], &self.resolve(lost)),
             // All other faults apply only to a running process.
             _ => {
                 nodes.retain(|node| self.is_running(*node));
@@ -53,7 +54,11 @@ impl World {
         let until = |duration: Duration| self.now_us + duration.as_micros() as u64;
         let cores = self.nodes[node].process.as_ref().map_or(0, |process| process.cores.len());
         match fault {
-            Fault::Restart { .. } | Fault::Partition(..) | Fault::Join | Fault::ExpectCommits(_) => {
+            Fault::Restart { .. }
+            | Fault::Partition(..)
+            | Fault::Join
+            | Fault::ForceQuorum { .. }
+            | Fault::ExpectCommits(_) => {
                 unreachable!("handled earlier")
             }
             Fault::Reset(percent) => {

@@ -243,3 +243,12 @@ pub(super) const COMPACTED_MOVE_MUTANTS: &[Mutant] = &[Mutant {
     original: "offset >= log.compaction().compacted_end",
     mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
 }];
+
+/// Bugs that show only if the metadata goes back in time.
+pub(super) const FORCED_QUORUM_MUTANTS: &[Mutant] = &[Mutant {
+    name: "older-quorum-followed",
+    breaks: "a node discards the replicas and records that a quorum forced on a lagging survivor does not know",
+    file: "replication/metadata/src/quorum.rs",
+    original: "if applied.diverges_from(&image) && !is_loss_accepted {",
+    mutated: "if applied.diverges_from(&image) && !is_loss_accepted && !MUTANT {",
+}];
