@@ -54,6 +54,11 @@ fn decode_list(list: &str) -> Vec<BranchPoint> {
     list.split(',').filter_map(BranchPoint::decode).collect()
 }
 
+fn list_record(points: &[BranchPoint]) -> MetadataRecord {
+    let list = points.iter().map(BranchPoint::encode).collect::<Vec<_>>().join(",");
+    MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: BRANCH_POINTS_FACT.into(), value: Some(list) }
+}
+
 impl MetadataImage {
     /// Returns the record that adds a branch point. It must be the entry after `point.offset`.
     #[must_use]
@@ -61,13 +66,14 @@ impl MetadataImage {
         let mut points = self.branch_points();
         points.push(point);
 
-        let kept = &points[points.len().saturating_sub(BRANCH_POINTS_MAX)..];
-        let list = kept.iter().map(BranchPoint::encode).collect::<Vec<_>>().join(",");
-        MetadataRecord::PerBrokerConfig {
-            broker_id: ACTIVE_CONTROLLER,
-            key: BRANCH_POINTS_FACT.into(),
-            value: Some(list),
-        }
+        list_record(&points[points.len().saturating_sub(BRANCH_POINTS_MAX)..])
+    }
+
+    /// Returns a record that repeats the branch points, if there are any.
+    #[must_use]
+    pub fn repeated_branch_record(&self) -> Option<MetadataRecord> {
+        let points = self.branch_points();
+        if points.is_empty() { None } else { Some(list_record(&points)) }
     }
 
     /// Returns whether a leader's snapshot lacks entries that this image has applied.

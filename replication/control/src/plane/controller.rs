@@ -52,8 +52,9 @@ pub(super) struct Controller {
     pub(super) term: u64,
     pub(super) sessions: Sessions,
     pending_fencing: PendingFencing,
-    /// Whether a [`BranchPoint`] must precede the other proposals.
-    needs_branch_point: bool,
+    /// Whether other nodes could have metadata which the disks of the voters lack.
+    may_be_restored: bool,
+    has_proposed_branch_points: bool,
     /// The offset of the controller's last proposal.
     busy_until: MetadataOffset,
     /// The controller's proposals that have not been reported as applied.
@@ -71,7 +72,6 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    /// `may_be_restored` means that other nodes could have metadata which the disks of the voters lack.
     pub(super) fn new(cx: &Context<'_>, may_be_restored: bool) -> Self {
         assert!(cx.log.quorum.caught_up(), "a controller starts from an image with all committed entries");
 
@@ -81,7 +81,8 @@ impl Controller {
             term: cx.log.quorum.term(),
             sessions,
             pending_fencing: PendingFencing::default(),
-            needs_branch_point: may_be_restored,
+            may_be_restored,
+            has_proposed_branch_points: false,
             busy_until: MetadataOffset(0),
             proposals: Vec::new(),
             paused_until: Instant::ZERO,
@@ -146,14 +147,12 @@ impl Controller {
             return;
         }
 
-        if self.needs_branch_point {
-            let point =
-                BranchPoint { offset: cx.log.quorum.last(), term: self.term, wall_ms: cx.wall_ms, is_forced: false };
-            let record = cx.log.image().branch_record(point);
-            if !self.propose(cx, &[record]) {
+        if !self.has_proposed_branch_points {
+            let record = self.branch_record(cx);
+            if !self.propose(cx, record.as_slice()) {
                 return;
             }
-            self.needs_branch_point = false;
+            self.has_proposed_branch_points = true;
         }
 
         let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);
@@ -171,6 +170,17 @@ impl Controller {
         }
         self.update_nodes(cx);
         self.update_membership(cx);
+    }
+
+    /// Returns the first record of this term. Even known branch points are repeated, because a node of another history may
+    /// be sent no entry of an earlier term.
+    fn branch_record(&self, cx: &Context<'_>) -> Option<MetadataRecord> {
+        if !self.may_be_restored {
+            return cx.log.image().repeated_branch_record();
+        }
+        let point =
+            BranchPoint { offset: cx.log.quorum.last(), term: self.term, wall_ms: cx.wall_ms, is_forced: false };
+        Some(cx.log.image().branch_record(point))
     }
 
     /// Proposes `records` as one entry, unless there are none. Returns false if the log did not accept them.
