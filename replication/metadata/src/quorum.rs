@@ -73,6 +73,8 @@ pub struct Quorum {
     outbox: Outbox,
     uploads: BTreeMap<BrokerId, Upload>,
     download: Option<Download>,
+    /// The last term in which a snapshot of the leader was compared with the applied entries.
+    compared_term: u64,
     /// A received snapshot that is not yet applied.
     installing: Option<(Snapshot, MetadataImage)>,
     /// Proposals for [`Quorum::take_abandoned`].
@@ -153,6 +155,7 @@ impl Quorum {
             outbox: Outbox::default(),
             uploads: BTreeMap::new(),
             download: None,
+            compared_term: 0,
             installing: None,
             abandoned: Vec::new(),
             proposals: VecDeque::new(),
@@ -545,7 +548,14 @@ impl Quorum {
         });
         self.uploads = uploads;
 
-        self.download.take_if(|download| download.meta.offset.0 <= self.raft.raft.raft_log.committed);
+        if self.download.as_ref().is_some_and(|download| !self.needs_snapshot(download.meta)) {
+            self.download = None;
+        }
+    }
+
+    /// Returns whether to download a snapshot. One without new entries may still reveal that the leader has diverged.
+    fn needs_snapshot(&self, meta: SnapshotMeta) -> bool {
+        meta.offset.0 > self.raft.raft.raft_log.committed || self.compared_term < self.term()
     }
 
     /// Returns whether a current leader sends entries of another history than that of `applied`.
@@ -611,7 +621,7 @@ impl Quorum {
 
         // If the snapshot is not needed, acknowledging all of it ends the transfer.
         let mut position = size;
-        if meta.offset.0 > self.raft.raft.raft_log.committed {
+        if self.needs_snapshot(meta) {
             if self.leader() != Some(from) || self.installing.is_some() {
                 return Ok(());
             }
@@ -640,9 +650,14 @@ impl Quorum {
         message::require(meta == received.meta, "the snapshot has a different offset or term")?;
 
         // Only a forced quorum has skipped the epochs that this node's records may have.
-        let is_loss_accepted = self.accepts_loss && applied.is_superseded_by(&image);
+        let is_newer = meta.offset.0 > self.raft.raft.raft_log.committed;
+        let is_loss_accepted = self.accepts_loss && is_newer && applied.is_superseded_by(&image);
         if applied.diverges_from(&image) && !is_loss_accepted {
             return Err(MessageError::Diverged);
+        }
+        self.compared_term = self.term();
+        if !is_newer {
+            return Ok(());
         }
 
         let mut message = eraftpb::Message {
