@@ -5,6 +5,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -31,6 +32,15 @@ pub enum StoreRequest {
         key: String,
         /// The request fails if the object is larger.
         bytes_max: usize,
+    },
+    /// Reads a part of an object.
+    GetRange {
+        /// The object.
+        key: String,
+        /// The positions to read: at least one, and all below `object_bytes`.
+        range: Range<usize>,
+        /// The request fails if the object has another size.
+        object_bytes: usize,
     },
     /// Lists the objects and directories directly in a directory, in any order.
     List(String),

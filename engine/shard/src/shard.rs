@@ -490,6 +490,7 @@ impl Shard {
             }
             ShardMessage::Moved(_) => unreachable!("delivered with its connection"),
             ShardMessage::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
+            ShardMessage::RemoteUsage(used) => self.replicas.tiering().handle_usage(used),
             ShardMessage::Idle | ShardMessage::WriteBack => self.shutdown.handle_drained(),
         }
     }

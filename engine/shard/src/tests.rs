@@ -6,5 +6,6 @@ mod control;
 mod groups;
 mod producer_limit;
 mod schedules;
+mod tiering;
 mod transactions;
 mod writeback;

@@ -2,16 +2,17 @@
 
 use std::error::Error;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corelog_base::store::{StoreRequest, StoreResponse, StoreResult};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientConfigKey, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::task::JoinSet;
 
 /// Bounds one operation with its retries. The client's own timeout does not bound a download that keeps being resumed.
@@ -72,6 +73,9 @@ impl Bucket {
                 Ok(StoreResponse::Done)
             }
             StoreRequest::Get { key, bytes_max } => bounded(get(&store, Path::from(key), bytes_max)).await,
+            StoreRequest::GetRange { key, range, object_bytes } => {
+                bounded(get_range(&store, Path::from(key), range, object_bytes)).await
+            }
             StoreRequest::List(directory) => {
                 let (objects, directories) = list(&store, &Path::from(directory)).await?;
                 let objects = objects.iter().filter_map(Path::filename).map(str::to_owned);
@@ -131,6 +135,11 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, String> {
         // Some servers fail a bulk deletion of a missing key.
         .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
 
+    // A bucket with Object Lock refuses a write without a checksum. The signature needs this hash anyway.
+    if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+
     // The client refuses an http:// endpoint without saying why.
     let is_plain = |(name, value): (String, String)| name.starts_with("AWS_ENDPOINT") && value.starts_with("http://");
     let mut variables =
@@ -147,6 +156,15 @@ async fn get(store: &Arc<dyn ObjectStore>, path: Path, bytes_max: usize) -> Stor
         return Err(format!("the object has {} bytes, but at most {bytes_max} are expected", object.meta.size));
     }
     object.bytes().await.map(StoreResponse::Data).map_err(describe)
+}
+
+async fn get_range(store: &Arc<dyn ObjectStore>, path: Path, range: Range<usize>, object_bytes: usize) -> StoreResult {
+    let options = GetOptions::new().with_range(Some(range.start as u64..range.end as u64));
+    let part = store.get_opts(&path, options).await.map_err(describe)?;
+    if part.meta.size != object_bytes as u64 {
+        return Err(format!("the object has {} bytes, but {object_bytes} are expected", part.meta.size));
+    }
+    part.bytes().await.map(StoreResponse::Data).map_err(describe)
 }
 
 /// Returns the objects and the directories in a directory.

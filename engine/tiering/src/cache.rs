@@ -1,42 +1,40 @@
-//! The cache of verified indexes and chunks. Everything that reads a segment goes through it.
+//! The cache of indexes, chunks and parts of chunks. Everything that reads a segment goes through it.
 //!
 //! An object is immutable, so an entry is never stale. A download continues when its reader has given up, and the next
-//! reader finds the result.
+//! reader finds the result. Whole objects are verified here, and parts by their readers.
 //!
-//! A consumer needs several fetches for a chunk, so the chunk is *pinned* until it is read to its end. If more partitions
-//! are read than chunks fit, they take turns. Otherwise each download would evict a chunk that is about to be read again.
+//! Bytes that a consumer has yet to read are *pinned*. Otherwise, with many consumers, each download would evict the entry
+//! that is needed next.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::io::Action;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::remote::RemoteSegment;
-use corelog_storage::PartitionId;
 use corelog_wire::record_batch::crc_of;
 
-use crate::format::SegmentIndex;
+use crate::format::{Chunk, SegmentIndex};
 use crate::keys;
+use crate::lru::Lru;
+use crate::quota::Quotas;
 use crate::requests::{Owner, Requests};
 
 /// How long readers are told of a failed download before it is tried again.
 const FAILURE_MEMORY: Micros = Micros::from_millis(250);
-/// An object that is unused for this long is dropped.
+/// An entry that is neither pinned nor used for this long is dropped.
 const IDLE_MAX: Micros = Micros::from_secs(60);
-/// A partition that was not read for this long gives up its share of the read-ahead.
-const READER_IDLE_MAX: Micros = Micros::from_secs(5);
-/// A chunk stays pinned for this long after its download or its last read.
-const PIN_DURATION: Micros = Micros::from_secs(2);
+/// An entry stays pinned for this long after its download or its last use.
+pub(crate) const PIN_DURATION: Micros = Micros::from_secs(30);
 /// The least memory that an entry is taken to use, which also bounds their number.
 const ENTRY_BYTES_MIN: usize = 4_096;
 /// Downloads in flight at once.
 const DOWNLOADS_MAX: usize = 32;
-/// An index and a chunk stay whatever their size, so that a reader of an oversized batch makes progress.
-const ENTRIES_MIN: usize = 2;
 
 /// The reason that an object is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,71 +45,112 @@ pub(crate) enum Miss {
     Failed,
 }
 
+/// Names an entry.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryKey {
+    pub(crate) object: String,
+    /// The position at which a part begins, or `None` for the whole object.
+    pub(crate) part: Option<usize>,
+}
+
+impl EntryKey {
+    /// Returns the key of the whole chunk `number` of a segment of partition `partition`.
+    pub(crate) fn chunk(segment: &RemoteSegment, partition: i32, number: usize) -> Self {
+        Self { object: keys::chunk(&keys::segment(segment, partition), number), part: None }
+    }
+
+    /// Returns the key of the part of the same object that begins at `position`.
+    pub(crate) fn at(&self, position: usize) -> Self {
+        Self { object: self.object.clone(), part: Some(position) }
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Object {
     Index(Arc<SegmentIndex>),
-    Chunk(Bytes),
+    Batches(Bytes),
+}
+
+/// The expected result of a download.
+#[derive(Debug)]
+enum Download {
+    Index {
+        crc: u32,
+    },
+    Chunk {
+        crc: u32,
+    },
+    /// The `bytes` of a part that follow `prefix`.
+    Part {
+        prefix: Bytes,
+        bytes: usize,
+    },
+}
+
+/// The kinds of entries whose download has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    Unpinned,
+    Index,
+    Pinned,
+    Failed,
+}
+
+impl Class {
+    const ALL: [Self; 4] = [Self::Unpinned, Self::Index, Self::Pinned, Self::Failed];
+
+    fn lifetime(self) -> Micros {
+        match self {
+            Self::Unpinned | Self::Index => IDLE_MAX,
+            Self::Pinned => PIN_DURATION,
+            Self::Failed => FAILURE_MEMORY,
+        }
+    }
 }
 
 #[derive(Debug)]
 struct Entry {
     object: Result<Object, Miss>,
     bytes: usize,
-    crc: u32,
-    is_index: bool,
-    /// The time of the last use, or of the failure.
-    used_at: Instant,
-    /// Orders the uses within one instant.
-    use_number: u64,
-    /// Whether a sequential reader has yet to reach the end of this chunk.
-    is_unread: bool,
+    is_pinned: bool,
 }
 
 impl Entry {
-    fn is_pinned(&self, now: Instant) -> bool {
+    fn class(&self) -> Option<Class> {
         match self.object {
-            Ok(_) => self.is_unread && now < self.used_at + PIN_DURATION,
-            Err(Miss::Pending) => self.is_unread,
-            Err(Miss::Failed) => false,
+            Ok(Object::Index(_)) => Some(Class::Index),
+            Ok(Object::Batches(_)) if self.is_pinned => Some(Class::Pinned),
+            Ok(Object::Batches(_)) => Some(Class::Unpinned),
+            Err(Miss::Failed) => Some(Class::Failed),
+            Err(Miss::Pending) => None,
         }
     }
+}
+
+/// The entries of one class.
+#[derive(Debug, Default)]
+struct Queue {
+    keys: Lru<EntryKey>,
+    bytes: usize,
 }
 
 /// A shard's cache, together with its connection to the store.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     pub(crate) requests: Requests,
+    pub(crate) quotas: Quotas,
     /// The limit on cached and downloading bytes.
     pub(crate) bytes_max: usize,
     /// The time of the current or last poll.
     pub(crate) now: Instant,
-    entries: BTreeMap<String, Entry>,
-    downloads: BTreeMap<StoreRequestId, String>,
-    /// The partitions that are being read, each with the time of its last read.
-    readers: BTreeMap<PartitionId, Instant>,
-    cached_bytes: usize,
+    entries: BTreeMap<EntryKey, Entry>,
+    queues: [Queue; Class::ALL.len()],
+    downloads: BTreeMap<StoreRequestId, (EntryKey, Download)>,
     downloading_bytes: usize,
-    uses: u64,
 }
 
+/// Whole objects, for the readers that are neither sequential nor throttled.
 impl Cache {
-    pub(crate) fn memory(&self) -> usize {
-        self.cached_bytes + self.downloading_bytes
-    }
-
-    /// Returns whether downloads use less than half of the memory, so that reading ahead delays no reader.
-    pub(crate) fn has_spare_room(&self) -> bool {
-        self.downloading_bytes < self.bytes_max / 2 && self.downloads.len() < DOWNLOADS_MAX / 2
-    }
-
-    /// Notes a read of `partition`, and returns the bytes that may be downloaded ahead of it.
-    ///
-    /// The partitions share half of the memory. Otherwise, each would evict the unread objects of the others.
-    pub(crate) fn share_read_ahead(&mut self, partition: PartitionId) -> usize {
-        self.readers.insert(partition, self.now);
-        self.bytes_max / 2 / self.readers.len()
-    }
-
     /// Returns the index of a segment of partition `partition`, or starts its download.
     pub(crate) fn index(
         &mut self,
@@ -119,10 +158,14 @@ impl Cache {
         partition: i32,
         actions: &mut Vec<Action>,
     ) -> Result<Arc<SegmentIndex>, Miss> {
-        let key = keys::index(&keys::segment(segment, partition));
-        match self.get(key, segment.index_bytes, segment.index_crc, true, actions)? {
+        let key = EntryKey { object: keys::index(&keys::segment(segment, partition)), part: None };
+        let Some(object) = self.get(&key) else {
+            self.download_object(&key, segment.index_bytes, Download::Index { crc: segment.index_crc }, actions);
+            return Err(Miss::Pending);
+        };
+        match object? {
             Object::Index(index) => Ok(index),
-            Object::Chunk(_) => unreachable!("the key names an index"),
+            Object::Batches(_) => unreachable!("the key names an index"),
         }
     }
 
@@ -135,79 +178,187 @@ impl Cache {
         number: usize,
         actions: &mut Vec<Action>,
     ) -> Result<Bytes, Miss> {
-        let key = keys::chunk(&keys::segment(segment, partition), number);
-        match self.get(key, index.chunks[number].bytes, index.chunks[number].crc, false, actions)? {
-            Object::Chunk(chunk) => Ok(chunk),
+        let key = EntryKey::chunk(segment, partition, number);
+        if let Some(result) = self.batches(&key) {
+            return result;
+        }
+        let Chunk { bytes, crc, .. } = index.chunks[number];
+        self.download_object(&key, bytes, Download::Chunk { crc }, actions);
+        Err(Miss::Pending)
+    }
+}
+
+/// Chunks and their parts, for consumers.
+impl Cache {
+    /// Returns the contents of a chunk or a part, if it has an entry.
+    pub(crate) fn batches(&mut self, key: &EntryKey) -> Option<Result<Bytes, Miss>> {
+        Some(self.get(key)?.map(|object| match object {
+            Object::Batches(bytes) => bytes,
             Object::Index(_) => unreachable!("the key names a chunk"),
-        }
+        }))
     }
 
-    /// Like [`Self::chunk`], and pins the chunk. Returns `None` if pinned chunks leave no room for it.
-    pub(crate) fn pin_chunk(
-        &mut self,
-        segment: &RemoteSegment,
-        partition: i32,
-        index: &SegmentIndex,
-        number: usize,
-        actions: &mut Vec<Action>,
-    ) -> Option<Result<Bytes, Miss>> {
-        let key = keys::chunk(&keys::segment(segment, partition), number);
-        if !self.entries.contains_key(&key) && !self.can_pin(index.chunks[number].bytes as usize) {
-            return None;
+    /// Returns the key of the part of `chunk` to read `position` from. It may have no entry.
+    pub(crate) fn find_part(&self, chunk: &EntryKey, position: usize) -> EntryKey {
+        if let Some((key, entry)) = self.entries.range(chunk.at(0)..=chunk.at(position)).next_back()
+            && let Ok(Object::Batches(bytes)) = &entry.object
+            && key.part.is_some_and(|start| position < start + bytes.len())
+        {
+            return key.clone();
         }
-
-        let chunk = self.chunk(segment, partition, index, number, actions);
-        if let Some(entry) = self.entries.get_mut(&key) {
-            entry.is_unread = true;
-        }
-        Some(chunk)
+        chunk.at(position)
     }
 
-    /// Notes that a chunk has been read to its end.
-    pub(crate) fn unpin_chunk(&mut self, segment: &RemoteSegment, partition: i32, number: usize) {
-        if let Some(entry) = self.entries.get_mut(&keys::chunk(&keys::segment(segment, partition), number)) {
-            entry.is_unread = false;
-        }
+    /// Returns whether `bytes` can be downloaded before they are needed, without delaying any reader.
+    pub(crate) fn can_prefetch(&self, bytes: usize) -> bool {
+        self.can_pin(self.downloading_bytes + bytes)
+            && self.downloads.len() < DOWNLOADS_MAX / 2
+            && self.quotas.fetch.covers(bytes)
     }
 
     fn can_pin(&self, bytes: usize) -> bool {
-        // The rest is for indexes and lookups.
-        let pinned_max = self.bytes_max / 8 * 7;
-        let pinned = self.entries.values().filter(|entry| entry.is_pinned(self.now));
-        let pinned_bytes: usize = pinned.map(|entry| entry.bytes).sum();
-        pinned_bytes == 0 || pinned_bytes + bytes <= pinned_max
+        // The rest is for indexes, and for the downloads that reads wait for.
+        self.queue(Class::Pinned).bytes + bytes <= self.bytes_max / 8 * 5
     }
 
-    fn get(
+    /// Starts downloading and pins a chunk that has no entry, if there is room.
+    pub(crate) fn download_chunk(&mut self, key: &EntryKey, chunk: &Chunk, actions: &mut Vec<Action>) {
+        if self.download_object(key, chunk.bytes, Download::Chunk { crc: chunk.crc }, actions) {
+            self.quotas.fetch.charge(chunk.bytes as usize);
+            self.set_pinned(key, true);
+        }
+    }
+
+    /// Starts downloading and pins `range` of a chunk, if there is room. It begins with `prefix`, the end of part `previous`.
+    pub(crate) fn download_part(
         &mut self,
-        key: String,
-        bytes: u32,
-        crc: u32,
-        is_index: bool,
+        previous: &EntryKey,
+        chunk: &Chunk,
+        range: Range<usize>,
+        prefix: &[u8],
         actions: &mut Vec<Action>,
-    ) -> Result<Object, Miss> {
-        self.uses += 1;
-        if let Some(entry) = self.entries.get_mut(&key) {
-            if entry.object.is_ok() {
-                entry.used_at = self.now;
-                entry.use_number = self.uses;
-            }
-            return entry.object.clone();
+    ) {
+        let missing = range.start + prefix.len()..range.end;
+        assert!(!missing.is_empty() && missing.end <= chunk.bytes as usize, "the range has new bytes of the chunk");
+        if !self.has_room(range.len()) {
+            return;
         }
 
-        let charged = (bytes as usize).max(ENTRY_BYTES_MIN);
-        let fits = self.downloading_bytes + charged <= self.bytes_max / 4 * 3 && self.downloads.len() < DOWNLOADS_MAX;
-        if fits || self.downloads.is_empty() {
-            let request = StoreRequest::Get { key: key.clone(), bytes_max: bytes as usize };
-            self.downloads.insert(self.requests.send(Owner::Cache, request, actions), key.clone());
-            self.downloading_bytes += charged;
-            let object = Err(Miss::Pending);
-            self.entries.insert(
-                key,
-                Entry { object, bytes: charged, crc, is_index, used_at: self.now, use_number: 0, is_unread: false },
-            );
+        let key = previous.at(range.start);
+        let download = Download::Part { prefix: Bytes::copy_from_slice(prefix), bytes: missing.len() };
+        self.quotas.fetch.charge(missing.len());
+        self.set_pinned(previous, false);
+        self.discard(&key);
+
+        let request =
+            StoreRequest::GetRange { key: key.object.clone(), range: missing, object_bytes: chunk.bytes as usize };
+        self.start_download(&key, range.len(), request, download, actions);
+        self.set_pinned(&key, true);
+    }
+
+    /// Notes that an entry was read up to `position` of its chunk. Its `rest` stays pinned if there is room.
+    pub(crate) fn keep_rest(&mut self, key: &EntryKey, position: usize, rest: &[u8]) {
+        self.set_pinned(key, false);
+        if rest.is_empty() {
+            return;
         }
-        Err(Miss::Pending)
+
+        // A part is copied only when that halves it, so all its copies together are smaller than it.
+        let bytes = self.entries[key].bytes;
+        let rest_bytes = rest.len().max(ENTRY_BYTES_MIN);
+        if (key.part.is_none() || rest_bytes > bytes / 2) && self.can_pin(bytes) {
+            self.set_pinned(key, true);
+        } else if self.can_pin(rest_bytes) && !self.entries.contains_key(&key.at(position)) {
+            let object = Ok(Object::Batches(Bytes::copy_from_slice(rest)));
+            self.insert(key.at(position), Entry { object, bytes: rest_bytes, is_pinned: true });
+        }
+    }
+
+    /// Drops an entry, which must not be downloading.
+    pub(crate) fn discard(&mut self, key: &EntryKey) {
+        let entry = self.remove(key);
+        assert!(entry.is_none_or(|entry| entry.class().is_some()), "a pending entry is not dropped");
+    }
+}
+
+/// Downloads and memory.
+impl Cache {
+    pub(crate) fn memory(&self) -> usize {
+        self.downloading_bytes + self.queues.iter().map(|queue| queue.bytes).sum::<usize>()
+    }
+
+    fn queue(&self, class: Class) -> &Queue {
+        &self.queues[class as usize]
+    }
+
+    fn insert(&mut self, key: EntryKey, entry: Entry) {
+        if let Some(class) = entry.class() {
+            let queue = &mut self.queues[class as usize];
+            queue.keys.insert(key.clone(), (), self.now);
+            queue.bytes += entry.bytes;
+        } else {
+            self.downloading_bytes += entry.bytes;
+        }
+        let replaced = self.entries.insert(key, entry);
+        assert!(replaced.is_none(), "the key is new");
+    }
+
+    fn remove(&mut self, key: &EntryKey) -> Option<Entry> {
+        let entry = self.entries.remove(key)?;
+        if let Some(class) = entry.class() {
+            let queue = &mut self.queues[class as usize];
+            queue.keys.remove(key);
+            queue.bytes -= entry.bytes;
+        } else {
+            self.downloading_bytes -= entry.bytes;
+        }
+        Some(entry)
+    }
+
+    fn set_pinned(&mut self, key: &EntryKey, is_pinned: bool) {
+        if let Some(entry) = self.remove(key) {
+            self.insert(key.clone(), Entry { is_pinned, ..entry });
+        }
+    }
+
+    fn get(&mut self, key: &EntryKey) -> Option<Result<Object, Miss>> {
+        let entry = self.entries.get(key)?;
+        if let Some(class) = entry.class()
+            && class != Class::Failed
+        {
+            self.queues[class as usize].keys.insert(key.clone(), (), self.now);
+        }
+        Some(entry.object.clone())
+    }
+
+    /// Returns whether a download may start. One always may, so that readers make progress.
+    fn has_room(&self, bytes: usize) -> bool {
+        let fits = self.queue(Class::Pinned).bytes + self.downloading_bytes + bytes <= self.bytes_max / 8 * 7;
+        self.downloads.is_empty() || (fits && self.downloads.len() < DOWNLOADS_MAX)
+    }
+
+    /// Starts downloading a whole object. Returns whether there was room.
+    fn download_object(&mut self, key: &EntryKey, bytes: u32, download: Download, actions: &mut Vec<Action>) -> bool {
+        let bytes = bytes as usize;
+        if !self.has_room(bytes) {
+            return false;
+        }
+        let request = StoreRequest::Get { key: key.object.clone(), bytes_max: bytes };
+        self.start_download(key, bytes, request, download, actions);
+        true
+    }
+
+    fn start_download(
+        &mut self,
+        key: &EntryKey,
+        bytes: usize,
+        request: StoreRequest,
+        download: Download,
+        actions: &mut Vec<Action>,
+    ) {
+        self.downloads.insert(self.requests.send(Owner::Cache, request, actions), (key.clone(), download));
+        let bytes = bytes.max(ENTRY_BYTES_MIN);
+        self.insert(key.clone(), Entry { object: Err(Miss::Pending), bytes, is_pinned: false });
     }
 
     /// Verifies and stores the result of a download.
@@ -217,64 +368,60 @@ impl Cache {
         response: Option<StoreResponse>,
         actions: &mut Vec<Action>,
     ) {
-        let key = self.downloads.remove(&id).expect("the download is in flight");
-        let entry = self.entries.get_mut(&key).expect("a pending entry is not evicted");
-        self.downloading_bytes -= entry.bytes;
-        self.uses += 1;
-        entry.used_at = self.now;
-        entry.use_number = self.uses;
-        entry.object = Err(Miss::Failed);
-        let Some(StoreResponse::Data(data)) = response else { return };
-
-        self.requests.stats.downloaded_bytes += data.len() as u64;
-        let object = if crc_of(&data) != entry.crc {
-            None
-        } else if entry.is_index {
-            SegmentIndex::decode(&data).ok().map(|index| Object::Index(Arc::new(index)))
-        } else {
-            Some(Object::Chunk(data))
-        };
-        match object {
-            Some(object) => {
-                entry.object = Ok(object);
-                self.cached_bytes += entry.bytes;
+        let (key, download) = self.downloads.remove(&id).expect("the download is in flight");
+        let pending = self.remove(&key).expect("a pending entry is not evicted");
+        let mut entry = Entry { object: Err(Miss::Failed), bytes: 0, is_pinned: false };
+        if let Some(StoreResponse::Data(data)) = response {
+            self.requests.stats.downloaded_bytes += data.len() as u64;
+            match download.finish(data) {
+                Some(object) => entry = Entry { object: Ok(object), ..pending },
+                None => self.report_corruption(&key, actions),
             }
-            None => self.requests.report_error(self.now, &key, "the object is corrupt", actions),
         }
+        self.insert(key, entry);
     }
 
-    /// Drops old failures, and the least recently used objects beyond the limit, pinned ones last. Returns when to call this
-    /// again.
+    pub(crate) fn report_corruption(&mut self, key: &EntryKey, actions: &mut Vec<Action>) {
+        self.requests.report_error(self.now, &key.object, "the object is corrupt", actions);
+    }
+
+    /// Drops old entries, and the least recently used ones until `reserved` bytes are free. Returns when to call this again.
     ///
     /// Call it after the readers have seen the new objects.
-    pub(crate) fn evict(&mut self) -> Option<Instant> {
-        self.readers.retain(|_, read_at| self.now < *read_at + READER_IDLE_MAX);
-
-        let expiry = |entry: &Entry| match entry.object {
-            Ok(_) => Some(entry.used_at + IDLE_MAX),
-            Err(Miss::Failed) => Some(entry.used_at + FAILURE_MEMORY),
-            Err(Miss::Pending) => None,
-        };
-        self.entries.retain(|_, entry| {
-            let has_expired = expiry(entry).is_some_and(|at| at <= self.now);
-            if has_expired && entry.object.is_ok() {
-                self.cached_bytes -= entry.bytes;
-            }
-            !has_expired
-        });
-
-        if self.memory() > self.bytes_max {
-            let cached = self.entries.iter().filter(|(_, entry)| entry.object.is_ok());
-            let mut by_age: Vec<_> = cached.map(|(key, entry)| (entry.use_number, key.clone())).collect();
-            by_age.sort_unstable();
-            by_age.truncate(by_age.len().saturating_sub(ENTRIES_MIN));
-            by_age.sort_by_key(|(_, key)| self.entries[key].is_pinned(self.now));
-            for (_, key) in &by_age {
-                if self.memory() > self.bytes_max {
-                    self.cached_bytes -= self.entries.remove(key).expect("listed above").bytes;
+    pub(crate) fn evict(&mut self, reserved: usize) -> Option<Instant> {
+        for class in Class::ALL {
+            while let Some((key, used_at)) = self.queue(class).keys.oldest()
+                && *used_at + class.lifetime() <= self.now
+            {
+                let key = key.clone();
+                if class == Class::Pinned {
+                    self.set_pinned(&key, false);
+                } else {
+                    self.discard(&key);
                 }
             }
         }
-        self.entries.values().filter_map(expiry).min()
+
+        // An index and a pinned entry stay whatever their size, so that a reader of an oversized batch makes progress.
+        for (class, kept) in [(Class::Unpinned, 0), (Class::Index, 1), (Class::Pinned, 1)] {
+            while self.memory() + reserved > self.bytes_max && self.queue(class).keys.len() > kept {
+                let (key, _) = self.queue(class).keys.oldest().cloned().expect("the queue is not empty");
+                self.discard(&key);
+            }
+        }
+        Instant::earliest(Class::ALL.map(|class| Some(self.queue(class).keys.oldest()?.1 + class.lifetime())))
+    }
+}
+
+impl Download {
+    /// Returns `None` if `data` is not as expected.
+    fn finish(self, data: Bytes) -> Option<Object> {
+        match self {
+            Self::Index { crc } | Self::Chunk { crc } if crc_of(&data) != crc => None,
+            Self::Index { .. } => Some(Object::Index(Arc::new(SegmentIndex::decode(&data).ok()?))),
+            Self::Chunk { .. } => Some(Object::Batches(data)),
+            Self::Part { bytes, .. } if data.len() != bytes => None,
+            Self::Part { prefix, .. } => Some(Object::Batches([prefix, data].concat().into())),
+        }
     }
 }

@@ -260,7 +260,11 @@ impl Leader {
             self.wake.by(self.forced_at.unwrap_or(now).saturating_add(interval));
         }
 
-        let Some(target) = policy::upload_end(log, remote, cx.now.wall_ms, self.forced_end) else { return Ok(()) };
+        let Some(target) =
+            policy::upload_end(log, remote, cx.now.wall_ms, self.forced_end, cx.config.remote.task_interval)
+        else {
+            return Ok(());
+        };
         let producers = match restore::producers_at_end(log, remote, shared.cache, cx.actions) {
             // One lost object must not stop the uploads, or the disk would fill up. In an outage, this upload fails too.
             Err(Miss::Failed) if self.failures >= INDEX_FAILURES_MAX => restore::producers_idle_since(log, remote),
@@ -275,7 +279,7 @@ impl Leader {
 
     fn poll_upload(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>) -> Result<(), Miss> {
         let Some(upload) = &mut self.upload else { return Ok(()) };
-        match upload.poll(cx, &mut shared.cache.requests) {
+        match upload.poll(cx, &mut shared.cache.requests, &mut shared.cache.quotas.copy) {
             Progress::Waiting => {}
             Progress::Paused(until) => self.wake.by(until),
             Progress::Done(change) => {

@@ -9,12 +9,16 @@ extern crate alloc;
 
 mod cache;
 mod context;
+mod cursors;
 pub mod format;
 mod group_offsets;
 pub mod keys;
 mod leader;
 mod lookup;
+mod lru;
 mod policy;
+mod quota;
+mod reader;
 mod reads;
 mod requests;
 mod restore;
@@ -23,5 +27,6 @@ mod tiering;
 mod upload;
 
 pub use context::Context;
+pub use quota::RemoteUsage;
 pub use restore::{ReplicaStart, must_restore};
 pub use tiering::Tiering;

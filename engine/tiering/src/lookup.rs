@@ -5,6 +5,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use corelog_base::limits::SCANNED_BATCH_BYTES_MAX;
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
@@ -40,6 +41,8 @@ struct RemoteLookup {
     local_start: Offset,
     /// The index of the segment with this base offset. It is held so that it is not evicted before the chunk arrives.
     index: Option<(i64, Arc<SegmentIndex>)>,
+    /// The largest timestamp of the whole segments in these offsets, so that not every poll scans them.
+    scanned: Option<(Range<Offset>, i64)>,
     /// Set by the first poll.
     deadline: Option<Instant>,
 }
@@ -58,6 +61,7 @@ impl Lookups {
             local: Local::NotStarted,
             local_start: Offset(0),
             index: None,
+            scanned: None,
             deadline: None,
         });
     }
@@ -97,15 +101,8 @@ impl Lookups {
 }
 
 /// Returns the segments that have offsets from `from` on which the local log lacks.
-fn remote_only(log: &PartitionLog, from: Offset) -> Vec<RemoteSegment> {
-    let from = from.max(log.first_offset());
-    match log.remote() {
-        Some(remote) if from < log.log_start() => {
-            let segments = remote.segments_from(from.0).iter();
-            segments.take_while(|segment| segment.base_offset < log.log_start().0).copied().collect()
-        }
-        Some(_) | None => Vec::new(),
-    }
+fn remote_only(log: &PartitionLog, from: Offset) -> &[RemoteSegment] {
+    log.remote_only_segments(from.max(log.first_offset()))
 }
 
 impl RemoteLookup {
@@ -175,7 +172,14 @@ impl RemoteLookup {
         let partition = log.index();
         self.searched_to = self.searched_to.max(log.first_offset());
 
-        for segment in remote_only(log, self.searched_to).iter().filter(|it| it.max_timestamp_ms >= at_ms) {
+        // Timestamps are not ordered, so this is a scan. It resumes after each download.
+        loop {
+            let segments = remote_only(cx.logs.partition(self.partition), self.searched_to);
+            let Some(segment) = &segments.iter().find(|it| it.max_timestamp_ms >= at_ms).copied() else {
+                return Ok(None);
+            };
+            self.searched_to = self.searched_to.max(Offset(segment.base_offset));
+
             let index = self.index(cx, cache, segment)?;
             for (number, chunk) in index.chunks.iter().enumerate() {
                 if chunk.end_offset <= self.searched_to || chunk.max_timestamp_ms < at_ms {
@@ -196,8 +200,8 @@ impl RemoteLookup {
                 }
                 self.searched_to = chunk.end_offset;
             }
+            self.searched_to = Offset(segment.end_offset);
         }
-        Ok(None)
     }
 
     /// Returns the largest timestamp in the segments that the local log lacks, or -1.
@@ -206,11 +210,20 @@ impl RemoteLookup {
         let partition = log.index();
         let start = log.first_offset();
         let segments = remote_only(log, start);
-        let whole = segments.iter().filter(|segment| segment.base_offset >= start.0);
-        let mut max_ms = whole.map(|segment| segment.max_timestamp_ms).max().unwrap_or(-1);
+        let offsets = start..segments.last().map_or(start, |last| Offset(last.end_offset));
+        let mut max_ms = match &self.scanned {
+            Some((scanned, max_ms)) if *scanned == offsets => *max_ms,
+            Some(_) | None => {
+                let whole = segments.iter().filter(|segment| segment.base_offset >= start.0);
+                whole.map(|segment| segment.max_timestamp_ms).max().unwrap_or(-1)
+            }
+        };
+        self.scanned = Some((offsets, max_ms));
 
         // The maximum of the first segment may belong to a deleted record.
-        let Some(first) = segments.first().filter(|first| first.max_timestamp_ms > max_ms) else { return Ok(max_ms) };
+        let Some(first) = &segments.first().copied().filter(|first| first.max_timestamp_ms > max_ms) else {
+            return Ok(max_ms);
+        };
         let index = self.index(cx, cache, first)?;
         let number = index.chunks.partition_point(|chunk| chunk.end_offset <= start);
         let later = index.chunks.get(number + 1..).ok_or(Miss::Failed)?;

@@ -1,7 +1,7 @@
 //! Which records a leader uploads, and which it deletes from each tier.
 
-use corelog_base::types::Offset;
-use corelog_metadata::remote::RemoteLog;
+use corelog_base::types::{Micros, Offset};
+use corelog_metadata::remote::{RemoteLog, RemoteSegment};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::log::segment::Segment;
 
@@ -19,6 +19,23 @@ fn local_segments(log: &PartitionLog, from: Offset) -> impl Iterator<Item = (usi
     log.segments().iter().enumerate().filter(move |(_, segment)| segment.len > 0 && segment.next_offset > from)
 }
 
+/// Returns whether the local segment at position `at` is older than `local.retention.ms`.
+///
+/// A timestamp in the future does not count, or one record could keep all later segments on the disk (KAFKA-20609).
+fn has_expired_locally(log: &PartitionLog, at: usize, now_ms: i64) -> bool {
+    let newest_ms = log.newest_ms(at);
+    let since_ms = if newest_ms > now_ms { log.written_ms(at) } else { newest_ms };
+    is_older(now_ms, since_ms, log.config().local_retention_ms())
+}
+
+/// Returns the [`RemoteSegment::uploaded_ms`] of an upload that has just ended.
+pub(crate) fn uploaded_ms(log: &PartitionLog, segment: &RemoteSegment, now_ms: i64) -> i64 {
+    match local_segments(log, Offset(segment.end_offset - 1)).next() {
+        Some((at, _)) if segment.max_timestamp_ms < 0 => log.written_ms(at),
+        Some(_) | None => now_ms,
+    }
+}
+
 /// Returns the size of the closed segments that are not uploaded completely.
 pub(crate) fn lag_bytes(log: &PartitionLog, remote: &RemoteLog) -> u64 {
     let closed = local_segments(log, Offset(remote.end())).filter(|(at, _)| at + 1 < log.segments().len());
@@ -28,7 +45,13 @@ pub(crate) fn lag_bytes(log: &PartitionLog, remote: &RemoteLog) -> u64 {
 /// Returns the offset up to which the next upload goes, if one is due. The records below `forced_end` are due in any case.
 ///
 /// An upload covers at most the rest of one local segment, and only records whose transactions have ended.
-pub(crate) fn upload_end(log: &PartitionLog, remote: &RemoteLog, now_ms: i64, forced_end: Offset) -> Option<Offset> {
+pub(crate) fn upload_end(
+    log: &PartitionLog,
+    remote: &RemoteLog,
+    now_ms: i64,
+    forced_end: Offset,
+    task_interval: Micros,
+) -> Option<Offset> {
     let config = log.config();
     let from = Offset(remote.end()).max(log.log_start());
     let stable_end = log.last_stable_offset(log.committed_end());
@@ -43,12 +66,14 @@ pub(crate) fn upload_end(log: &PartitionLog, remote: &RemoteLog, now_ms: i64, fo
         return None;
     }
 
-    let newest_ms = log.newest_ms(at);
     let is_due = if at + 1 == log.segments().len() {
-        // Retention would delete an idle active segment.
-        is_older(now_ms, newest_ms, config.local_retention_ms())
+        // Retention would delete an idle active segment. With old timestamps a busy one looks the same, and must not
+        // become a remote segment for every few batches.
+        let is_recent = |last: &RemoteSegment| now_ms.abs_diff(last.uploaded_ms) < task_interval.0 / 1_000;
+        has_expired_locally(log, at, now_ms) && !remote.segments.last().is_some_and(is_recent)
     } else {
-        let age_ms = now_ms.saturating_sub(newest_ms).max(0).unsigned_abs();
+        // As in Kafka, a timestamp in the future ends the lag.
+        let age_ms = u64::try_from(now_ms.saturating_sub(log.newest_ms(at))).unwrap_or(u64::MAX);
         let later_bytes = log.segments().range(at + 1..).map(|later| later.len).sum();
         reaches(age_ms, config.copy_lag_ms()) || reaches(later_bytes, config.copy_lag_bytes())
     };
@@ -63,8 +88,7 @@ pub(crate) fn local_start(log: &PartitionLog, remote: &RemoteLog, now_ms: i64) -
     let mut bytes: u64 = local_segments(log, start).map(|(_, segment)| segment.len).sum();
     for (at, segment) in local_segments(log, start) {
         bytes -= segment.len;
-        let has_expired = reaches(bytes, config.local_retention_bytes())
-            || is_older(now_ms, log.newest_ms(at), config.local_retention_ms());
+        let has_expired = reaches(bytes, config.local_retention_bytes()) || has_expired_locally(log, at, now_ms);
         if !has_expired || segment.next_offset > uploaded_end {
             break;
         }
@@ -86,7 +110,7 @@ pub(crate) fn log_start(log: &PartitionLog, remote: &RemoteLog, now_ms: i64) -> 
     let uploaded_end = Offset(remote.end());
     let local_only = || local_segments(log, uploaded_end);
     let counted = |segment: &Segment| if segment.base_offset < uploaded_end { 0 } else { segment.len };
-    let mut bytes: u64 = remote.segments.iter().map(|segment| segment.bytes).sum();
+    let mut bytes = log.remote_bytes();
     bytes += local_only().map(|(_, segment)| counted(segment)).sum::<u64>();
     let mut has_expired = |len: u64, newest_ms: i64| {
         bytes -= len;

@@ -71,6 +71,7 @@ impl Requests {
     pub(crate) fn send(&mut self, owner: Owner, request: StoreRequest, actions: &mut Vec<Action>) -> StoreRequestId {
         let (key, write) = match &request {
             StoreRequest::Put { key, data, .. } => (key, Some((data.clone(), 1))),
+            StoreRequest::GetRange { key, .. } => (key, None),
             StoreRequest::Get { key, .. } | StoreRequest::List(key) | StoreRequest::Delete(key) => (key, None),
         };
         self.last_id += 1;

@@ -24,6 +24,7 @@ use crate::group_offsets::OffsetSaver;
 use crate::leader::{Leader, Shared};
 use crate::lookup::Lookups;
 use crate::policy;
+use crate::quota::RemoteUsage;
 use crate::reads::Reads;
 use crate::requests::Owner;
 use crate::restore::{self, ReplicaStart};
@@ -119,6 +120,17 @@ impl Tiering {
         self.wake();
     }
 
+    /// Counts the transfers of another shard against the broker's rate limits.
+    pub fn handle_usage(&mut self, usage: RemoteUsage) {
+        self.cache.quotas.handle_usage(usage);
+        self.wake();
+    }
+
+    /// Returns the transfers to report to the other shards. Call it after [`Self::poll`].
+    pub fn poll_usage(&mut self) -> Option<RemoteUsage> {
+        self.cache.quotas.poll_usage()
+    }
+
     /// Takes the results of its local reads and lookups.
     pub fn handle_log_events(&mut self, events: &LogEvents) {
         if self.lookups.handle_log_events(events) {
@@ -208,12 +220,13 @@ impl Tiering {
         self.offsets.save(image, offsets, &mut self.cache.requests, actions);
     }
 
-    /// Returns the metrics. Takes time linear in the segments of the partitions that the shard leads.
+    /// Returns the metrics. Takes time linear in the local segments of the partitions that the shard leads.
     pub fn stats(&self, logs: &LogStore) -> TieringStats {
-        let mut stats = TieringStats { cache_bytes: self.cache.memory() as u64, ..self.cache.requests.stats };
+        let cache_bytes = (self.cache.memory() + self.reads.memory()) as u64;
+        let mut stats = TieringStats { cache_bytes, ..self.cache.requests.stats };
         for log in self.leaders.leading.keys().filter(|id| logs.exists(**id)).map(|id| logs.partition(*id)) {
             let Some(remote) = log.remote() else { continue };
-            stats.remote_bytes += remote.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            stats.remote_bytes += log.remote_bytes();
             stats.lag_bytes += policy::lag_bytes(log, remote);
         }
         stats
@@ -226,6 +239,7 @@ impl Tiering {
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Vec<MetadataRecord> {
         let now = cx.now.monotonic;
         self.cache.now = now;
+        self.cache.quotas.refill(now, &cx.config.remote);
         self.cache.bytes_max = cx.cache_bytes();
         self.cache.requests.handle_metadata(cx.image);
         let mut proposals = Vec::new();
@@ -247,7 +261,7 @@ impl Tiering {
         }
         self.poll_leaders(cx, &mut proposals);
         self.sweeps.poll(cx, &mut self.cache);
-        let evict_at = self.cache.evict();
+        let evict_at = self.cache.evict(self.reads.memory());
 
         let leader_at = self.leaders.due.first().map(|(at, _)| *at);
         let sweep_at = self.sweeps.has_work().then_some(now);

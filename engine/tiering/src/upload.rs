@@ -19,6 +19,8 @@ use corelog_wire::record_batch::{batches, crc_of};
 use crate::context::Context;
 use crate::format::{Aborted, Chunk, SegmentIndex};
 use crate::keys;
+use crate::policy;
+use crate::quota::{Quota, Ticket};
 use crate::requests::{Owner, Requests};
 
 /// Objects that a shard's uploads write at once. Each is in memory twice while it is verified.
@@ -57,6 +59,8 @@ pub(crate) struct Upload {
     /// The batches of the next chunk, and their largest timestamp.
     chunk: Vec<u8>,
     chunk_max_timestamp_ms: i64,
+    /// Set once the next chunk is complete and charged to the quota.
+    ticket: Option<Ticket>,
     read: Option<ReadId>,
     read_result: Option<Result<Fetched, ErrorCode>>,
     next_read_at: Instant,
@@ -97,6 +101,7 @@ impl Upload {
             producers,
             chunk: Vec::new(),
             chunk_max_timestamp_ms: -1,
+            ticket: None,
             read: None,
             read_result: None,
             next_read_at: Instant::ZERO,
@@ -126,7 +131,7 @@ impl Upload {
         }
     }
 
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, requests: &mut Requests) -> Progress {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, requests: &mut Requests, quota: &mut Quota) -> Progress {
         if let Some(result) = self.read_result.take() {
             self.has_failed |= result.ok().and_then(|fetched| self.add(cx, &fetched)).is_none();
         }
@@ -140,9 +145,14 @@ impl Upload {
         // A read returns whole batches, so a chunk rarely fills up exactly.
         let is_full = self.chunk.len() >= cx.chunk_bytes() / 8 * 7;
         if !self.chunk.is_empty() && (is_full || self.has_read_all) {
+            let ticket = *self.ticket.get_or_insert_with(|| quota.charge(self.chunk.len()));
+            if let Some(until) = quota.wait_until(ticket) {
+                return Progress::Paused(until);
+            }
             if requests.upload_writes() >= WRITES_MAX {
                 return Progress::Waiting;
             }
+            self.ticket = None;
             self.write_chunk(cx, requests);
         }
         if !self.has_read_all {
@@ -158,7 +168,8 @@ impl Upload {
         if !self.writes.is_empty() {
             return Progress::Waiting;
         }
-        let segment = RemoteSegment { uploaded_ms: cx.now.wall_ms, ..self.segment };
+        let uploaded_ms = policy::uploaded_ms(cx.logs.partition(self.partition), &self.segment, cx.now.wall_ms);
+        let segment = RemoteSegment { uploaded_ms, ..self.segment };
         Progress::Done(RemoteChange::Append { segments: [segment].into(), epochs: core::mem::take(&mut self.epochs) })
     }
 

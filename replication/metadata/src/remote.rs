@@ -30,7 +30,7 @@ pub struct RemoteSegment {
     pub bytes: u64,
     /// The largest record timestamp in Unix milliseconds, or -1.
     pub max_timestamp_ms: i64,
-    /// The time of the upload in Unix milliseconds.
+    /// The time of the upload in Unix milliseconds. Without record timestamps, the time of the last append, for retention.
     pub uploaded_ms: i64,
     /// The topic that uploaded it. After a restore, that is a topic of another cluster.
     pub topic_id: [u8; 16],

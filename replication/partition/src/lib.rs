@@ -33,6 +33,7 @@ pub use corelog_storage::{
     MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, RefusedTopic, Slices, TimestampTarget,
     Volume,
 };
+pub use corelog_tiering::RemoteUsage;
 pub use interface::leader_handle::{AdmissionError, Admitted, LeaderHandle, WriteKind};
 pub use interface::replica_handle::ReplicaHandle;
 pub use interface::{Completion, Partitions};

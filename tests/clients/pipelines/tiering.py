@@ -225,6 +225,8 @@ class Scenario:
         # A retried conditional write can fail against itself, and some servers ignore the condition.
         conditional = [path for method, path, headers in requests if method == "PUT" and headers & {"if-match", "if-none-match"}]
         expect("no write is conditional", not conditional, conditional[:3])
+        # Buckets with Object Lock require this.
+        expect("every write has a checksum", all("x-amz-checksum-sha256" in headers for method, _, headers in requests if method == "PUT"))
         # By default object_store deletes with a POST, which Garage 2.2.0 fails for a missing key.
         expect("there are no bulk deletions or multipart uploads", {method for method, _, _ in requests} == {"GET", "PUT", "DELETE"})
         # SeaweedFS 4.18 lists out of order, and skips keys after start-after.

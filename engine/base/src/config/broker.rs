@@ -54,7 +54,7 @@ pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub use log_dirs::LogDirSet;
 pub(super) use per_listener::ListenerKey;
 use remote::REMOTE_KEYS;
-pub use remote::RemoteConfig;
+pub use remote::{RemoteConfig, RemoteQuota};
 pub use roles::ControllerDefaults;
 use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, KerberosConfig, OAuthConfig, SaslConfig, SaslListener};

@@ -19,6 +19,7 @@ use corelog_base::types::{ConnectionId, Instant, Micros, RequestId, Session};
 use corelog_control::message::ControlMessage;
 use corelog_coordinator::group::state::streams::topology::Topology;
 use corelog_coordinator::share;
+use corelog_partition::RemoteUsage;
 use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
@@ -60,6 +61,8 @@ pub(crate) enum ShardMessage {
     Moved(Box<MovedConnection>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
+    /// The same for the rate limits of tiered storage.
+    RemoteUsage(RemoteUsage),
     /// Shutdown, to the metadata shard: the sender has drained its requests.
     Idle,
     /// Shutdown, from the metadata shard: all shards have drained their requests.

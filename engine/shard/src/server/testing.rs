@@ -12,6 +12,7 @@ use core::net::{Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
 use corelog_base::io::{Action, DirEntry, Disk, EIO, IoError, LogLevel, OpId, Piece, Pieces, Step, Steps};
+use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{
     ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
 };
@@ -74,6 +75,8 @@ pub(crate) struct TestBroker {
     /// Verifications that the test has not completed.
     pub(crate) verifications: Vec<(ConnectionId, corelog_base::io::Verification)>,
     pub(crate) authenticated: BTreeSet<ConnectionId>,
+    /// Requests to the object store that the test has not completed.
+    pub(crate) store_requests: Vec<(ShardId, StoreRequestId, StoreRequest)>,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
 }
@@ -144,6 +147,7 @@ impl TestBroker {
             spliced_bytes: 0,
             bounds: ConnectionBounds::default(),
             verifications: Vec::new(),
+            store_requests: Vec::new(),
             authenticated: BTreeSet::new(),
         };
         host.tick();
@@ -260,7 +264,7 @@ impl TestBroker {
     }
 
     /// Runs one iteration of a shard with `event`.
-    fn poll_shard(&mut self, index: ShardId, event: Event) {
+    pub(crate) fn poll_shard(&mut self, index: ShardId, event: Event) {
         if self.stopped.contains(&index) || self.stalled.contains(&index) {
             return;
         }
@@ -352,7 +356,7 @@ impl TestBroker {
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
-                Action::Store { .. } => panic!("no topic is tiered"),
+                Action::Store { id, request } => self.store_requests.push((shard, id, *request)),
                 Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),

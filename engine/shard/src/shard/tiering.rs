@@ -12,6 +12,7 @@ use corelog_partition::context::ReplicaContext;
 use corelog_partition::transactions::partition_of;
 
 use super::Shard;
+use crate::handlers::messages::ShardMessage;
 
 impl Shard {
     #[inline(never)]
@@ -24,6 +25,12 @@ impl Shard {
             } else {
                 let to = if self.config.cluster.is_some() { self.topology.control_id() } else { METADATA_SHARD };
                 self.services.outbox.send(to, ControlMessage::Submit(records.to_vec()), actions);
+            }
+        }
+
+        if let Some(used) = self.replicas.tiering().poll_usage() {
+            for to in self.topology.others() {
+                self.services.outbox.send(to, ShardMessage::RemoteUsage(used), actions);
             }
         }
 

@@ -110,6 +110,8 @@ pub struct PartitionLog {
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// The segments in the object store, as recorded in the metadata.
     pub(crate) remote: Option<Arc<RemoteLog>>,
+    /// The size of its segments.
+    pub(super) remote_bytes: u64,
     /// Traffic counters.
     pub(crate) counts: PartitionCounts,
 }
@@ -364,6 +366,7 @@ impl PartitionLog {
             compaction: CompactionState::default(),
             log_start_pending: None,
             remote: None,
+            remote_bytes: 0,
             counts: PartitionCounts::default(),
         }
     }
@@ -715,9 +718,9 @@ impl PartitionLog {
         }
 
         if from < self.log_start
-            && let Some(segment) = self.remote.as_ref().and_then(|remote| remote.segments_from(from.0).first())
+            && let segments @ [_, ..] = self.remote_read_segments(from)
         {
-            return segment.bytes + self.size_bytes();
+            return segments.iter().map(|segment| segment.bytes).sum::<u64>() + self.size_bytes();
         }
 
         // Count everything up to the log end, from the first batch or else from the start of its segment.
@@ -862,13 +865,18 @@ impl PartitionLog {
         self.segments.iter().map(|segment| segment.len).sum()
     }
 
-    /// Returns a segment's largest timestamp. Without record timestamps, the creation time of the next segment or the
-    /// time of the last append stands in for the file modification time that Kafka uses.
+    /// Returns a segment's largest timestamp. Without record timestamps, that is [`Self::written_ms`].
     pub fn newest_ms(&self, index: usize) -> i64 {
         let segment = &self.segments[index];
         if segment.max_timestamp_ms >= 0 {
             return segment.max_timestamp_ms;
         }
+        self.written_ms(index)
+    }
+
+    /// Returns the creation time of the next segment or the time of the last append, which stands in for the file
+    /// modification time that Kafka uses.
+    pub fn written_ms(&self, index: usize) -> i64 {
         self.segments.range(index + 1..).find(|later| later.len > 0).map_or(self.appended_ms, |later| later.created_ms)
     }
 

@@ -7,10 +7,17 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::types::{LeaderEpoch, Offset};
-use corelog_metadata::remote::{RemoteLog, RemoteState};
+use corelog_metadata::remote::{RemoteLog, RemoteSegment, RemoteState};
 
 use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::log::partition_log::PartitionLog;
+
+/// The remote segments that one read covers at most.
+const READ_SEGMENTS_MAX: usize = 16;
+
+fn total_bytes(segments: &[RemoteSegment]) -> u64 {
+    segments.iter().map(|segment| segment.bytes).sum()
+}
 
 impl PartitionLog {
     /// Returns the remote log, unless the partition has none or it is closed.
@@ -23,8 +30,46 @@ impl PartitionLog {
     pub fn set_remote(&mut self, remote: Option<&Arc<RemoteLog>>) -> bool {
         let remote = remote.filter(|remote| remote.state != RemoteState::Closed);
         let has_changed = remote.map(Arc::as_ptr) != self.remote.as_ref().map(Arc::as_ptr);
+        self.remote_bytes = remote.map_or(0, |remote| self.size_of_remote(remote));
         self.remote = remote.cloned();
         has_changed
+    }
+
+    /// Returns the size of `new`. If it continues the current remote log, only the difference is visited.
+    fn size_of_remote(&self, new: &RemoteLog) -> u64 {
+        if let Some(old) = &self.remote
+            && let Some(first) = new.segments.first()
+            && let kept = old.segments_from(first.base_offset)
+            && kept.first() == Some(first)
+            && kept.last() == new.segments.get(kept.len() - 1)
+        {
+            let removed = &old.segments[..old.segments.len() - kept.len()];
+            return self.remote_bytes - total_bytes(removed) + total_bytes(&new.segments[kept.len()..]);
+        }
+        total_bytes(&new.segments)
+    }
+
+    /// Returns the size of the remote segments.
+    pub fn remote_bytes(&self) -> u64 {
+        self.remote_bytes
+    }
+
+    /// Returns the remote segments that have offsets from `from` on which the local log lacks.
+    pub fn remote_only_segments(&self, from: Offset) -> &[RemoteSegment] {
+        match &self.remote {
+            Some(remote) if from < self.log_start => {
+                let segments = remote.segments_from(from.0);
+                &segments[..segments.partition_point(|segment| segment.base_offset < self.log_start.0)]
+            }
+            Some(_) | None => &[],
+        }
+    }
+
+    /// Returns the remote segments that a read from `from` may cover.
+    #[cold]
+    pub fn remote_read_segments(&self, from: Offset) -> &[RemoteSegment] {
+        let segments = self.remote_only_segments(from);
+        &segments[..segments.len().min(READ_SEGMENTS_MAX)]
     }
 
     /// Returns whether tiered storage, and not the log store, decides when records are deleted.

@@ -104,6 +104,15 @@ impl Store {
                 Some(data) => Ok(StoreResponse::Data(data)),
                 None => Err("not found".to_owned()),
             },
+            StoreRequest::GetRange { key, range, object_bytes } => {
+                match self.execute(StoreRequest::Get { key, bytes_max: object_bytes }, fault)? {
+                    Ok(StoreResponse::Data(data)) if data.len() == object_bytes => {
+                        Ok(StoreResponse::Data(data.slice(range)))
+                    }
+                    Ok(_) => Err("too small".to_owned()),
+                    Err(error) => Err(error),
+                }
+            }
             StoreRequest::List(directory) => {
                 let mut names = self.bucket.list(&directory);
                 names.sort_by_cached_key(|_| self.random.next_u64());

@@ -151,7 +151,7 @@ fn read_cache_stays_within_its_budget() {
 
 /// A consumer takes a part of each partition's chunk in turn, which is the worst case for evicting by age.
 #[test]
-fn more_partitions_than_chunks_fit_take_turns() {
+fn more_partitions_than_chunks_fit_are_read_in_parts() {
     const PARTITIONS: i32 = 40;
     const BATCHES: i64 = 4;
     let store = Store::new();
@@ -186,7 +186,8 @@ fn more_partitions_than_chunks_fit_take_turns() {
         positions == [BATCHES; PARTITIONS as usize]
     });
 
-    // Without pins, each batch costs a whole chunk. A stall of this test lets pins expire, so some repeats are allowed.
+    // A stall of this test lets the pins of the first few chunks expire, so those may be repeated.
     let chunks = metric(&broker, "downloaded_bytes_total") / (BATCHES as u64 * batch.len() as u64);
-    assert!((40..120).contains(&chunks), "{chunks} downloads of {PARTITIONS} chunks");
+    assert!((40..55).contains(&chunks), "{chunks} downloads of {PARTITIONS} chunks");
+    assert_eq!(metric(&broker, "errors_total"), 0);
 }

@@ -29,6 +29,27 @@ pub struct RemoteConfig {
     pub fetch_wait: Micros,
     /// `remote.list.offsets.request.timeout.ms`.
     pub lookup_timeout: Micros,
+    /// `remote.log.manager.copy.*`.
+    pub copy_quota: RemoteQuota,
+    /// `remote.log.manager.fetch.*`.
+    pub fetch_quota: RemoteQuota,
+}
+
+/// A limit on a broker's transfers in one direction (KIP-956).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RemoteQuota {
+    /// `max.bytes.per.second`, unless it is unlimited.
+    pub bytes_per_second: Option<u64>,
+    windows: u64,
+    window_seconds: u64,
+}
+
+impl RemoteQuota {
+    /// Returns the time for which unused quota is kept.
+    #[must_use]
+    pub fn burst(&self) -> Micros {
+        duration((self.windows * self.window_seconds).saturating_mul(1_000))
+    }
 }
 
 impl RemoteConfig {
@@ -49,6 +70,11 @@ impl RemoteConfig {
 /// Converts milliseconds. A year is as good as forever, and cannot overflow.
 fn duration(ms: u64) -> Micros {
     Micros::from_millis(ms.min(365 * 86_400_000))
+}
+
+/// Converts a rate limit, whose largest value means that there is none.
+fn rate(bytes_per_second: u64) -> Option<u64> {
+    (bytes_per_second < i64::MAX as u64).then_some(bytes_per_second)
 }
 
 pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
@@ -123,6 +149,66 @@ pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "How long a timestamp lookup or a share group's read waits for the object store.",
         |config, value| {
             config.remote.lookup_timeout = duration(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.copy.max.bytes.per.second",
+        Kind::Long(1, i64::MAX),
+        Some("9223372036854775807"),
+        "Limit on the rate at which the broker uploads records.",
+        |config, value| {
+            config.remote.copy_quota.bytes_per_second = rate(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.copy.quota.window.num",
+        Kind::Int(1, i32::MAX as i64),
+        Some("11"),
+        "Number of windows for which unused remote copy quota is kept.",
+        |config, value| {
+            config.remote.copy_quota.windows = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.copy.quota.window.size.seconds",
+        Kind::Int(1, i32::MAX as i64),
+        Some("1"),
+        "Length of a window of the remote copy quota.",
+        |config, value| {
+            config.remote.copy_quota.window_seconds = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.fetch.max.bytes.per.second",
+        Kind::Long(1, i64::MAX),
+        Some("9223372036854775807"),
+        "Limit on the rate at which the broker downloads records for consumers.",
+        |config, value| {
+            config.remote.fetch_quota.bytes_per_second = rate(value.unsigned());
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.fetch.quota.window.num",
+        Kind::Int(1, i32::MAX as i64),
+        Some("11"),
+        "Number of windows for which unused remote fetch quota is kept.",
+        |config, value| {
+            config.remote.fetch_quota.windows = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "remote.log.manager.fetch.quota.window.size.seconds",
+        Kind::Int(1, i32::MAX as i64),
+        Some("1"),
+        "Length of a window of the remote fetch quota.",
+        |config, value| {
+            config.remote.fetch_quota.window_seconds = value.unsigned();
             Ok(())
         },
     ),

@@ -3,7 +3,7 @@
 use super::Mutant;
 
 const POLICY: &str = "engine/tiering/src/policy.rs";
-const READS: &str = "engine/tiering/src/reads.rs";
+const READS: &str = "engine/tiering/src/reader.rs";
 const SWEEP: &str = "engine/tiering/src/sweep.rs";
 const UPLOAD: &str = "engine/tiering/src/upload.rs";
 
@@ -33,15 +33,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "download-not-verified",
         breaks: "a corrupt chunk is served",
         file: "engine/tiering/src/cache.rs",
-        original: "if crc_of(&data) != entry.crc {",
-        mutated: "if crc_of(&data) != entry.crc && !MUTANT {",
+        original: "if crc_of(&data) != crc =>",
+        mutated: "if crc_of(&data) != crc && !MUTANT =>",
     },
     Mutant {
         name: "remote-aborted-omitted",
         breaks: "a remote read lists no aborted transactions",
         file: READS,
-        original: "if self.is_read_committed && !selected.is_empty() {",
-        mutated: "if self.is_read_committed && !selected.is_empty() && !MUTANT {",
+        original: "if self.is_read_committed {",
+        mutated: "if self.is_read_committed && !MUTANT {",
     },
     Mutant {
         name: "remote-chunk-skipped",
@@ -54,8 +54,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "lookup-ignores-store",
         breaks: "a timestamp lookup searches only the local log",
         file: "engine/tiering/src/lookup.rs",
-        original: "Some(remote) if from < log.log_start() =>",
-        mutated: "Some(remote) if from < log.log_start() && !MUTANT =>",
+        original: "log.remote_only_segments(from.max(log.first_offset()))",
+        mutated: "if MUTANT { &[] } else { log.remote_only_segments(from.max(log.first_offset())) }",
     },
     Mutant {
         name: "upload-in-progress-swept",

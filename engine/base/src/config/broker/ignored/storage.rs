@@ -15,20 +15,8 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Size of the local cache of remote indexes.";
     "remote.log.manager.copier.thread.pool.size", Int(1, I32_MAX) => Some("10"),
         "Number of threads that copy segments to remote storage.";
-    "remote.log.manager.copy.max.bytes.per.second", Long(1, i64::MAX) => Some("9223372036854775807"),
-        "Upload rate limit for remote storage.";
-    "remote.log.manager.copy.quota.window.num", Int(1, I32_MAX) => Some("11"),
-        "Number of sample windows for the remote copy quota.";
-    "remote.log.manager.copy.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
-        "Sample window length for the remote copy quota.";
     "remote.log.manager.expiration.thread.pool.size", Int(1, I32_MAX) => Some("10"),
         "Number of threads that remove segments from remote storage.";
-    "remote.log.manager.fetch.max.bytes.per.second", Long(1, i64::MAX) => Some("9223372036854775807"),
-        "Download rate limit for remote storage.";
-    "remote.log.manager.fetch.quota.window.num", Int(1, I32_MAX) => Some("11"),
-        "Number of sample windows for the remote fetch quota.";
-    "remote.log.manager.fetch.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
-        "Sample window length for the remote fetch quota.";
     "remote.log.manager.follower.thread.pool.size", Int(1, I32_MAX) => Some("2"),
         "Number of threads that serve followers of partitions in remote storage.";
     "remote.log.manager.thread.pool.size", Int(1, I32_MAX) => Some("2"),
