@@ -6,6 +6,7 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -30,6 +31,15 @@ pub enum StoreRequest {
         /// The request fails if the object is larger.
         bytes_max: usize,
     },
+    /// Reads a part of an object.
+    GetRange {
+        /// The object.
+        key: String,
+        /// The positions to read: at least one, and all below `object_bytes`.
+        range: Range<usize>,
+        /// The request fails if the object has another size.
+        object_bytes: usize,
+    },
     /// Lists the objects and directories directly in a directory, in any order.
     List(String),
     /// Deletes an object or a directory, if it exists. A directory is not deleted atomically.
@@ -48,7 +58,7 @@ impl StoreRequest {
     #[must_use]
     pub fn key(&self) -> &str {
         match self {
-            Self::Put { key, .. } | Self::Get { key, .. } | Self::List(key) | Self::Delete(key) => key,
+            Self::Put { key, .. } | Self::Get { key, .. } | Self::GetRange { key, .. } | Self::List(key) | Self::Delete(key) => key,
             Self::InStore { request, .. } => request.key(),
         }
     }
@@ -56,7 +66,7 @@ impl StoreRequest {
     /// Returns whether it reads an object.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        matches!(self, Self::Get { .. })
+        matches!(self, Self::Get { .. } | Self::GetRange { .. })
     }
 }
 

@@ -518,6 +518,7 @@ impl Shard {
             ShardMessage::Moved(_) => unreachable!("delivered with its connection"),
             ShardMessage::ProducerRefused(producer) => self.report_mixed_use(producer, actions),
             ShardMessage::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
+            ShardMessage::RemoteUsage(used) => self.replicas.tiering().handle_usage(used),
             ShardMessage::Idle | ShardMessage::WriteBack => self.shutdown.handle_drained(),
         }
     }

@@ -28,6 +28,10 @@ impl Objects {
                 Some(data) => Ok(StoreResponse::Data(data.clone())),
                 None => Err("not found".to_owned()),
             },
+            StoreRequest::GetRange { key, range, object_bytes } => match self.0.get(key) {
+                Some(data) if data.len() == *object_bytes => Ok(StoreResponse::Data(data.slice(range.clone()))),
+                Some(_) | None => Err("not found with that size".to_owned()),
+            },
             StoreRequest::List(directory) => Ok(StoreResponse::Names(self.list(directory))),
             StoreRequest::Put { .. } | StoreRequest::Delete(_) | StoreRequest::InStore { .. } => {
                 panic!("{} is not a read", describe(request))

@@ -12,6 +12,7 @@ use corelog_partition::context::ReplicaContext;
 use corelog_partition::transactions::partition_of;
 
 use super::Shard;
+use crate::handlers::messages::ShardMessage;
 
 impl Shard {
     #[inline(never)]
@@ -19,6 +20,12 @@ impl Shard {
         let mut cx = ReplicaContext::new(now, self.topology, &mut self.logs, &self.metadata, &self.config, actions);
         let records = self.replicas.poll_tiering(&mut cx);
         self.send_submissions(&records, actions);
+
+        if let Some(used) = self.replicas.tiering().poll_usage() {
+            for to in self.topology.others() {
+                self.services.outbox.send(to, ShardMessage::RemoteUsage(used), actions);
+            }
+        }
 
         let image = self.metadata.image();
         if self.replicas.tiering().poll_group_offsets()
