@@ -58,7 +58,11 @@ impl StoreRequest {
     #[must_use]
     pub fn key(&self) -> &str {
         match self {
-            Self::Put { key, .. } | Self::Get { key, .. } | Self::GetRange { key, .. } | Self::List(key) | Self::Delete(key) => key,
+            Self::Put { key, .. }
+            | Self::Get { key, .. }
+            | Self::GetRange { key, .. }
+            | Self::List(key)
+            | Self::Delete(key) => key,
             Self::InStore { request, .. } => request.key(),
         }
     }

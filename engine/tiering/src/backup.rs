@@ -364,19 +364,22 @@ impl Generations {
 
     /// Returns the writes that pin the segments of `source` for the restored topic `topic_id`.
     pub fn pins(&self, source: &SavedTopic, topic_id: TopicId) -> Vec<StoreRequest> {
-        let continued: BTreeSet<_> = self.iter().filter(|it| source.continues(it)).map(|it| it.id).collect();
-
-        let mut writes = Vec::new();
-        for (index, manifest) in source.manifests().filter(|(_, manifest)| manifest.end() > 0) {
-            let mut owners = continued.clone();
-            owners.extend(manifest.segments.iter().map(|segment| TopicId(segment.topic_id)));
-            owners.remove(&topic_id);
-
-            let pin = Pin { topic_id, end: manifest.end() };
-            let data = Bytes::from_static(b"A restored topic reads the segments of this partition.\n");
-            writes
-                .extend(owners.into_iter().map(|id| StoreRequest::Put { key: pin.key(id, index), data: data.clone() }));
+        // The generations that `source` continues are pinned too, which later shows that the new topic continues them.
+        let mut ends = BTreeMap::new();
+        for (index, manifest) in source.manifests() {
+            ends.extend(manifest.segments.iter().map(|it| ((TopicId(it.topic_id), index), it.end_offset)));
         }
-        writes
+        for earlier in self.iter().filter(|it| source.continues(it)) {
+            let with_records = earlier.manifests().filter(|(_, manifest)| !manifest.segments.is_empty());
+            ends.extend(with_records.map(|(index, manifest)| ((earlier.id, index), manifest.end())));
+        }
+        ends.retain(|(owner, _), _| *owner != topic_id);
+
+        let data = Bytes::from_static(b"A restored topic reads the segments of this partition.\n");
+        let write = |((owner, index), end)| StoreRequest::Put {
+            key: Pin { topic_id, end }.key(owner, index),
+            data: data.clone(),
+        };
+        ends.into_iter().map(write).collect()
     }
 }

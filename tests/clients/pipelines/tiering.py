@@ -190,6 +190,10 @@ class Scenario:
         self.wait_for_uploads()
         print("ok      uploads resume after an outage that outlasts the retries of object_store")
 
+    def topic_keys(self):
+        """Returns the keys that the brokers have written."""
+        return {key for key in self.store.keys("cluster") or [] if not key.endswith((".plan", ".pin"))}
+
     def restore(self):
         self.corelog("group", "reset-offsets", "billing", "--topic", TOPIC, "--to", "100", "--execute")
         saved = [TOPIC, str(PARTITIONS), str(len(self.produced))]
@@ -202,7 +206,7 @@ class Scenario:
         for node in self.nodes:
             node.kill()
 
-        old_keys = self.store.keys("cluster")
+        old_keys = self.topic_keys()
         self.start_nodes(self.directory / "restored", "corelog.remote.restore.enable=true\n")
         first = len(self.proxy.requests)
         self.corelog("restore", "--from", URL)
@@ -216,7 +220,7 @@ class Scenario:
         self.wait_for_uploads()
         Readers(self).expect_all("from the restored cluster")
         self.corelog("topic", "delete", TOPIC)
-        self.wait("the new objects are deleted", lambda: sorted(self.store.keys("cluster") or []) == sorted(old_keys))
+        self.wait("the new objects are deleted", lambda: self.topic_keys() == old_keys)
         print("ok      deleting the topic deletes the objects that the restored cluster wrote")
 
     def check_requests(self):
@@ -228,7 +232,7 @@ class Scenario:
         # Buckets with Object Lock require this.
         expect("every write has a checksum", all("x-amz-checksum-sha256" in headers for method, _, headers in requests if method == "PUT"))
         # By default object_store deletes with a POST, which Garage 2.2.0 fails for a missing key.
-        expect("there are no bulk deletions or multipart uploads", {method for method, _, _ in requests} == {"GET", "PUT", "DELETE"})
+        expect("there are no bulk deletions or multipart uploads", {method for method, _, _ in requests} == {"GET", "HEAD", "PUT", "DELETE"})
         # SeaweedFS 4.18 lists out of order, and skips keys after start-after.
         expect("no listing relies on the order of keys", not any("start-after" in path for _, path, _ in requests))
 

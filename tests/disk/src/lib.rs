@@ -32,6 +32,7 @@ mod faults;
 mod latency;
 mod limits;
 mod namespace;
+pub mod objects;
 mod page_cache;
 pub mod random;
 mod rate_limit;

@@ -5,6 +5,8 @@
 //! - No replica deletes records that are not recorded as uploaded, or assigns the offsets of such records again.
 //! - A replica that starts from the store knows the producers of the remote segments.
 //! - In the end, the store has no other objects, and its manifests equal the metadata.
+//!
+//! After a forced quorum has lost metadata, the only check is that no segment of an earlier manifest is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +31,8 @@ pub(super) struct Bucket {
     pub(super) image: MetadataImage,
     /// The producers in each segment that was ever recorded, by its directory.
     recorded: BTreeMap<String, BTreeSet<i64>>,
+    /// The segments that the manifests had when the metadata went back in time.
+    protected: Option<Vec<String>>,
 }
 
 impl Bucket {
@@ -92,10 +96,31 @@ impl Bucket {
         if next == segment.end_offset { Ok(producers) } else { Err(format!("ends at {next}, not as recorded")) }
     }
 
+    /// Protects the segments of the present manifests, which must not expire. Returns their number.
+    pub(super) fn rewind(&mut self) -> u64 {
+        let mut protected = Vec::new();
+        for (topic, index, _) in self.live() {
+            let segments = self.newest_manifests(topic, index).into_iter().flat_map(|(manifest, _)| manifest.segments);
+            protected.extend(segments.map(|segment| keys::segment(&segment, index)));
+        }
+        self.protected.insert(protected).len() as u64
+    }
+
+    pub(super) fn is_rewound(&self) -> bool {
+        self.protected.is_some()
+    }
+
     /// Checks that an object or a directory may be deleted.
     pub(super) fn check_deletion(&self, path: &str) -> Result<(), String> {
         let is_deleted = |key: &str| key == path || (path.ends_with('/') && key.starts_with(path));
         if !self.objects.0.keys().any(|key| is_deleted(key)) {
+            return Ok(());
+        }
+
+        if let Some(protected) = &self.protected {
+            if protected.iter().any(|key| is_deleted(key)) {
+                return Err(format!("{path} was deleted because a forced quorum does not know it"));
+            }
             return Ok(());
         }
 

@@ -10,7 +10,6 @@ pub mod history;
 pub mod indexes;
 mod network;
 pub mod node;
-pub mod objects;
 pub mod plan;
 mod process;
 mod replicas;
@@ -23,4 +22,4 @@ mod values;
 pub mod workload;
 pub mod world;
 
-pub use corelog_test_disk::{self as disk, random};
+pub use corelog_test_disk::{self as disk, objects, random};

@@ -5,13 +5,11 @@ mod reads;
 mod timestamps;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use corelog_base::store::{StoreRequest, StoreResponse, StoreResult};
 use corelog_base::types::ConnectionId;
+use corelog_test_disk::objects::Objects;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::list_offsets::{
     EARLIEST_LOCAL_TIMESTAMP, LATEST_TIMESTAMP, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse,
@@ -33,7 +31,7 @@ const FETCH_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 struct Store {
-    objects: BTreeMap<String, Bytes>,
+    objects: Objects,
     /// The bytes of the chunks that were written.
     uploaded: usize,
     downloaded: usize,
@@ -45,39 +43,28 @@ struct Store {
 
 impl Store {
     fn execute(&mut self, request: StoreRequest) -> StoreResult {
-        match request {
-            StoreRequest::Put { key, data, .. } => {
-                self.uploaded += if key.ends_with(".log") { data.len() } else { 0 };
-                self.objects.insert(key, data);
-                Ok(StoreResponse::Done)
-            }
-            StoreRequest::Get { key, .. } => {
-                let data = self.objects.get(&key).ok_or("not found")?;
-                self.downloaded += data.len();
-                Ok(StoreResponse::Data(data.clone()))
-            }
-            StoreRequest::GetRange { key, range, .. } => {
-                self.range_requests += 1;
-                if self.lacks_ranges {
-                    return Err("no ranges".into());
-                }
-                let mut data = self.objects[&key][range].to_vec();
-                if let Some(byte) = self.corrupt_at.and_then(|at| data.get_mut(at)) {
-                    *byte ^= 1;
-                }
-                self.downloaded += data.len();
-                Ok(StoreResponse::Data(data.into()))
-            }
-            StoreRequest::List(directory) => {
-                let paths = self.objects.keys().filter_map(|key| key.strip_prefix(&directory));
-                let names: BTreeSet<_> = paths.filter_map(|path| path.split_inclusive('/').next()).collect();
-                Ok(StoreResponse::Names(names.into_iter().map(String::from).collect()))
-            }
-            StoreRequest::Delete(path) => {
-                self.objects.retain(|key, _| !key.starts_with(&path));
-                Ok(StoreResponse::Done)
+        if let StoreRequest::InStore { request, .. } = &request
+            && let StoreRequest::Put { key, data } = &**request
+            && key.ends_with(".log")
+        {
+            self.uploaded += data.len();
+        }
+        let is_range = matches!(request, StoreRequest::GetRange { .. });
+        self.range_requests += usize::from(is_range);
+        if is_range && self.lacks_ranges {
+            return Err("no ranges".into());
+        }
+
+        let mut response = self.objects.execute(request)?;
+        if let StoreResponse::Data(data) = &mut response {
+            self.downloaded += data.len();
+            if is_range && let Some(at) = self.corrupt_at.filter(|at| *at < data.len()) {
+                let mut changed = data.to_vec();
+                changed[at] ^= 1;
+                *data = changed.into();
             }
         }
+        Ok(response)
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 26] = [
+const LISTS: [(&[Mutant], &[&str]); 28] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -61,6 +61,8 @@ const LISTS: [(&[Mutant], &[&str]); 26] = [
     (schedules::CLUSTER_MUTANTS, &["--cluster", "--scenario", "schedules"]),
     (tiering::MUTANTS, &["--scenario", "standalone-tiering"]),
     (tiering::CLUSTER_MUTANTS, &["--cluster", "--scenario", "tiering"]),
+    (tiering::COPY_MUTANTS, &["--scenario", "copies"]),
+    (tiering::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),
 ];

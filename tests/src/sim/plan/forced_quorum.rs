@@ -8,9 +8,10 @@ use super::cluster::{ALL, member, producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target};
 
 impl Plan {
-    /// Returns a short cluster plan whose topics and replicas keep changing, with a forced quorum.
+    /// Returns a short cluster plan whose topics and replicas keep changing, with a forced quorum. Half are tiered.
     pub(super) fn forced_quorum(seed: u64) -> Self {
-        Self::dense(seed, true, Target::Controller, Self::configure_changing_metadata).with_forced_quorum()
+        let plan = Self::dense(seed, true, Target::Controller, Self::configure_changing_metadata).with_forced_quorum();
+        if seed.is_multiple_of(2) { plan.with_tiering() } else { plan }
     }
 
     fn configure_changing_metadata(&mut self, _: &mut Random) -> Vec<ClientPlan> {
@@ -29,7 +30,7 @@ impl Plan {
     /// Adds a forced quorum to a cluster plan whose first three nodes are the voters. Most survivors are cut off before it.
     ///
     /// The plan needs an operator for unclean elections, and clients whose checks allow for lossy partitions.
-    pub(super) fn with_forced_quorum(mut self) -> Self {
+    fn with_forced_quorum(mut self) -> Self {
         let mut random = Random::for_stream(self.seed, 0xf0c);
         let length_ms = self.length.as_millis() as usize;
         let at = Duration::from_millis(random.within(&(length_ms / 2..length_ms * 3 / 4)) as u64);

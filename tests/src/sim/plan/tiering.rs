@@ -10,23 +10,27 @@ use super::{ClientPlan, Plan, Target};
 impl Plan {
     /// Returns a short plan with transactions, share groups or plain consumers, by seed.
     pub(super) fn dense_tiering(seed: u64, is_cluster: bool) -> Self {
-        let mut plan = match seed % 4 {
+        let plan = match seed % 4 {
             0 => Self::dense_queues(seed, is_cluster),
             2 => Self::dense_transactions(seed, is_cluster),
             _ => Self::dense(seed, is_cluster, Target::Leader, Self::configure_consumers),
         };
+        plan.with_tiering()
+    }
 
-        let mut random = Random::for_stream(seed, 0x405);
+    /// Enables tiered storage for all topics that are not compacted.
+    pub(super) fn with_tiering(mut self) -> Self {
+        let mut random = Random::for_stream(self.seed, 0x405);
         let settings = [
             ("remote.log.storage.system.enable", "true"),
             ("corelog.remote.storage.url", "s3://simulated"),
             ("corelog.remote.chunk.bytes", *random.one_of(&["1024", "4096"])),
             ("remote.log.manager.task.interval.ms", "400"),
-            ("corelog.remote.orphan.grace.ms", if seed.is_multiple_of(3) { "3000" } else { "0" }),
+            ("corelog.remote.orphan.grace.ms", if self.seed.is_multiple_of(3) { "3000" } else { "0" }),
             ("remote.fetch.max.wait.ms", *random.one_of(&["20", "500"])),
             ("remote.list.offsets.request.timeout.ms", "1000"),
         ];
-        for node in &mut plan.nodes {
+        for node in &mut self.nodes {
             // Setting a key derives the journal's size from the memory again.
             let journal = node.config.journal;
             for (key, value) in settings {
@@ -35,7 +39,7 @@ impl Plan {
             node.config.journal = journal;
         }
 
-        for topic in plan.topics.iter_mut().filter(|topic| !topic.rules.is_compacted) {
+        for topic in self.topics.iter_mut().filter(|topic| !topic.rules.is_compacted) {
             let configs = [
                 ("remote.storage.enable", "true"),
                 *random.one_of(&[
@@ -47,7 +51,7 @@ impl Plan {
             ];
             topic.configs.extend(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
-        plan
+        self
     }
 
     fn configure_consumers(&mut self, random: &mut Random) -> Vec<ClientPlan> {

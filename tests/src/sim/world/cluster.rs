@@ -36,6 +36,9 @@ impl World {
         self.run_phase("forming the cluster", |world| world.pending_membership().or_else(|| world.pending_voters()));
         self.create_topics();
         self.run_faults();
+        if self.run_with_newer_store() {
+            return;
+        }
         self.end_slow_segment_io();
         self.run_phase("healing", |world| world.pending_membership().or_else(|| world.pending_replication(false)));
         self.finish_clients();

@@ -70,6 +70,7 @@ impl World {
         if position(&self.history.metadata) > kept {
             self.report.increment("forced quorum: metadata lost");
             self.checker.rewind(self.now_us, &image, &mut self.history);
+            self.rewind_store();
         }
         self.forced_quorum = Some(ForcedQuorum { kept, image, newer: BTreeMap::new() });
     }

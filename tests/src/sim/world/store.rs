@@ -19,6 +19,8 @@ use super::{SimEvent, World};
 
 /// Time for two sweeps of every partition, and for what they find.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for a cluster to start, and to sweep twice.
+const FENCED_PERIOD: Duration = Duration::from_secs(15);
 /// The longest time by which a response, or the effect of a failed request, is late.
 const LATE_US_MAX: usize = 1_500_000;
 /// The store is unreachable for one second in this many, and one more.
@@ -181,6 +183,9 @@ impl World {
     pub(super) fn inspect_tiering(&mut self, node: usize, core: usize) {
         let (Some(store), Some(process)) = (&mut self.store, &self.nodes[node].process) else { return };
         let Some(shard) = process.cores[core].machine.as_shard() else { return };
+        if store.bucket.is_rewound() {
+            return;
+        }
         match store.bucket.observe(shard.metadata().image()) {
             Ok(0) => {}
             Ok(segments) => self.report.count("store: segments recorded", segments),
@@ -193,6 +198,24 @@ impl World {
                 Err(it) => self.history.fail(format!("{}-{} on node {node}: {it}", log.topic(), log.index())),
             }
         }
+    }
+
+    /// Notes that the metadata has gone back in time, and may lack uploads.
+    pub(super) fn rewind_store(&mut self) {
+        if let Some(store) = &mut self.store {
+            self.report.count("store: segments protected from a forced quorum", store.bucket.rewind());
+        }
+    }
+
+    /// Gives a cluster whose metadata is older than its store the time to delete objects. Returns whether it is one.
+    ///
+    /// Its partitions may be fenced, and so cannot pass the liveness checks. The scenario `copies` covers their takeover.
+    pub(super) fn run_with_newer_store(&mut self) -> bool {
+        let is_rewound = self.store.as_ref().is_some_and(|store| store.bucket.is_rewound());
+        if is_rewound {
+            self.run_until(self.now_us + FENCED_PERIOD.as_micros() as u64, |_| false);
+        }
+        is_rewound
     }
 
     /// Requires that the store comes to equal the metadata, also after a topic is deleted and another leaves tiered storage.

@@ -2,6 +2,7 @@
 
 use super::Mutant;
 
+const GARBAGE: &str = "engine/tiering/src/garbage.rs";
 const POLICY: &str = "engine/tiering/src/policy.rs";
 const READS: &str = "engine/tiering/src/reader.rs";
 const SWEEP: &str = "engine/tiering/src/sweep.rs";
@@ -60,30 +61,30 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "upload-in-progress-swept",
         breaks: "a sweep deletes an upload that can still be recorded",
-        file: SWEEP,
-        original: "if version < basis.remote.version &&",
-        mutated: "if (MUTANT || version < basis.remote.version) &&",
+        file: GARBAGE,
+        original: "&& entry.version() != Some(current.log.version)",
+        mutated: "&& (MUTANT || entry.version() != Some(current.log.version))",
     },
     Mutant {
         name: "current-manifest-swept",
         breaks: "a sweep deletes the manifest that it has written",
         file: SWEEP,
-        original: "offset < basis.metadata_offset",
-        mutated: "offset < basis.metadata_offset + u64::from(MUTANT)",
+        original: "sweep.replaced.clear();",
+        mutated: "if !MUTANT { sweep.replaced.clear(); }",
     },
     Mutant {
         name: "failed-upload-leaked",
-        breaks: "the objects of failed uploads and of expired segments stay",
-        file: SWEEP,
-        original: "!recorded.contains(&(version, attempt))",
-        mutated: "!recorded.contains(&(version, attempt)) && !MUTANT",
+        breaks: "the objects of failed uploads stay",
+        file: GARBAGE,
+        original: "self.orphans.len() < ORPHANS_MAX",
+        mutated: "self.orphans.len() < ORPHANS_MAX && !MUTANT",
     },
     Mutant {
         name: "deleted-topic-leaked",
         breaks: "no broker sweeps a deleted topic",
         file: SWEEP,
-        original: "first.is_some_and(|broker| broker.id",
-        mutated: "!MUTANT && first.is_some_and(|broker| broker.id",
+        original: "(first.id ==",
+        mutated: "(!MUTANT && first.id ==",
     },
 ];
 
@@ -103,3 +104,43 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
         mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) }; if remote.state",
     },
 ];
+
+/// The behaviour of release 0.3.0 after operator actions.
+pub(super) const COPY_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "older-copy-sweeps",
+        breaks: "an older copy deletes the segments that its metadata lacks",
+        file: SWEEP,
+        original: "history::is_in_history(&self.log, manifest)",
+        mutated: "MUTANT || history::is_in_history(&self.log, manifest)",
+    },
+    Mutant {
+        name: "store-not-identified",
+        breaks: "local records are deleted after their upload to another store",
+        file: "engine/tiering/src/requests.rs",
+        original: "if !request.is_read() &&",
+        mutated: "if !MUTANT && !request.is_read() &&",
+    },
+    Mutant {
+        name: "restored-segments-deleted",
+        breaks: "the old cluster deletes segments that a restored topic reads",
+        file: GARBAGE,
+        original: "if base_offset < pinned_end",
+        mutated: "if base_offset < pinned_end && !MUTANT",
+    },
+    Mutant {
+        name: "last-saved-topic-restored",
+        breaks: "a restore takes a topic that lacks records of another with its name",
+        file: "engine/tiering/src/backup.rs",
+        original: "|other| topic.continues(other)",
+        mutated: "|other| MUTANT || topic.continues(other)",
+    },
+];
+
+pub(super) const FORCED_QUORUM_MUTANTS: &[Mutant] = &[Mutant {
+    name: "forced-quorum-sweeps",
+    breaks: "a lagging survivor deletes the segments that its metadata lacks",
+    file: "engine/tiering/src/history.rs",
+    original: "manifest.version <= last_version &&",
+    mutated: "MUTANT || manifest.version <= last_version &&",
+}];

@@ -58,7 +58,7 @@ impl Objects {
 }
 
 /// Describes a request without its data.
-pub(super) fn describe(request: &StoreRequest) -> String {
+pub fn describe(request: &StoreRequest) -> String {
     match request {
         StoreRequest::InStore { request, .. } => describe(request),
         StoreRequest::Put { key, .. } => format!("Put({key:?})"),
