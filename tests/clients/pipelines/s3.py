@@ -85,7 +85,7 @@ class Forwarder(BaseHTTPRequestHandler):
             self.wfile.write(bytes([byte]))
             time.sleep(5)
 
-    do_GET = do_PUT = do_POST = do_DELETE = forward
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward
 
     def log_message(self, *_):
         pass

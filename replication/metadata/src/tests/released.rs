@@ -63,7 +63,15 @@ fn released_encodings_are_unchanged() {
         successor: BrokerId(3),
     };
     let transfer = MetadataRecord::TransferLeaders { leader: BrokerId(4), transfers: vec![transfer] };
-    for (label, record) in [("transfer leaders", transfer)].into_iter().chain(remote_records()) {
+    let replacement = MetadataRecord::ReplaceTopicConfig {
+        topic_id: TOPIC,
+        key: "key".into(),
+        expected: Some("old".into()),
+        value: "new".into(),
+    };
+    for (label, record) in
+        [("transfer leaders", transfer), ("replace topic config", replacement)].into_iter().chain(remote_records())
+    {
         let batch = vec![record];
         let bytes = encoding::encode(&batch).unwrap();
         assert_eq!(encoding::decode(&bytes), Ok(batch));

@@ -8,7 +8,7 @@ use super::*;
 
 fn set_limit(it: &mut Fixture, direction: &str, value: Option<&str>) {
     let key = format!("remote.log.manager.{direction}.max.bytes.per.second");
-    it.host.propose(&[MetadataRecord::BrokerConfig { key, value: value.map(String::from) }]);
+    it.host.propose(&[MetadataRecord::BrokerConfig { key, value: value.map(Into::into) }]);
     it.host.apply_metadata();
 }
 

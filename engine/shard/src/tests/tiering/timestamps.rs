@@ -114,6 +114,6 @@ fn backfill_of_old_records_makes_one_segment_per_task_interval() {
         it.append(OLD, 100);
         it.run_ms(STEP_MS);
     }
-    let segments = it.store.objects.keys().filter(|key| key.ends_with("index")).count();
+    let segments = it.store.objects.0.keys().filter(|key| key.ends_with("index")).count();
     assert!((2..=5).contains(&segments), "{segments} segments");
 }
