@@ -74,7 +74,7 @@ impl Reader<'_> {
 
     /// Returns the partitions of a topic that have a directory.
     pub fn partitions(self, id: TopicId) -> Result<Vec<i32>, BackupError> {
-        Ok(self.list(&keys::topic(id))?.iter().filter_map(|name| name.strip_suffix('/')?.parse().ok()).collect())
+        Ok(keys::partitions(&self.list(&keys::topic(id))?))
     }
 
     /// Returns the objects and segments in a partition's directory.

@@ -125,11 +125,6 @@ impl Collector {
         };
         self.orphans.extract_if(.., is_garbage).map(|(entry, _)| entry).collect()
     }
-
-    /// Returns whether an orphan is kept only because an upload of its version could still be recorded.
-    pub(crate) fn awaits_new_version(&self, cx: &Context<'_>, began: Instant) -> bool {
-        self.orphans.values().any(|listed_at| *listed_at + cx.config.remote.orphan_grace < began)
-    }
 }
 
 /// Returns the keys of the `entries`, except for the segments below `pinned_end`.

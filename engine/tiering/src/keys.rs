@@ -190,6 +190,11 @@ pub fn partition(id: TopicId, index: i32) -> String {
     format!("{}{index}/", topic(id))
 }
 
+/// Returns the partitions among the `names` in a topic's directory.
+pub(crate) fn partitions(names: &[String]) -> Vec<i32> {
+    names.iter().filter_map(|name| name.strip_suffix('/')?.parse().ok()).collect()
+}
+
 /// Returns the directory of a partition's manifests and pins. Its size does not depend on the number of segments.
 pub fn manifests(id: TopicId, index: i32) -> String {
     format!("{}manifests/", partition(id, index))

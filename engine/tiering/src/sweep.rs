@@ -3,13 +3,13 @@
 //! A *sweep* applies one state of the metadata:
 //!
 //! 1. It lists the manifests, and now and then *scans* the whole directory. A manifest from [another history](crate::history)
-//!    ends it, and the partition is *fenced*.
-//! 2. In a new leader epoch, or if the topic's settings have changed, it *claims* the directory by raising the version of the
-//!    remote log. Every earlier copy of the metadata is then recognizably older, even without a new upload.
+//!    ends it, and the partition is *fenced*. The first sweeps of a topic on a shard also check all its other partitions.
+//! 2. In a new leader epoch, if the topic's settings have changed, or if the partition is idle, it *claims* the directory by
+//!    raising the version of the remote log. Every earlier copy of the metadata is then recognizably older.
 //! 3. It writes a manifest under a new name, and lists again. Of two concurrent writers, at least one thus sees the other.
 //! 4. It deletes the manifests of step 1, and then the [garbage](crate::garbage).
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -19,8 +19,9 @@ use corelog_base::io::LogLevel;
 use corelog_base::store::{StoreRequest, StoreResponse};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
 use corelog_metadata::MetadataRecord;
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteRecord, RemoteState};
+use corelog_wire::ids::TopicId;
 
 use crate::context::{Context, Key, RETRY_DELAY};
 use crate::format::{Manifest, OBJECT_BYTES_MAX, PageReference, TopicSettings};
@@ -33,6 +34,11 @@ use crate::{manifest, restore};
 /// Task intervals between the sweeps of an unchanged partition.
 const INTERVALS_PER_SWEEP: u64 = 20;
 
+const NEWER_HISTORY: &str = "the store has newer history than this node's metadata. If this cluster is a backup or has a \
+    forced quorum, stop its other copies and run `corelog restore`; see docs/disaster-recovery.md";
+const PURGED: &str = "its objects are gone: a newer copy of this cluster has deleted them, or the store was lost. To \
+    continue without them, disable remote.storage.enable for the topic and enable it again";
+
 /// The right of a leader to use its partition's directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Access {
@@ -43,7 +49,7 @@ pub(crate) enum Access {
     Claimed { saved_end: Offset },
     /// Tiering is being disabled, and the remote log may be closed.
     Released,
-    /// The directory has another history, which ends at `store_end`.
+    /// The store has another history of the topic. In this partition, that has the offsets below `store_end`.
     Fenced { store_end: Offset },
 }
 
@@ -150,6 +156,8 @@ enum Stage {
     ListingManifests,
     Scanning,
     ReadingLegacyManifest(String),
+    ListingPartitions,
+    CheckingPartition(i32),
     Claiming {
         resubmit_at: Instant,
     },
@@ -169,6 +177,8 @@ enum End {
         manifest_key: String,
         store_end: Offset,
     },
+    /// The store has neither a manifest nor the last segment, so a later history has deleted them or they are lost.
+    Purged,
 }
 
 /// The next stage of a sweep, or its end.
@@ -185,10 +195,14 @@ struct Sweep {
     scanned: Option<BTreeSet<Entry>>,
 }
 
+/// The partitions in the store that a shard has yet to compare with its metadata, for each topic that it has listed.
+pub(crate) type UncheckedPartitions = BTreeMap<TopicId, Vec<i32>>;
+
 /// The parts of [`crate::Tiering`] that a sweep uses.
 pub(crate) struct Shared<'a> {
     pub(crate) requests: &'a mut Requests,
     pub(crate) proposals: &'a mut Vec<MetadataRecord>,
+    pub(crate) unchecked: &'a mut UncheckedPartitions,
     /// Whether the partition's leader has objects in the store that it still intends to record.
     pub(crate) is_uploading: bool,
 }
@@ -307,7 +321,11 @@ impl Sweeper {
                 true
             }
             Err(End::Fenced { manifest_key, store_end }) => {
-                self.directory.fence(cx, shared, &manifest_key, store_end);
+                self.directory.fence(cx, shared, &manifest_key, NEWER_HISTORY, store_end);
+                false
+            }
+            Err(End::Purged) => {
+                self.directory.fence(cx, shared, &keys::partition(key.0, key.1.0), PURGED, Offset(0));
                 false
             }
         };
@@ -368,18 +386,13 @@ impl Directory {
         self.last_written.clone().map(Basis::of_deleted_topic)
     }
 
-    fn fence(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, manifest_key: &str, store_end: Offset) {
+    fn fence(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, key: &str, reason: &str, store_end: Offset) {
         let topic = cx.image.topic_by_id(self.key.0).expect("only a purge has no topic").name();
-        let error = format!(
-            "the store has newer history of {topic}-{} than this node's metadata, up to offset {store_end}, so the \
-             partition uploads and deletes nothing. If this cluster is a backup or has a forced quorum, stop its other \
-             copies and run `corelog restore --topic {topic}`; see docs/disaster-recovery.md",
-            self.key.1.0
-        );
-        if !matches!(self.access, Access::Fenced { .. }) {
-            cx.log_store(LogLevel::Error, manifest_key, &error);
+        let error = format!("{topic}-{} uploads and deletes nothing, because {reason}", self.key.1.0);
+        if matches!(self.access, Access::Fenced { .. }) {
+            shared.requests.report_error(cx.now.monotonic, key, &error, cx.actions);
         } else {
-            shared.requests.report_error(cx.now.monotonic, manifest_key, &error, cx.actions);
+            cx.log_store(LogLevel::Error, key, &error);
         }
 
         self.reset(cx);
@@ -414,7 +427,21 @@ impl Directory {
                 if !sweep.basis.supersedes(&ManifestName::of(legacy.start, &legacy.segments)) {
                     return Err(End::Fenced { manifest_key, store_end: Offset(legacy.end()) });
                 }
-                self.pursue_goal(cx, shared, sweep)
+                self.check_topic(cx, shared, sweep)
+            }
+            Stage::ListingPartitions => {
+                shared.unchecked.entry(self.key.0).or_insert_with(|| keys::partitions(&response.into_names()));
+                self.check_topic(cx, shared, sweep)
+            }
+            Stage::CheckingPartition(index) => {
+                let log = cx.image.remote_logs().get(&(self.key.0, PartitionIndex(index)));
+                for name in Listing::parse(&response.into_names()).manifests {
+                    if !log.is_some_and(|log| history::is_in_history(log, &name)) {
+                        return Err(End::Fenced { manifest_key: name.key(self.key.0, index), store_end: Offset(0) });
+                    }
+                }
+                shared.unchecked.entry(self.key.0).and_modify(|unchecked| unchecked.retain(|it| *it != index));
+                self.check_topic(cx, shared, sweep)
             }
             Stage::Claiming { .. } => panic!("a claim has no request"),
             Stage::WritingPage(new) => self.write_manifest(cx, shared, new),
@@ -464,7 +491,7 @@ impl Directory {
             self.send(cx, shared, StoreRequest::List(keys::partition(self.key.0, self.key.1.0)));
             return Ok(Stage::Scanning);
         }
-        self.pursue_goal(cx, shared, sweep)
+        self.check_topic(cx, shared, sweep)
     }
 
     fn handle_scan(
@@ -479,13 +506,44 @@ impl Directory {
 
         let legacy_key = |offset| Entry::LegacyManifest(offset).key(self.key.0, self.key.1.0);
         sweep.replaced.extend(keys::legacy_manifests(found).map(legacy_key));
+
+        let own_last = sweep.basis.log.segments.last().filter(|last| last.topic_id == self.key.0.0);
+        let is_purged = sweep.replaced.is_empty() && own_last.is_some_and(|last| !found.contains(&Entry::of(last)));
+        if is_purged && matches!(sweep.basis.goal, Goal::Save(_)) {
+            return Err(End::Purged);
+        }
+
         match keys::legacy_manifests(found).max() {
             Some(offset) if sweep.listing.precedes(offset) => {
                 self.send(cx, shared, StoreRequest::Get { key: legacy_key(offset), bytes_max: OBJECT_BYTES_MAX });
                 Ok(Stage::ReadingLegacyManifest(legacy_key(offset)))
             }
-            Some(_) | None => self.pursue_goal(cx, shared, sweep),
+            Some(_) | None => self.check_topic(cx, shared, sweep),
         }
+    }
+
+    /// Checks the topic's other partitions, since an idle or a new partition cannot tell that the metadata is old.
+    ///
+    /// Once is enough, because metadata goes back in time only when a process starts.
+    fn check_topic(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep) -> Step {
+        let (topic_id, own_index) = self.key;
+        if sweep.basis.is_taking_over {
+            shared.unchecked.insert(topic_id, Vec::new());
+        }
+        let Some(unchecked) = shared.unchecked.get_mut(&topic_id) else {
+            self.send(cx, shared, StoreRequest::List(keys::topic(topic_id)));
+            return Ok(Stage::ListingPartitions);
+        };
+
+        unchecked.retain(|index| *index != own_index.0);
+        if unchecked.is_empty() {
+            return self.pursue_goal(cx, shared, sweep);
+        }
+
+        // A random choice lets concurrent sweeps share the work.
+        let index = unchecked[shared.requests.random_id() as usize % unchecked.len()];
+        self.send(cx, shared, StoreRequest::List(keys::manifests(topic_id, index)));
+        Ok(Stage::CheckingPartition(index))
     }
 
     /// Continues a sweep that has found only its own history.
@@ -494,13 +552,15 @@ impl Directory {
             return self.purge(cx, shared, sweep);
         }
 
-        match &self.saved {
-            Some(saved) if saved.basis.has_same_contents(&sweep.basis) && sweep.replaced.len() == 1 => {
-                sweep.replaced.clear();
-                self.collect_garbage(cx, shared, sweep, None)
-            }
-            Some(saved) if saved.basis.goal == sweep.basis.goal => self.write(cx, shared, &sweep.basis),
-            Some(_) | None => self.poll_claim(cx, shared, sweep, Instant::ZERO),
+        // A claim would invalidate the upload in progress.
+        let needs_claim = self.saved.as_ref().is_none_or(|saved| {
+            let is_idle = saved.basis.has_same_contents(&sweep.basis) && !shared.is_uploading;
+            is_idle || saved.basis.goal != sweep.basis.goal
+        });
+        if needs_claim {
+            self.poll_claim(cx, shared, sweep, Instant::ZERO)
+        } else {
+            self.write(cx, shared, &sweep.basis)
         }
     }
 
@@ -575,9 +635,6 @@ impl Directory {
         self.access = Access::Claimed { saved_end };
 
         let mut entries = self.collector.take_orphans(cx, sweep.began, current);
-        if self.collector.awaits_new_version(cx, sweep.began) && !shared.is_uploading {
-            shared.proposals.push(sweep.basis.raise_version(self.key));
-        }
         if let Some(found) = sweep.scanned.take() {
             entries.extend(self.collector.handle_scan(cx.now.monotonic, found, current));
         } else if let Some(previous) = previous {
@@ -593,7 +650,9 @@ impl Directory {
     /// Deletes the objects of a partition that is no longer tiered, the manifests first.
     fn purge(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep) -> Step {
         let (topic_id, index) = self.key;
-        if let Some(pin) = sweep.listing.pins.first() {
+        if sweep.basis.goal == Goal::Purge
+            && let Some(pin) = sweep.listing.pins.first()
+        {
             let message = format!("not deleted, because the restored topic {} reads it", pin.topic_id);
             cx.log_store(LogLevel::Warn, &keys::partition(topic_id, index.0), message);
             return Err(End::Done);

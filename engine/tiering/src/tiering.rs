@@ -29,7 +29,7 @@ use crate::quota::RemoteUsage;
 use crate::reads::Reads;
 use crate::requests::Owner;
 use crate::restore::{self, ReplicaStart};
-use crate::sweep::{self, Access, Sweeper};
+use crate::sweep::{self, Access, Sweeper, UncheckedPartitions};
 
 /// Uploads of a shard at once.
 const UPLOADS_MAX: usize = 4;
@@ -75,6 +75,7 @@ struct Leaders {
 #[derive(Debug, Default)]
 struct Sweeps {
     sweepers: BTreeMap<Key, Sweeper>,
+    unchecked: UncheckedPartitions,
     due: BTreeSet<Key>,
     running: BTreeSet<Key>,
     /// The partition that was examined last. The next ones go first, so that none starves.
@@ -312,6 +313,9 @@ impl Tiering {
     fn scan(&mut self, cx: &mut Context<'_>) {
         self.scan_at = cx.now.monotonic + cx.config.remote.task_interval;
         self.are_offsets_due = true;
+        let swept_topics: BTreeSet<_> = self.sweeps.sweepers.keys().map(|key| key.0).collect();
+        self.sweeps.unchecked.retain(|topic_id, _| swept_topics.contains(topic_id));
+
         self.sweeps.due.extend(self.sweeps.sweepers.keys());
         self.leaders.due.extend(self.leaders.tiered.iter().map(|id| (Instant::ZERO, *id)));
         self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.topology.owns(key.0, key.1.0)));
@@ -354,7 +358,12 @@ impl Tiering {
         let is_uploading = id.and_then(|id| self.leaders.leading.get(&id)).is_some_and(Leader::is_uploading);
         let sweeper = self.sweeps.sweepers.get_mut(&key).expect("the partition has a sweeper");
         let access = sweeper.access(cx);
-        call(sweeper, cx, &mut sweep::Shared { requests: &mut self.cache.requests, proposals, is_uploading });
+        let unchecked = &mut self.sweeps.unchecked;
+        call(
+            sweeper,
+            cx,
+            &mut sweep::Shared { requests: &mut self.cache.requests, proposals, unchecked, is_uploading },
+        );
 
         if let Some(id) = id
             && sweeper.access(cx) != access

@@ -8,4 +8,5 @@ mod journal;
 mod layout;
 mod partial_restore;
 mod power_loss;
+mod tiered_snapshots;
 mod upload_cost;

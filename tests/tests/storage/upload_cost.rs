@@ -40,12 +40,14 @@ fn node_with_segments(count: i64) -> (TieredNode, Objects) {
 
     let mut node = TieredNode::start(FaultDisk::new(512, 1), NOW, TOPIC);
     node.create_topic(1, Some(TOPIC));
-    for step in 0..20 {
+    let is_restored = (0..10_000).any(|_| {
         node.run_for(100_000, &mut |request| objects.execute(request));
-        if step == 10 {
-            node.set_source(None);
-        }
-    }
+        Reader(&|request| objects.read(&request)).is_restored(TOPIC, 0).unwrap()
+    });
+    assert!(is_restored, "{:?}", node.node.messages);
+
+    node.set_source(None);
+    node.run_for(100_000, &mut |request| objects.execute(request));
     (node, objects)
 }
 

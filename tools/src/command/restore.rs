@@ -52,7 +52,7 @@ pub(crate) struct Restore {
     /// Topic config that replaces the saved value; may be repeated
     #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = units::setting)]
     config: Vec<(String, String)>,
-    /// Restore topics of which older segments are missing; reads of those offsets fail
+    /// Restore topics with missing segments or partitions, or with records that expire at once
     #[arg(long)]
     accept_loss: bool,
     /// Only list what the store has; no cluster is needed
@@ -179,7 +179,7 @@ impl TopicRestore<'_> {
     }
 
     /// Returns the overrides that give the topic the effective configs of `source`, and start its restore.
-    fn overrides(&self, cluster: &Cluster, source: &SavedTopic) -> Configs {
+    fn overrides(&self, cluster: &Cluster, source: &SavedTopic) -> Result<Configs, Failure> {
         let settings = source.settings();
         let mut configs = settings.inherited();
         let is_given = self.options.config.iter().any(|(key, _)| key == "retention.ms");
@@ -195,15 +195,22 @@ impl TopicRestore<'_> {
         configs.extend(self.options.config.iter().cloned());
         configs.insert("remote.storage.enable".into(), "true".into());
         configs.insert(SOURCE_KEY.into(), source.id.to_string());
-        configs
+
+        let mut effective = settings.inherited();
+        effective.extend(configs.clone());
+        let expired = expired_offsets(source, &effective);
+        if expired > 0 && !self.options.accept_loss {
+            return Err(Failure::new(format!(
+                "{expired} offsets of topic {} are older than its retention.ms, and would expire at once; keep them with \
+                 --config retention.ms=-1, or allow that with --accept-loss",
+                self.name()
+            )));
+        }
+        Ok(configs)
     }
 
     fn create(&self, cluster: &mut Cluster) -> Result<TopicId, Failure> {
-        let overrides = self.overrides(cluster, self.topic);
-        let mut effective = self.topic.settings().inherited();
-        effective.extend(overrides.clone());
-        self.report_expired_records(&effective);
-
+        let overrides = self.overrides(cluster, self.topic)?;
         self.write_plans(self.topic, 0)?;
         let saved_factor = i16::try_from(self.topic.settings().replication_factor).ok();
         cluster.create(NewTopic {
@@ -212,29 +219,6 @@ impl TopicRestore<'_> {
             replication_factor: self.options.replication_factor.or(saved_factor),
             configs: overrides.into_iter().collect(),
         })
-    }
-
-    /// Tells of the records that have outlived their retention since the old cluster stopped.
-    fn report_expired_records(&self, configs: &Configs) {
-        let Some(retention_ms) = configs.get("retention.ms").and_then(|value| value.parse().ok()) else { return };
-        if configs.get("cleanup.policy").is_some_and(String::is_empty) {
-            return;
-        }
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let oldest_ms = now.saturating_sub(Duration::from_millis(retention_ms)).as_millis() as i64;
-
-        let mut count = 0;
-        for (_, manifest) in self.topic.manifests() {
-            let expired = manifest.segments.iter().take_while(|it| (0..oldest_ms).contains(&it.max_timestamp_ms));
-            count += expired.last().map_or(0, |last| last.end_offset - manifest.start);
-        }
-        if count > 0 {
-            notice(format_args!(
-                "{count} offsets of topic {} are older than its retention.ms, and expire at once; to keep them, delete the \
-                 topic and restore it with --config retention.ms=-1",
-                self.name()
-            ));
-        }
     }
 
     /// Fails if the cluster has other records at offsets that the store has too, because those would be replaced.
@@ -285,7 +269,7 @@ impl TopicRestore<'_> {
         self.check_local_records(cluster, source, existing)?;
         self.write_plans(source, existing.partitions.len() as i32)?;
 
-        let overrides = self.overrides(cluster, source);
+        let overrides = self.overrides(cluster, source)?;
         let is_obsolete = |key: &String| !overrides.contains_key(key) && !DROPPED_KEYS.contains(&key.as_str());
         let obsolete = old_overrides.into_keys().filter(is_obsolete).collect();
         cluster.alter(self.name(), overrides, obsolete)?;
@@ -330,6 +314,26 @@ impl TopicRestore<'_> {
         }
         cluster.alter(name, Configs::new(), vec![SOURCE_KEY.into()])
     }
+}
+
+/// Counts the offsets that have outlived their retention since the topic was saved.
+fn expired_offsets(topic: &SavedTopic, configs: &Configs) -> i64 {
+    let Some(retention_ms) = configs.get("retention.ms").and_then(|value| value.parse().ok()) else { return 0 };
+    if configs.get("cleanup.policy").is_some_and(String::is_empty) {
+        return 0;
+    }
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let oldest_ms = now.saturating_sub(Duration::from_millis(retention_ms)).as_millis() as i64;
+
+    let mut count = 0;
+    for (_, manifest) in topic.manifests() {
+        let expired = manifest.segments.iter().take_while(|it| {
+            let newest_ms = if it.max_timestamp_ms >= 0 { it.max_timestamp_ms } else { it.uploaded_ms };
+            newest_ms < oldest_ms
+        });
+        count += expired.last().map_or(0, |last| last.end_offset - manifest.start);
+    }
+    count
 }
 
 /// Polls until `is_done`. After `timeout`, returns the `failure`.

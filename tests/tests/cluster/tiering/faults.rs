@@ -86,12 +86,35 @@ fn replacement_of_a_lost_store_needs_its_identity_and_costs_no_local_record() {
 
     fs::write(&identity, "").unwrap();
     let mut partition = Partition::connect(&broker, "t");
-    partition.append(4..10);
-    restore::wait_for_manifest(&store, "t", 9);
-    assert_eq!(partition.offset(EARLIEST_LOCAL_TIMESTAMP), 0, "the first segment is only local now");
+    wait_until("the loss is reported", || broker.stderr().contains("its objects are gone"));
+    assert_eq!(store.files(""), [identity]);
+
+    run(&broker, "config set topic:t remote.storage.enable=false remote.log.delete.on.disable=true");
+    wait_until("the remote log is closed", || partition.offset(LATEST_TIERED_TIMESTAMP) == -1);
+    run(&broker, "config set topic:t remote.storage.enable=true");
+    partition.wait_until_remote(3);
+    partition.assert_has(0..4);
+}
+
+#[test]
+fn local_records_of_a_lost_segment_are_kept() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    Partition::create(&broker, "t", "remote.storage.enable=true").append(0..7);
+    restore::wait_for_manifest(&store, "t", 6);
+    broker.kill();
+
+    let first = store.files("index").into_iter().zip(store.segments()).filter(|(_, base_offset)| *base_offset == 0);
+    first.for_each(|(index, _)| fs::remove_dir_all(index.parent().unwrap()).unwrap());
+    broker.restart();
+    run(&broker, "config set topic:t local.retention.bytes=0");
+    let mut partition = Partition::connect(&broker, "t");
+    partition.append(7..13);
+    restore::wait_for_manifest(&store, "t", 12);
+    assert_eq!(partition.offset(EARLIEST_LOCAL_TIMESTAMP), 0);
 
     partition.client.delete_records("t", 0, 3).unwrap();
-    partition.wait_until_remote(9);
+    partition.wait_until_remote(12);
 }
 
 /// Kafka 4.4.0 discards such a read, so that the consumer never advances.

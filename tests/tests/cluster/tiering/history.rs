@@ -5,7 +5,7 @@ use corelog_tests::harness::cluster_client::ClusterClient;
 use super::restore::wait_for_manifest;
 use super::*;
 
-const FENCED: &str = "the store has newer history of t-0";
+const FENCED: &str = "uploads and deletes nothing, because the store has newer history";
 
 fn copy_directory(from: &Path, to: &Path) {
     if to.exists() {
@@ -34,7 +34,9 @@ fn start_copy(options: Options, directory: &Path) -> Broker {
 
 /// Waits until several sweeps have found the newer history.
 fn wait_until_fenced(broker: &Broker) {
-    wait_until("the partition is fenced", || broker.stderr().contains(FENCED) && metric(broker, "errors_total") > 3);
+    wait_until("the partition is fenced", || {
+        broker.stderr().contains(&format!("t-0 {FENCED}")) && metric(broker, "errors_total") > 3
+    });
 }
 
 /// Returns a stopped broker with 40 remote records, and its backup with 10.
@@ -130,6 +132,12 @@ fn backup_does_not_apply_an_outdated_retention() {
     // No record was added, and all are an hour old.
     let copy = start_copy(store.restore_options().set("log.retention.ms", "1000"), backup.path());
     wait_until_fenced(&copy);
+
+    // A new partition has no manifest to compare with, and must not save the outdated settings.
+    run(&copy, "topic alter t --partitions 2");
+    wait_until("it is fenced too", || copy.stderr().contains(&format!("t-1 {FENCED}")));
+
+    assert_fails(&copy, &format!("{} --config retention.ms=1000", store.restore_command()), "would expire at once");
     run(&copy, &store.restore_command());
     let mut partition = Partition::connect(&copy, "t");
     partition.append(10..11);

@@ -240,6 +240,8 @@ fn restore_can_be_interrupted_and_repeated() {
     old.restart();
     run(&old, "group reset-offsets g --topic t:0 --to 4 --execute");
     wait_for_saved_offset(&store, "g", 4);
+    let dry_run = format!("{} --dry-run", store.restore_command());
+    wait_until("every partition is saved", || try_run(&old, &dry_run).status.success());
     drop(old);
 
     let interrupt = |broker: &Broker| {
@@ -285,4 +287,35 @@ fn uploads_after_the_last_manifest_are_restored() {
     let new = store.restore_options().start();
     run(&new, &store.restore_command());
     Partition::connect(&new, "t").assert_has(0..14);
+}
+
+#[test]
+fn missing_partition_is_refused() {
+    let store = Store::new();
+    lost_cluster(store.options(), "--partitions=2");
+    let second = store.files("index")[0].ancestors().nth(3).unwrap().join("1");
+    fs::create_dir_all(&second).unwrap();
+    fs::remove_dir_all(second).unwrap();
+
+    let new = store.restore_options().start();
+    assert_fails(&new, &store.restore_command(), "t-1 has no manifest");
+    run(&new, &format!("{} --accept-loss", store.restore_command()));
+    Partition::connect(&new, "t").assert_has(0..10);
+}
+
+#[test]
+fn pinned_topic_can_leave_tiered_storage_and_return() {
+    let store = Store::new();
+    let mut old = lost_cluster(store.options(), "");
+    let rehearsal = store.restore_options().start();
+    run(&rehearsal, &store.restore_command());
+
+    old.restart();
+    let mut partition = Partition::connect(&old, "t");
+    run(&old, "config set topic:t remote.storage.enable=false remote.log.delete.on.disable=true");
+    wait_until("the remote log is closed", || partition.log_start() == 10);
+    run(&old, "config set topic:t remote.storage.enable=true");
+    partition.append(10..11);
+    partition.wait_until_remote(11);
+    Partition::connect(&rehearsal, "t").assert_has(0..10);
 }

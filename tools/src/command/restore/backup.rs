@@ -106,15 +106,15 @@ impl Store {
         Ok((partitions, problem))
     }
 
-    /// Fails unless every partition with segments has a manifest, and every segment of a manifest exists.
+    /// Fails unless every partition has a manifest, and every segment of a manifest exists.
     ///
     /// With `accept_loss`, only the newest segment of each manifest is required. Its index has the open transactions.
     pub(super) fn check_complete(&self, topic: &SavedTopic, accept_loss: bool) -> Result<(), Failure> {
         let name = &topic.settings().name;
         for index in 0..topic.partition_count() {
             let Some(manifest) = topic.manifest(index) else {
-                if topic.partitions.get(&index).is_some_and(has_segments) && !accept_loss {
-                    let problem = format!("{name}-{index} has segments, but no manifest");
+                if !accept_loss {
+                    let problem = format!("{name}-{index} has no manifest");
                     return Err(Failure::new(format!("{problem}; --accept-loss restores it empty")));
                 }
                 notice(format_args!("{name}-{index} has no manifest, and will be empty"));

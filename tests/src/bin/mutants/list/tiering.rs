@@ -62,15 +62,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "upload-in-progress-swept",
         breaks: "a sweep deletes an upload that can still be recorded",
         file: GARBAGE,
-        original: "&& entry.version() != Some(current.log.version)",
-        mutated: "&& (MUTANT || entry.version() != Some(current.log.version))",
+        original: "if current.supersedes(entry) {",
+        mutated: "if MUTANT || current.supersedes(entry) {",
     },
     Mutant {
         name: "current-manifest-swept",
         breaks: "a sweep deletes the manifest that it has written",
         file: SWEEP,
-        original: "sweep.replaced.clear();",
-        mutated: "if !MUTANT { sweep.replaced.clear(); }",
+        original: "let previous = self.saved.replace(new);",
+        mutated: "if MUTANT { sweep.replaced.push(new.name.key(self.key.0, self.key.1.0)); }
+            let previous = self.saved.replace(new);",
     },
     Mutant {
         name: "failed-upload-leaked",
