@@ -97,7 +97,7 @@ impl Machine {
             mounts::enter_namespace()?;
             let mut machine = Self::new(1)?;
             let mut broker = machine.options(world::tiny()).start();
-            Ok(levels.map(|level| machine.loss(&mut broker, level, level)))
+            Ok(std::array::from_fn(|cut| machine.loss(&mut broker, &format!("cut-{cut}"), levels[cut])))
         };
         thread::spawn(lose).join().unwrap_or_else(|payload| panic::resume_unwind(payload))
     }

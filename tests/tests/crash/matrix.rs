@@ -30,8 +30,10 @@ fn power_loss() {
 #[test]
 #[ignore = "needs root"]
 fn power_loss_drops_only_unsynced_records() {
-    let [memory, fsync] = Machine::losses(["memory", "fsync"]).expect("mount the volatile disk");
-    assert!(memory > 0 && fsync == 0, "lost: {memory}, {fsync}");
+    // Each unflushed block survives at random, and the broker may have just flushed, so one cut can lose nothing.
+    let levels = ["memory", "memory", "memory", "memory", "fsync"];
+    let [memory @ .., fsync] = Machine::losses(levels).expect("mount the volatile disk");
+    assert!(memory.iter().any(|lost| *lost > 0) && fsync == 0, "lost: {memory:?}, {fsync}");
 }
 
 #[test]
