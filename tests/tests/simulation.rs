@@ -89,8 +89,8 @@ fn cluster_invariants_hold_for_regression_seeds() {
     // A member fetches from a deposed leader that has missed the initialization of its share partition.
     check_seeds(&["--scenario", "tiering"], 76, 1);
 
-    // A topic continues after a restore from it, at offsets that the restored topic has deleted.
-    check_seeds(&["--scenario", "copies"], 48, 1);
+    // A copy takes over a topic of which a newer copy has deleted one partition's objects.
+    check_seeds(&["--scenario", "copies"], 26, 1);
 
     // A read returns a wrong bit while a replica moves to another log directory.
     check_seeds(&["--scenario", "log-dirs"], 5, 1);

@@ -509,7 +509,7 @@ impl Directory {
 
         let own_last = sweep.basis.log.segments.last().filter(|last| last.topic_id == self.key.0.0);
         let is_purged = sweep.replaced.is_empty() && own_last.is_some_and(|last| !found.contains(&Entry::of(last)));
-        if is_purged && matches!(sweep.basis.goal, Goal::Save(_)) {
+        if is_purged && matches!(sweep.basis.goal, Goal::Save(_)) && !sweep.basis.is_taking_over {
             return Err(End::Purged);
         }
 

@@ -319,3 +319,23 @@ fn pinned_topic_can_leave_tiered_storage_and_return() {
     partition.wait_until_remote(11);
     Partition::connect(&rehearsal, "t").assert_has(0..10);
 }
+
+#[test]
+fn later_records_of_an_earlier_generation_are_not_taken_for_deleted() {
+    let store = Store::new();
+    let mut first = lost_cluster(store.options(), "");
+    for offsets in [10..20, 20..21] {
+        let next = store.restore_options().start();
+        run(&next, &store.restore_command());
+        let mut partition = Partition::connect(&next, "t");
+        partition.append(offsets.start..offsets.end - 1);
+        partition.client.delete_records("t", 0, offsets.end - 1).unwrap();
+        partition.append(offsets.end - 1..offsets.end);
+        wait_for_manifest(&store, "t", offsets.end);
+    }
+
+    first.restart();
+    Partition::connect(&first, "t").append(10..12);
+    wait_for_manifest(&store, "t", 12);
+    assert_fails(&first, &format!("{} --dry-run", store.restore_command()), "several topics t");
+}
