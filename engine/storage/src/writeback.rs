@@ -339,6 +339,7 @@ impl WriteBack {
         if let Pass::Carrying { target, carried_sequence } = self.pass
             && carried_sequence <= cx.journal.durable_sequence()
             && cx.removals.files.is_empty()
+            && cx.removals.dirs.are_renames_durable()
             && !status.is_replacing
         {
             self.begin_checkpoint(target, status, cx);

@@ -1,7 +1,8 @@
 //! Queue of directory removals for deleted partitions.
 //!
 //! Directories are renamed and then removed. Renames take priority, so that a recreated topic gets the names quickly.
-//! Nothing is synced: directory creation syncs the parent, and recovery removes directories that reappear.
+//! The renames are synced together before the next checkpoint, which forgets the partitions. Without either, recovery has no
+//! evidence that a directory was deleted, and quarantines it.
 //!
 //! A directory is renamed only after its jobs have ended, and its name is not reused before that. Other shards detect
 //! the conflict through `EEXIST` and retry.
@@ -20,6 +21,7 @@ const OPERATIONS_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) enum Removal {
     Rename { dir: String, renamed: String },
+    Sync { parent: String },
     Remove { dir: String },
 }
 
@@ -27,6 +29,7 @@ impl Removal {
     pub(crate) fn step(&self) -> Step {
         match self {
             Self::Rename { dir, renamed } => Step::Rename { from: dir.clone(), to: renamed.clone() },
+            Self::Sync { parent } => Step::SyncDir { path: parent.clone() },
             Self::Remove { dir } => Step::RemoveDir { path: dir.clone() },
         }
     }
@@ -37,15 +40,24 @@ pub(crate) struct DirRemovals {
     /// Directories with running jobs, and the number of those jobs.
     busy: BTreeMap<PartitionId, (usize, Removal)>,
     to_rename: VecDeque<Removal>,
+    /// The parents of renamed directories.
+    to_sync: BTreeSet<String>,
     to_remove: VecDeque<Removal>,
     /// Original names that are still occupied.
     names: BTreeSet<String>,
     in_flight: usize,
+    /// The renames and syncs among those in flight.
+    renames_in_flight: usize,
 }
 
 impl DirRemovals {
     pub(crate) fn is_empty(&self) -> bool {
-        self.names.is_empty() && self.to_remove.is_empty() && self.in_flight == 0
+        self.names.is_empty() && self.to_sync.is_empty() && self.to_remove.is_empty() && self.in_flight == 0
+    }
+
+    /// Returns whether all renames are durable, except for those that wait for a job, which can take long.
+    pub(crate) fn are_renames_durable(&self) -> bool {
+        self.to_rename.is_empty() && self.to_sync.is_empty() && self.renames_in_flight == 0
     }
 
     /// Returns whether a deleted partition still occupies this path.
@@ -85,7 +97,17 @@ impl DirRemovals {
         if self.in_flight == OPERATIONS_MAX {
             return None;
         }
-        let next = self.to_rename.pop_front().or_else(|| self.to_remove.pop_front())?;
+
+        let next = if let Some(rename) = self.to_rename.pop_front() {
+            rename
+        } else if self.renames_in_flight == 0
+            && let Some(parent) = self.to_sync.pop_first()
+        {
+            Removal::Sync { parent }
+        } else {
+            self.to_remove.pop_front()?
+        };
+        self.renames_in_flight += usize::from(!matches!(next, Removal::Remove { .. }));
         self.in_flight += 1;
         Some(next)
     }
@@ -93,8 +115,12 @@ impl DirRemovals {
     /// Records the result of an operation.
     pub(crate) fn ended(&mut self, removal: Removal, errno: Option<i32>) {
         self.in_flight -= 1;
+        self.renames_in_flight -= usize::from(!matches!(removal, Removal::Remove { .. }));
+
         match (removal, errno) {
+            (Removal::Sync { .. }, _) => {}
             (Removal::Rename { dir, renamed }, None) => {
+                self.to_sync.extend(dir.rsplit_once('/').map(|(parent, _)| parent.into()));
                 self.names.remove(&dir);
                 self.to_remove.push_back(Removal::Remove { dir: renamed });
             }
@@ -117,6 +143,20 @@ mod tests {
     use corelog_base::io::EIO;
 
     use super::*;
+
+    #[test]
+    fn renames_share_one_sync() {
+        let mut removals = DirRemovals::default();
+        (0..2).for_each(|n| removals.add(PartitionId(n), format!("topics/t-{n}"), format!("topics/{n}-delete"), 0));
+        for rename in [removals.begin(), removals.begin()] {
+            removals.ended(rename.unwrap(), None);
+        }
+
+        let sync = removals.begin().unwrap();
+        assert!(matches!(&sync, Removal::Sync { parent } if parent == "topics") && !removals.are_renames_durable());
+        removals.ended(sync, None);
+        assert!(removals.are_renames_durable());
+    }
 
     #[test]
     fn renames_precede_removals() {
