@@ -140,7 +140,9 @@ impl World {
         let is_healed = self.history.is_healed;
         let store = self.store();
         let fault = if is_healed {
-            StoreFault::None
+            // Most chunks are first downloaded by the final readers.
+            let is_chunk = request.is_read() && request.key().ends_with(".log");
+            if is_chunk && store.random.chance(3) { Corruption } else { StoreFault::None }
         } else if (store.outage_at_s..store.outage_at_s + 2).contains(&second) {
             Error
         } else if store.random.chance(store.fault_percent) {
