@@ -1,4 +1,4 @@
-//! The schema registry on real brokers. `engine/registry/tests` covers its API.
+//! The schema registry on real brokers. `tools/services/registry/tests` covers its API.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

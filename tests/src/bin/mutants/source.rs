@@ -41,7 +41,7 @@ const OTHER_CRATES: [&str; 10] = [
     "wire/tls",
     "wire/client",
     "engine",
-    "engine/console",
+    "tools/services/console",
     "engine/http",
     "tests",
     "tests/disk",
@@ -90,7 +90,7 @@ pub(crate) fn workspace() -> PathBuf {
 /// If a pattern does not match or I/O fails.
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
-    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "engine/console/templates"]
+    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "tools/services/console/templates"]
         .map(PathBuf::from)
         .to_vec();
     for dir in members().into_iter().map(Path::new) {

@@ -91,7 +91,7 @@ fn verdicts_and_texts_are_those_of_java_avro() {
     let file = concat!(env!("CARGO_TARGET_TMPDIR"), "/avro-pairs");
     std::fs::write(file, pairs.iter().map(|pair| pair.join("\t") + "\n").collect::<String>()).unwrap();
 
-    let script = r#". ../../tests/clients/dependencies.sh && download_jars "$PWD/tests/java/pom.xml" "$cache/avro" >&2 &&
+    let script = r#". ../../../tests/clients/dependencies.sh && download_jars "$PWD/tests/java/pom.xml" "$cache/avro" >&2 &&
                     java -XX:TieredStopAtLevel=1 -cp "$cache/avro/*" tests/java/Verdicts.java "$0""#;
     let output = Command::new("bash").args(["-c", script, file]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
