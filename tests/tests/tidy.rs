@@ -541,20 +541,8 @@ fn manifests() {
 }
 
 #[test]
-fn packages_optimize_every_crate() {
-    let manifest = read("Cargo.toml");
-    let overrides = |profile: &str| -> Vec<&str> {
-        let (_, table) = manifest.split_once(&format!("[profile.{profile}.package]\n")).unwrap();
-        table.lines().take_while(|line| !line.is_empty()).collect()
-    };
-
-    let mut expected = Vec::new();
-    for line in overrides("release") {
-        let (key, _) = line.split_once(" = ").unwrap();
-        let value = if key.ends_with(".incremental") { "false" } else { "3" };
-        expected.push(format!("{key} = {value}"));
-    }
-    assert_eq!(overrides("dist"), expected);
+fn release_profile_has_no_overrides() {
+    assert!(!read("Cargo.toml").contains("[profile.release.package"));
 }
 
 /// Not in the default tier, because Cargo has to download the optional dependencies.

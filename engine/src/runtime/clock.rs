@@ -7,9 +7,7 @@ use nix::time::{ClockId, clock_gettime};
 pub fn now() -> Now {
     let wall = clock_gettime(ClockId::CLOCK_REALTIME).expect("CLOCK_REALTIME is supported");
     let wall_ms = wall.tv_sec() * 1_000 + wall.tv_nsec() / 1_000_000;
-    #[cfg(feature = "crash-points")]
-    let wall_ms = wall_ms + super::crash_points::clock_offset_ms();
-    Now { monotonic: Instant(monotonic_us()), wall_ms }
+    Now { monotonic: Instant(monotonic_us()), wall_ms: wall_ms + super::crash_points::clock_offset_ms() }
 }
 
 /// Microseconds of `CLOCK_MONOTONIC`.

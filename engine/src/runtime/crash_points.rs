@@ -1,4 +1,4 @@
-//! Crash injection and a wall clock offset for tests (feature `crash-points`).
+//! Crash injection and a wall clock offset for tests. A release build contains neither.
 //!
 //! Every modifying disk step defines crash points, named after the moment, the operation and the kind of file. The
 //! crash tests compare their list of names with the points actually reached. Hits are counted across all threads.
@@ -15,6 +15,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::open_file::OpenFile;
+
+/// A Cargo feature would make the tests build the broker a second time.
+const IS_ENABLED: bool = cfg!(debug_assertions);
 
 /// `NAME:N` kills the process at the Nth hit of a point, for example `after dsync-write journal:3`.
 pub const POINT_VARIABLE: &str = "CORELOG_CRASH_POINT";
@@ -74,7 +77,8 @@ impl Injector {
 /// Records a hit, and kills the process if it is the configured one.
 pub(crate) fn hit(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) {
     static INJECTOR: OnceLock<Option<Injector>> = OnceLock::new();
-    if let Some(injector) = INJECTOR.get_or_init(Injector::from_environment)
+    if IS_ENABLED
+        && let Some(injector) = INJECTOR.get_or_init(Injector::from_environment)
         && let Some(name) = name(phase, step, files)
     {
         injector.hit(name);
@@ -82,6 +86,10 @@ pub(crate) fn hit(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) 
 }
 
 pub(crate) fn clock_offset_ms() -> i64 {
+    if !IS_ENABLED {
+        return 0;
+    }
+
     static OFFSET: OnceLock<Option<File>> = OnceLock::new();
     let open = || std::env::var_os(CLOCK_VARIABLE).map(|path| File::open(path).expect("open the clock offset file"));
     let Some(file) = OFFSET.get_or_init(open) else { return 0 };

@@ -22,7 +22,6 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use nix::unistd::UnlinkatFlags;
 
 use super::backend::{kernel_release, kernel_version};
-#[cfg(feature = "crash-points")]
 use super::crash_points::{self, Phase};
 use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, sync_all, to_file_offset};
 use super::path::{checked_dir_path, checked_path, entry_paths};
@@ -174,10 +173,8 @@ impl DirectDisk {
 
 impl Disk for DirectDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
-        #[cfg(feature = "crash-points")]
         crash_points::hit(Phase::Before, &step, &self.files.open);
         let done = self.try_run(&step).map_err(|errno| io_error(0, errno, &step, &self.files))?;
-        #[cfg(feature = "crash-points")]
         crash_points::hit(Phase::After, &step, &self.files.open);
         Ok(done)
     }

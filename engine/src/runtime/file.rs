@@ -23,7 +23,6 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::stat::Mode;
 use slab::Slab;
 
-#[cfg(feature = "crash-points")]
 use super::crash_points::{self, Phase};
 use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
@@ -196,7 +195,6 @@ impl FileOps {
         match finish_call(&mut self.files, &chain.step, call, outcome) {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
-                #[cfg(feature = "crash-points")]
                 crash_points::hit(Phase::During, &chain.step, &self.files.open);
                 chain.call = call;
                 self.submit(ring, key);
@@ -219,7 +217,6 @@ impl FileOps {
     fn run(&mut self, ring: &mut Ring, key: u32) {
         loop {
             let chain = self.chains.get_mut(key as usize).expect("the chain is running");
-            #[cfg(feature = "crash-points")]
             crash_points::hit(Phase::Before, &chain.step, &self.files.open);
             let call = match chain.step {
                 Step::Share { file } => self.files.share(file).map(|lease| chain.reads.push(lease)).map(|()| None),
@@ -240,7 +237,6 @@ impl FileOps {
     /// Advances to the next step, or finishes the chain and returns `false`.
     fn next_step(&mut self, key: u32) -> bool {
         let chain = self.chains.get_mut(key as usize).expect("the chain is running");
-        #[cfg(feature = "crash-points")]
         crash_points::hit(Phase::After, &chain.step, &self.files.open);
         match chain.steps.next() {
             Some(step) => {

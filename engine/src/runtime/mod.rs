@@ -7,7 +7,6 @@
 pub mod backend;
 pub mod bare;
 pub mod clock;
-#[cfg(feature = "crash-points")]
 pub mod crash_points;
 pub mod disk;
 pub(crate) mod executor;

@@ -31,23 +31,23 @@ fn parse_fault(name: &str) -> Result<Fault, &'static str> {
     Fault::ALL.into_iter().find(|fault| fault.name() == name).ok_or("unknown fault")
 }
 
-/// Builds the broker with the same profile as this program.
+/// Builds the broker with the development profile, which has the crash points.
 fn build() -> bool {
     if std::env::var_os("CORELOG_BIN").is_some() {
         return true;
     }
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // A workspace build enables the `crash-points` feature.
-    cargo.args(["build", "--workspace", "--bin", "corelog"]);
-    if !cfg!(debug_assertions) {
-        cargo.arg("--release");
-    }
+    cargo.args(["build", "--locked"]);
     cargo.status().is_ok_and(|status| status.success())
 }
 
 fn main() -> ExitCode {
     let Options { cycles, seed, pause, faults } = Options::parse();
     let config = RunConfig { cycles: 0, seed, pause: Duration::from_secs(pause), progress_interval: 25 };
+    if !cfg!(debug_assertions) {
+        eprintln!("crash: a release build has no crash points; run this program without --release");
+        return ExitCode::FAILURE;
+    }
     if !build() {
         eprintln!("crash: failed to build the broker");
         return ExitCode::FAILURE;

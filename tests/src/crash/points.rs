@@ -1,6 +1,6 @@
 //! Crash point tests: the broker kills itself just before or after a named disk operation.
 //!
-//! Requires the `crash-points` feature of corelog-engine, which workspace builds enable.
+//! Requires a development build of the broker.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::process::ExitStatusExt;

@@ -1,6 +1,6 @@
 //! Process pause and wall clock jump tests.
 //!
-//! The `crash-points` feature of corelog-engine offsets only the broker's clock, not the system's.
+//! The hook in development builds offsets only the broker's clock, not the system's.
 
 use std::fs::File;
 use std::io::Result;

@@ -1,6 +1,5 @@
 //! A sample of the crash matrix, sized by tier. The `crash` binary runs any number of cycles.
 
-use std::process::Command;
 use std::time::Duration;
 
 use corelog_tests::crash::matrix::{Fault, RunConfig};
@@ -61,21 +60,4 @@ fn process_pause() {
 #[test]
 fn clock_jump() {
     inject(Fault::Clock, by_tier(1, 2, 5));
-}
-
-/// Returns the `cargo tree` line of corelog-engine, including its features.
-fn engine_features(packages: &[&str]) -> String {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut tree = Command::new(cargo);
-    tree.args(["tree", "--offline", "--locked", "--edges", "normal", "--depth", "1", "--format", "{p} {f}"]);
-    let output = tree.args(packages).current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo can be started");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-    lines.lines().find(|line| line.contains("corelog-engine ")).expect("corelog-engine is a dependency").to_owned()
-}
-
-#[test]
-fn production_build_has_no_crash_points() {
-    assert!(engine_features(&["--workspace"]).contains("crash-points"), "test builds enable crash points");
-    assert!(!engine_features(&["--package", "corelog"]).contains("crash-points"));
 }

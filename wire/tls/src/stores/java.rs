@@ -1,33 +1,36 @@
 //! JKS stores.
 //!
-//! Only the key decryption comes from the `jks` crate. Its reader requires the store password, which is optional for a
-//! trust store, accepts only ASCII passwords, and allocates by declared lengths.
+//! The `jks` crate is of no use here: its reader requires the store password, which is optional for a trust store,
+//! accepts only ASCII passwords, and allocates by declared lengths.
 
+use pkcs8::der::Decode;
 use pkcs8::der::asn1::{AnyRef, OctetStringRef};
-use pkcs8::der::{Decode, Tag, Tagged};
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use rustls::pki_types::PrivateKeyDer;
 
 use super::{Store, StoreError};
-use jks::common::{PRIVATE_KEY_TAG, TRUSTED_CERT_TAG, VERSION_02, WHITENER_MESSAGE};
 
 const KEY_PROTECTOR: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.42.2.17.1.1");
+const FORMAT_VERSION: u32 = 2;
+const PRIVATE_KEY_TAG: u32 = 1;
+const TRUSTED_CERT_TAG: u32 = 2;
+/// The format puts this text between the password and the contents when it computes the checksum.
+const CHECKSUM_SALT: &[u8] = b"Mighty Aphrodite";
 const MAGIC_BYTES: usize = 4;
 const TIMESTAMP_BYTES: usize = 8;
 
 pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&str>) -> Result<Store, StoreError> {
     let (contents, checksum) = bytes.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(StoreError::Malformed)?;
     if let Some(password) = password
-        && digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&utf16(password), WHITENER_MESSAGE, contents].concat()).as_ref()
-            != checksum
+        && sha1(&[&utf16(password), CHECKSUM_SALT, contents]) != *checksum
     {
         return Err(StoreError::StorePassword);
     }
     let mut reader = Reader(contents);
     let mut store = Store::default();
     reader.take(MAGIC_BYTES)?;
-    if reader.number(4)? != VERSION_02 {
+    if reader.number(4)? != FORMAT_VERSION {
         return Err(StoreError::Malformed);
     }
     let mut key_error = None;
@@ -58,19 +61,42 @@ pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&
     }
 }
 
+/// Decrypts a key entry, which holds a salt, the encrypted PKCS #8 key, and a hash of the password and the key.
 fn decrypt_key(der: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, StoreError> {
-    // The crate expects a well-formed structure.
-    let is_well_formed = Vec::<AnyRef<'_>>::from_der(der).is_ok_and(|fields| {
-        let [algorithm, data] = fields[..] else { return false };
-        algorithm.tag() == Tag::Sequence
-            && algorithm.decode_as::<AlgorithmIdentifierRef<'_>>().is_ok_and(|it| it.oid == KEY_PROTECTOR)
-            && data.decode_as::<&OctetStringRef>().is_ok()
-    });
-    if !is_well_formed {
-        return Err(StoreError::Malformed);
+    let entry = protected_data(der).ok_or(StoreError::Malformed)?;
+    let (salt, rest) = entry.split_first_chunk::<SHA1_OUTPUT_LEN>().ok_or(StoreError::Malformed)?;
+    let (encrypted, checksum) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(StoreError::Malformed)?;
+
+    // Each block of the key stream is the hash of the password and the previous block.
+    let password = utf16(password);
+    let mut block = *salt;
+    let mut key = encrypted.to_vec();
+    for chunk in key.chunks_mut(SHA1_OUTPUT_LEN) {
+        block = sha1(&[&password, &block]);
+        for (byte, mask) in chunk.iter_mut().zip(block) {
+            *byte ^= mask;
+        }
     }
-    let key = jks::keyprotector::decrypt(der, &utf16(password), <[u8]>::to_vec).map_err(|_| StoreError::KeyPassword)?;
+
+    if sha1(&[&password, &key]) != *checksum {
+        return Err(StoreError::KeyPassword);
+    }
     Ok(PrivateKeyDer::Pkcs8(key.into()))
+}
+
+/// Returns the data of an `EncryptedPrivateKeyInfo` (RFC 5208), if its algorithm is that of JKS.
+fn protected_data(der: &[u8]) -> Option<&[u8]> {
+    let fields = Vec::<AnyRef<'_>>::from_der(der).ok()?;
+    let [algorithm, data] = fields[..] else { return None };
+    if algorithm.decode_as::<AlgorithmIdentifierRef<'_>>().ok()?.oid != KEY_PROTECTOR {
+        return None;
+    }
+    Some(data.decode_as::<&OctetStringRef>().ok()?.as_bytes())
+}
+
+fn sha1(parts: &[&[u8]]) -> [u8; SHA1_OUTPUT_LEN] {
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &parts.concat());
+    hash.as_ref().try_into().expect("SHA-1 has a fixed length")
 }
 
 fn utf16(password: &str) -> Vec<u8> {
