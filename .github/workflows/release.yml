@@ -24,7 +24,7 @@ jobs:
           persist-credentials: false
       # The task reads the tag and the time of the commit, and the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: cargo xtask release --profile dist
+      - run: cargo xtask release
       - uses: actions/upload-artifact@v4
         with:
           name: artifacts

@@ -7,7 +7,7 @@ ARG RUST_IMAGE=docker.io/library/rust:1.95.0-slim-bookworm
 ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
 
 FROM $RUST_IMAGE AS build
-ARG PROFILE=dist
+ARG PROFILE=release
 WORKDIR /src
 COPY . .
 RUN cargo install --locked --profile $PROFILE --path tools --root /out && strip /out/bin/corelog

@@ -15,19 +15,16 @@ pub(crate) const USAGE: &str = "\
 Checks that all version numbers agree, and builds the archive, the Debian package, the Helm chart and SHA256SUMS in
 target/artifacts. Needs git and dpkg-dev.
 
-usage: cargo xtask release [--profile NAME]
+usage: cargo xtask release
 
-  --profile    the Cargo profile [default: release]. Published files use `dist`, which optimizes every crate.
   CORELOG_BIN  a binary to package instead of building one";
 
 const CHART: &str = "tools/packaging/chart";
 
 pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
-    let profile = match arguments {
-        [] => "release",
-        [option, profile] if option == "--profile" => profile,
-        _ => return Err(Error::Usage(USAGE)),
-    };
+    if !arguments.is_empty() {
+        return Err(Error::Usage(USAGE));
+    }
 
     let sources = VersionSources::read(workspace)?;
     let problems = sources.problems();
@@ -36,7 +33,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     }
     let version = sources.version;
 
-    let binary = build_binary(workspace, profile)?;
+    let binary = build_binary(workspace)?;
     let reported = process::output(workspace.command(&binary).arg("--version"))?;
     if reported.trim() != format!("corelog {version}") {
         return Err(Error::Message(format!("{} is {}, not {version}", binary.display(), reported.trim())));
@@ -62,14 +59,13 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn build_binary(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
+fn build_binary(workspace: &Workspace) -> Result<PathBuf> {
     if let Some(binary) = variable("CORELOG_BIN") {
         return Ok(std::path::absolute(binary)?);
     }
 
-    process::run(workspace.command("cargo").args(["build", "--locked", "--profile", profile]))?;
-    let directory = if profile == "dev" { "debug" } else { profile };
-    Ok(workspace.target.join(directory).join("corelog"))
+    process::run(workspace.command("cargo").args(["build", "--locked", "--release"]))?;
+    Ok(workspace.target.join("release/corelog"))
 }
 
 /// The places that state the version.
