@@ -545,6 +545,29 @@ fn release_profile_has_no_overrides() {
     assert!(!read("Cargo.toml").contains("[profile.release.package"));
 }
 
+/// Returns each package in a build, with its features.
+fn resolved_features(selection: &[&str]) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--locked", "--offline", "--prefix=none", "--format={p} [{f}]"]);
+    let output = cargo.args(selection).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// Cargo compiles a package again, and all that depend on it, if the tests enable one more of its features.
+#[test]
+fn tests_reuse_the_build_of_the_broker() {
+    // Macros and build scripts get features of their own, which could hide a difference if they were always listed.
+    for edges in ["normal,no-proc-macro", "normal,build"] {
+        let broker = resolved_features(&["--package=corelog", "--edges", edges]);
+        let tests = resolved_features(&["--workspace", "--edges", &format!("{edges},dev")]);
+        assert!(broker.iter().any(|package| package.starts_with("nix ")));
+        assert_clean(broker.difference(&tests).map(|package| format!("the tests enable more features of {package}")));
+    }
+}
+
 /// Not in the default tier, because Cargo has to download the optional dependencies.
 #[test]
 #[ignore = "full tier"]

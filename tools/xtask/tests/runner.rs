@@ -129,12 +129,19 @@ fn runs_the_ignored_tests_of_the_tier() {
     let expected = [
         "ok tools.io 1 passed",
         "skipped tests-compat.cpu 0 passed",
-        "skipped: tests-compat.cpu full (full tier)",
-        "stall: tools.io slow disk 1 stalls 1 passed, 0 failed, 2 skipped",
+        "CPU-s logs and the names of skipped tests",
+        "1 passed, 0 failed, 2 skipped (full tier: 1, long tier: 1)",
     ];
     assert_run(&mut fixture.command(""), 0, &expected);
+    let skipped = fs::read_to_string(fixture.root.join("target/test-logs/skipped")).unwrap();
+    assert!(skipped.contains("tests-compat.cpu full (full tier)"), "{skipped}");
+
     assert_run(&mut fixture.command("full tests"), 0, &["2 passed, 0 failed, 1 skipped"]);
-    assert_run(&mut fixture.command("long tests"), 1, &["only in the long tier", "2 passed, 1 failed, 0 skipped"]);
+    assert_run(
+        &mut fixture.command("long tests"),
+        1,
+        &["only in the long tier", "stall: tools.io slow disk", "2 passed, 1 failed, 0 skipped"],
+    );
     assert_run(&mut fixture.command("lints"), 2, &["usage: tests/run"]);
 }
 
@@ -218,8 +225,7 @@ fn a_script_counts_as_one_test() {
     fixture.write_script("tests/clients/queue_faults.sh", "echo lost a record; exit 3");
 
     // The script of the migration check is missing.
-    let expected =
-        ["skipped: pipelines (no Java)", "lost a record", "failed: migration", "1 passed, 2 failed, 2 skipped"];
+    let expected = ["no Java: 1", "lost a record", "failed: migration", "1 passed, 2 failed, 2 skipped"];
     assert_run(&mut fixture.command("full clients pipelines counts"), 1, &expected);
     assert_ends(&fixture.child_of("tools"));
 }
@@ -238,6 +244,7 @@ fn an_aborted_lane_is_a_failure() {
 fn checks_documentation_and_lints() {
     let fixture = Fixture::new("documentation");
     let stages = "long doctests lints docs";
+    fixture.write_script("tests/shellcheck", "true");
     fixture.write("tools/src/lib.rs", "//! ```\n//! assert!(true);\n//! ```\n");
     assert_run(&mut fixture.command(stages), 0, &["3 passed, 0 failed"]);
 

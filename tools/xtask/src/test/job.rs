@@ -1,5 +1,6 @@
 //! Commands that share a log file and a line in the report, and their time limits.
 
+use std::cell::Cell;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write;
@@ -12,6 +13,7 @@ use nix::sys::signal::Signal;
 
 use super::failures::LogKind;
 use super::outcome::Outcome;
+use super::report::Cost;
 use super::runner::Runner;
 use crate::error::Result;
 use crate::process::{CpuTime, Process};
@@ -49,6 +51,8 @@ pub(super) struct Job<'a> {
     log: File,
     log_path: PathBuf,
     started: Instant,
+    /// The sum over the commands that have ended.
+    cpu_time: Cell<Duration>,
 }
 
 impl<'a> Job<'a> {
@@ -57,7 +61,16 @@ impl<'a> Job<'a> {
         File::create(&log_path)?;
         let log = File::options().append(true).open(&log_path)?;
 
-        Ok(Self { runner, name: name.to_owned(), priority, limit: Limit::None, log, log_path, started: Instant::now() })
+        Ok(Self {
+            runner,
+            name: name.to_owned(),
+            priority,
+            limit: Limit::None,
+            log,
+            log_path,
+            started: Instant::now(),
+            cpu_time: Cell::default(),
+        })
     }
 
     /// Returns a command for [`Self::run`], with the job's priority and CPU limit.
@@ -84,22 +97,33 @@ impl<'a> Job<'a> {
         let process = Process::spawn_group(command, Signal::SIGTERM)?;
 
         match self.limit {
-            Limit::None => process.wait(),
+            Limit::None => self.wait(process),
             Limit::WallTime(limit) => self.wait_within_wall_time(process, limit),
             Limit::CpuTime(limit) => self.wait_within_cpu_time(process, limit),
         }
     }
 
+    /// Waits for a command, and adds its CPU time to the job's.
+    fn wait(&self, process: Process) -> Result<u8> {
+        // The time can only be read until the process is reaped.
+        while process.is_running() {
+            thread::sleep(POLL_INTERVAL);
+        }
+        let time = CpuTime::of(process.id())?;
+        self.cpu_time.set(self.cpu_time.get() + time.own + time.children);
+        process.wait()
+    }
+
     fn wait_within_wall_time(&self, process: Process, limit: Duration) -> Result<u8> {
         if exits_within(&process, limit) {
-            return process.wait();
+            return self.wait(process);
         }
 
         process.signal(Signal::SIGTERM);
         if !exits_within(&process, GRACE_PERIOD) {
             process.signal(Signal::SIGKILL);
         }
-        process.wait()?;
+        self.wait(process)?;
         self.log(&format!("timed out after {} s", limit.as_secs()))?;
         Ok(TIMED_OUT)
     }
@@ -109,7 +133,7 @@ impl<'a> Job<'a> {
         while process.is_running() {
             if waited > limit {
                 process.signal(Signal::SIGKILL);
-                process.wait()?;
+                self.wait(process)?;
                 self.log(&format!("timed out after {} s", limit.as_secs()))?;
                 return Ok(TIMED_OUT);
             }
@@ -120,9 +144,9 @@ impl<'a> Job<'a> {
         }
 
         // `ulimit` limits each process separately, so the sum is checked afterwards.
-        let time = CpuTime::of(process.id())?;
-        let used = (time.own + time.children).as_secs();
-        let status = process.wait()?;
+        let before = self.cpu_time.get();
+        let status = self.wait(process)?;
+        let used = (self.cpu_time.get() - before).as_secs();
         if used > limit.as_secs() {
             self.log(&format!("used {used} s of CPU time, and the limit is {} s", limit.as_secs()))?;
             return Ok(1);
@@ -144,7 +168,8 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn finish(self, log_kind: LogKind, outcome: Outcome) {
-        self.runner.report.record(&self.name, log_kind, self.started.elapsed(), outcome);
+        let cost = Cost { wall_time: self.started.elapsed(), cpu_time: self.cpu_time.get() };
+        self.runner.report.record(&self.name, log_kind, cost, outcome);
     }
 }
 

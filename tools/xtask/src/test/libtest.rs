@@ -1,6 +1,6 @@
 //! Parses the output of Rust's test harness. Child processes of the tests write to the same log, so any other line is allowed.
 
-use super::outcome::Outcome;
+use super::outcome::{Outcome, Skip};
 
 /// Returns the ignored tests whose reason, in `#[ignore = "..."]`, is one of the satisfied `requirements`.
 pub(super) fn runnable_ignored_tests<'a>(log: &'a str, requirements: &[&str]) -> Vec<&'a str> {
@@ -16,7 +16,7 @@ fn runnable_ignored_test<'a>(line: &'a str, requirements: &[&str]) -> Option<&'a
 /// Parses `test NAME ... ignored, REASON` into the name and the reason, which is optional.
 fn ignored_test(line: &str) -> Option<(&str, &str)> {
     let (test, rest) = line.strip_prefix("test ")?.split_once(" ... ignored")?;
-    Some((test, rest.strip_prefix(", ").unwrap_or(rest)))
+    Some((test, rest.strip_prefix(", ").unwrap_or("no reason given")))
 }
 
 /// Returns the number of runs that reached their summary line.
@@ -40,7 +40,7 @@ pub(super) fn outcome(job: &str, log: &str, requirements: &[&str]) -> Outcome {
         } else if runnable_ignored_test(line, requirements).is_some() {
             run_again += 1;
         } else if let Some((test, reason)) = ignored_test(line) {
-            outcome.skip_notes.push(format!("{job} {test} ({reason})"));
+            outcome.skips.push(Skip { test: format!("{job} {test}"), reason: reason.to_owned() });
         } else if let Some(stall) = line.strip_prefix("stall: ") {
             outcome.stalls.push(format!("{job} {stall}"));
         }
@@ -164,7 +164,11 @@ test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 5 filtered out; fini
             passed: 3,
             failed: 1,
             skipped: 3,
-            skip_notes: vec!["j mounts (needs root)".into(), "j similar (full tier only)".into(), "j plain ()".into()],
+            skips: vec![
+                skip("j mounts", "needs root"),
+                skip("j similar", "full tier only"),
+                skip("j plain", "no reason given"),
+            ],
             stalls: vec!["j Produce took 6 s".into()],
         };
         assert_eq!(outcome("j", LOG, REQUIREMENTS), expected);
@@ -182,6 +186,10 @@ test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 5 filtered out; fini
     #[test]
     fn names_of_doctests_contain_spaces() {
         let log = "test wire/src/lib.rs - f (line 3) ... ignored";
-        assert_eq!(outcome("j", log, &[]).skip_notes, ["j wire/src/lib.rs - f (line 3) ()"]);
+        assert_eq!(outcome("j", log, &[]).skips, [skip("j wire/src/lib.rs - f (line 3)", "no reason given")]);
+    }
+
+    fn skip(test: &str, reason: &str) -> Skip {
+        Skip { test: test.to_owned(), reason: reason.to_owned() }
     }
 }

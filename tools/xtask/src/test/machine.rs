@@ -24,6 +24,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("go", "golang-go"),
     ("node", "nodejs"),
     ("npm", "npm"),
+    ("shellcheck", "shellcheck"),
     ("valgrind", "valgrind"),
     ("ip", "iproute2"),
     ("nft", "nftables"),

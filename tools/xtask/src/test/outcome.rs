@@ -1,18 +1,48 @@
 //! The counts of passed, failed and skipped tests.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A test that did not run.
+#[derive(Debug, PartialEq)]
+pub(super) struct Skip {
+    pub(super) test: String,
+    pub(super) reason: String,
+}
+
+impl fmt::Display for Skip {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} ({})", self.test, self.reason)
+    }
+}
+
 /// The result of one job, or the sum of several.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Outcome {
     pub(super) passed: usize,
     pub(super) failed: usize,
     pub(super) skipped: usize,
-    /// The names of skipped tests, with the reasons.
-    pub(super) skip_notes: Vec<String>,
+    pub(super) skips: Vec<Skip>,
     /// Slow responses that a test has tolerated.
     pub(super) stalls: Vec<String>,
 }
 
 impl Outcome {
+    /// Formats the counts as in `9 passed, 0 failed, 3 skipped (full tier: 2, needs root: 1)`.
+    pub(super) fn summary(&self) -> String {
+        let counts = format!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped);
+        if self.skips.is_empty() {
+            return counts;
+        }
+
+        let mut reasons = BTreeMap::<&str, usize>::new();
+        for skip in &self.skips {
+            *reasons.entry(&skip.reason).or_default() += 1;
+        }
+        let reasons = Vec::from_iter(reasons.iter().map(|(reason, count)| format!("{reason}: {count}")));
+        format!("{counts} ({})", reasons.join(", "))
+    }
+
     pub(super) fn verdict(&self) -> &'static str {
         if self.failed > 0 {
             "FAILED"

@@ -1,5 +1,6 @@
 //! The progress lines, the final summary and the exit status.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -14,6 +15,14 @@ use crate::workspace::read_log;
 
 /// Files next to the logs that grow as jobs end, so that they also describe a run that is unfinished or was killed.
 const PROGRESS_FILES: [&str; 4] = ["totals", "failed", "skipped", "stalls"];
+
+/// The time that a job took.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cost {
+    pub(super) wall_time: Duration,
+    /// Includes the descendants that were waited for.
+    pub(super) cpu_time: Duration,
+}
 
 struct FailedJob {
     name: String,
@@ -48,30 +57,35 @@ impl Report {
         self.print_progress(&format!("running the {} tier: {}", plan.tier.name(), plan.stages.join(" ")));
     }
 
-    pub(super) fn record(&self, job: &str, log_kind: LogKind, duration: Duration, outcome: Outcome) {
-        let line =
-            format!("{:<7} {job:<36} {:>4} passed in {} s", outcome.verdict(), outcome.passed, duration.as_secs());
+    pub(super) fn record(&self, job: &str, log_kind: LogKind, cost: Cost, outcome: Outcome) {
+        let line = format!(
+            "{:<7} {job:<44} {:>4} passed in {} s, {} CPU-s",
+            outcome.verdict(),
+            outcome.passed,
+            cost.wall_time.as_secs(),
+            cost.cpu_time.as_secs()
+        );
 
         let mut totals = self.totals();
         if outcome.failed > 0 {
             totals.failed_jobs.push(FailedJob { name: job.to_owned(), log_kind });
-            self.append("failed", &[job.to_owned()]);
+            self.append("failed", &[job]);
         }
         self.append("totals", &[format!("{} {} {}", outcome.passed, outcome.failed, outcome.skipped)]);
-        self.append("skipped", &outcome.skip_notes);
+        self.append("skipped", &outcome.skips);
         self.append("stalls", &outcome.stalls);
 
         totals.sum.passed += outcome.passed;
         totals.sum.failed += outcome.failed;
         totals.sum.skipped += outcome.skipped;
-        totals.sum.skip_notes.extend(outcome.skip_notes);
+        totals.sum.skips.extend(outcome.skips);
         totals.sum.stalls.extend(outcome.stalls);
 
         self.print_progress(&line);
     }
 
     pub(super) fn record_aborted_lane(&self, reason: &str) {
-        self.record("runner", LogKind::Script, Duration::ZERO, Outcome { failed: 1, ..Outcome::default() });
+        self.record("runner", LogKind::Script, Cost::default(), Outcome { failed: 1, ..Outcome::default() });
         eprintln!("a lane aborted: {reason}");
     }
 
@@ -94,24 +108,24 @@ impl Report {
         }
 
         println!();
-        for note in &sum.skip_notes {
-            println!("skipped: {note}");
-        }
-        for stall in &sum.stalls {
-            println!("stall: {stall}");
+        // A slow machine can explain a failure. Otherwise the stalls are only of interest in their file.
+        if sum.failed > 0 {
+            for stall in &sum.stalls {
+                println!("stall: {stall}");
+            }
         }
         for job in failed_jobs.iter() {
             println!("failed: {}", job.name);
         }
         print!("{panic_messages}");
-        println!("{} stalls", sum.stalls.len());
-        println!("{} passed, {} failed, {} skipped", sum.passed, sum.failed, sum.skipped);
+        println!("logs and the names of skipped tests: {}", self.logs.display());
+        println!("{}", sum.summary());
 
         if sum.failed > 0 { Err(Error::Status(1)) } else { Ok(()) }
     }
 
     /// Appends to one of the [`PROGRESS_FILES`]. Errors are ignored, because the summary does not depend on these files.
-    fn append(&self, name: &str, lines: &[String]) {
+    fn append(&self, name: &str, lines: &[impl Display]) {
         let Ok(mut file) = File::options().append(true).open(self.logs.join(name)) else { return };
         for line in lines {
             let _ = writeln!(file, "{line}");

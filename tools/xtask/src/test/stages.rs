@@ -8,7 +8,7 @@ use super::binaries::finish_test_job;
 use super::failures::LogKind;
 use super::job::{Job, Limit, Priority};
 use super::machine;
-use super::outcome::Outcome;
+use super::outcome::{Outcome, Skip};
 use super::plan::Tier;
 use super::runner::Runner;
 use crate::error::{Error, Result, require_success};
@@ -54,6 +54,7 @@ pub(super) fn lints(runner: &Runner<'_>) -> Result<()> {
     }
     check(runner, "lints", Priority::Lowest, LogKind::Compiler, |job| {
         run(job, "cargo fmt --all --check")?;
+        run(job, "tests/shellcheck")?;
         run(job, &format!("cargo clippy {} --all-targets -- -D warnings", runner.plan.cargo_selection().join(" ")))
     })
 }
@@ -152,7 +153,7 @@ fn crash(runner: &Runner<'_>, job: &Job<'_>) -> Result<()> {
     if !machine::has_root(runner) {
         return skip(job, "needs root");
     }
-    run(job, "cargo run --locked --release -p corelog-tests --bin crash -- --cycles 1000")
+    run(job, "cargo run --locked -p corelog-tests --bin crash -- --cycles 1000")
 }
 
 /// Runs `steps` as one test. They fail with [`Error::Status`]; any other error aborts the lane.
@@ -171,7 +172,8 @@ fn check(
         Err(Error::Status(SKIPPED)) => {
             let log = job.read_log()?;
             outcome.skipped = 1;
-            outcome.skip_notes.push(format!("{name} ({})", log.lines().last().unwrap_or_default()));
+            let reason = log.lines().last().unwrap_or_default().to_owned();
+            outcome.skips.push(Skip { test: name.to_owned(), reason });
         }
         Err(Error::Status(_)) => outcome.failed = 1,
         Err(error) => return Err(error),
