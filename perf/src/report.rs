@@ -1,7 +1,7 @@
 //! HTML report with bar charts, latency curves, timelines and a metrics table.
 //!
 //! The page is self-contained, well-formed XML, and works without JavaScript. A run has the same line style in every
-//! chart. All text from results must go through `Escaped`.
+//! chart. The modules prepare values, and the templates in `perf/templates` escape and arrange them.
 //!
 //! `plotters` lays out the line charts and draws their axes. Colours and fonts come from the page's CSS, so that they
 //! follow the light or dark theme.
@@ -11,17 +11,29 @@ mod bars;
 mod chart;
 mod charts;
 mod curves;
-mod head;
+mod header;
+mod stroke;
 mod table;
 
-use std::fmt::{self, Display, Write as _};
+use askama::Template;
 
 use crate::run::Run;
+use bars::BarChart;
+use chart::Chart;
+use curves::CurvesPage;
+use header::{Header, RunLabel, Tile};
 
-/// Size of the colour-blind-safe palette in `style.css`.
-const COLOURS: usize = 6;
-/// Dash patterns, used once the colours run out.
-const DASHES: [&str; 4] = ["", "7 4", "2 3", "12 3 2 3"];
+#[derive(Template)]
+#[template(path = "report.html")]
+struct ReportPage {
+    header: Header,
+    runs: Vec<RunLabel>,
+    /// Empty if there are several runs, which get bar charts instead.
+    tiles: Vec<Tile>,
+    bar_charts: Vec<BarChart>,
+    charts: Vec<Chart>,
+    table: Vec<table::Group>,
+}
 
 /// Renders the report.
 ///
@@ -33,63 +45,27 @@ pub fn html(runs: &[Run]) -> String {
         [run] => run.outcome.name.clone(),
         _ => format!("{} runs compared", runs.len()),
     };
-    let mut body = head::html(&title, runs);
-    if runs.len() > 1 {
-        body += &bars::html(runs);
-    }
-    for chart in charts::of(runs) {
-        body += &chart.html();
-    }
-    page(&title, &(body + &table::html(runs)))
+
+    let page = ReportPage {
+        header: Header::new(title, runs),
+        runs: runs.iter().enumerate().map(|(index, run)| RunLabel::new(index, run)).collect(),
+        tiles: if let [run] = runs { header::tiles(run) } else { Vec::new() },
+        bar_charts: bars::charts(runs),
+        charts: charts::of(runs),
+        table: table::groups(runs),
+    };
+    render(&page)
 }
 
 /// Renders CPU cost per record against batch size, client count and partition count. Returns `None` unless two runs
 /// with cost data differ in exactly one of these.
 pub fn curves_html(runs: &[Run]) -> Option<String> {
-    let title = "CPU cost per record";
-    curves::html(title, runs).map(|body| page(title, &body))
+    Some(render(&CurvesPage::new(runs)?))
 }
 
-fn page(title: &str, body: &str) -> String {
-    format!(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n<title>{}</title>\n\
-         <style>\n{}</style>\n</head>\n<body>\n<main>\n{body}</main>\n<script>\n{}</script>\n</body>\n</html>\n",
-        Escaped(title),
-        include_str!("report/style.css"),
-        include_str!("report/hover.js"),
-    )
-}
-
-/// Escapes text for HTML content and double-quoted attributes.
-struct Escaped<'a>(&'a str);
-
-impl Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for ch in self.0.chars() {
-            match ch {
-                '&' => f.write_str("&amp;")?,
-                '<' => f.write_str("&lt;")?,
-                '>' => f.write_str("&gt;")?,
-                '"' => f.write_str("&quot;")?,
-                ch if ch.is_control() => f.write_char(' ')?,
-                ch => f.write_char(ch)?,
-            }
-        }
-        Ok(())
-    }
-}
-
-/// SVG line attributes for the run at `index`.
-fn line_style(index: usize) -> String {
-    let dash = DASHES[index / COLOURS % DASHES.len()];
-    let dash = if dash.is_empty() { String::new() } else { format!(" stroke-dasharray=\"{dash}\"") };
-    format!("class=\"line run{}\"{dash}", index % COLOURS)
-}
-
-/// Legend swatch for the run at `index`.
-fn swatch(index: usize) -> String {
-    format!("<svg class=\"swatch\" viewBox=\"0 0 26 10\"><path {} d=\"M1 5H25\"/></svg>", line_style(index))
+fn render(page: &dyn std::fmt::Display) -> String {
+    // XML has no escape for most control characters, which a broker's error message may contain.
+    format!("{page}\n").replace(|ch: char| ch.is_control() && ch != '\n', " ")
 }
 
 #[cfg(test)]
@@ -110,7 +86,10 @@ mod tests {
         while let Some((text, after)) = rest.split_once('<') {
             assert!(!text.contains('>') || open.last() == Some(&"style") || open.last() == Some(&"script"), "{text}");
             for entity in text.split('&').skip(1) {
-                assert!(["amp;", "lt;", "gt;", "quot;"].iter().any(|known| entity.starts_with(known)), "&{entity}");
+                assert!(
+                    ["#34;", "#38;", "#39;", "#60;", "#62;"].iter().any(|known| entity.starts_with(known)),
+                    "&{entity}"
+                );
             }
             let (tag, after) = after.split_once('>').expect("a tag ends");
             assert_eq!(tag.matches('"').count() % 2, 0, "quotes of <{tag}>");
@@ -143,11 +122,12 @@ mod tests {
     #[test]
     fn escapes_names() {
         let mut runs = runs(&["<script>alert(1)</script>", "\"&quot' onload='x"]);
-        runs[0].outcome.interrupted = Some("<b>power</b>".to_owned());
+        runs[0].outcome.interrupted = Some("<b>power</b>\u{1b}".to_owned());
         runs[1].outcome.options.insert("<i>".to_owned(), "</td>".to_owned());
         let page = html(&runs);
         assert_eq!(elements(&page).iter().filter(|name| *name == "script").count(), 1);
-        assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;") && page.contains("&lt;b&gt;power&lt;/b&gt;"));
+        assert!(page.contains("&#60;script&#62;alert(1)&#60;/script&#62;"));
+        assert!(page.contains("&#60;b&#62;power&#60;/b&#62; ."));
     }
 
     #[test]
@@ -157,7 +137,7 @@ mod tests {
         runs[1].latencies[0].0 = "join".to_owned();
         runs[1].outcome.interrupted = Some("the broker went away".to_owned());
         let page = html(&runs);
-        let join = page.split("<figure").find(|metric| metric.contains("Latency of join")).unwrap();
+        let join = page.split("<figure").find(|figure| figure.contains("Latency of join")).unwrap();
         assert!(join.contains("run1") && !join.contains("run0"));
         assert!(join.contains("interrupted"));
         assert!(page.contains("the broker went away"));

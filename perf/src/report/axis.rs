@@ -23,6 +23,17 @@ pub(super) enum Scale {
     Percentile,
 }
 
+impl Scale {
+    /// The name by which `hover.js` knows the scale.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Linear => "linear",
+            Self::Logarithmic => "logarithmic",
+            Self::Percentile => "percentile",
+        }
+    }
+}
+
 /// An axis from `low` to `high`. One type serves all scales, so that the drawing code is compiled once.
 #[derive(Clone, Debug)]
 pub(super) struct Axis {

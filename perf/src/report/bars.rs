@@ -1,68 +1,63 @@
 //! Summary bar charts: throughput, CPU and memory.
 
-use std::fmt::Write as _;
-
-use super::{COLOURS, Escaped};
+use super::header::RunLabel;
 use crate::metrics::{cpu_per_gigabyte, rates};
 use crate::number;
 use crate::run::Run;
 
-/// A labelled bar, with a fainter secondary bar drawn behind it.
-struct Bar {
-    value: f64,
-    secondary: f64,
-    label: String,
+/// One metric of all runs that have it.
+pub(super) struct BarChart {
+    pub(super) title: &'static str,
+    pub(super) explanation: &'static str,
+    pub(super) bars: Vec<(RunLabel, Bar)>,
+    /// The value that takes the full width.
+    pub(super) longest: f64,
 }
 
-/// Renders the bar charts, omitting runs that lack the metric.
-pub(super) fn html(runs: &[Run]) -> String {
-    let of_all = |bar: fn(&Run) -> Option<Bar>| runs.iter().map(bar).collect::<Vec<_>>();
-    let charts = [
-        ("Throughput", "Bytes per second; higher is better.", of_all(throughput)),
-        ("CPU seconds per GB", "Faint: whole machine; lower is better.", of_all(cpu)),
-        ("Peak resident memory", "Broker process; lower is better.", of_all(memory)),
+/// A labelled bar, with a fainter secondary bar drawn behind it.
+pub(super) struct Bar {
+    pub(super) value: f64,
+    pub(super) secondary: f64,
+    pub(super) label: String,
+    /// Follows the label in small print.
+    pub(super) note: Option<String>,
+}
+
+/// Returns the charts for which there are measurements.
+pub(super) fn charts(runs: &[Run]) -> Vec<BarChart> {
+    let mut charts = vec![
+        chart("Throughput", "Bytes per second; higher is better.", runs, throughput),
+        chart("CPU seconds per GB", "Faint: whole machine; lower is better.", runs, cpu),
+        chart("Peak resident memory", "Broker process; lower is better.", runs, memory),
     ];
-    let mut html = String::from("<div class=\"bars\">\n");
-    for (title, explanation, bars) in charts {
-        let longest = bars.iter().flatten().map(|bar| bar.value.max(bar.secondary)).fold(0.0, f64::max);
-        if longest <= 0.0 {
-            continue;
-        }
-        let _ = write!(html, "<figure><figcaption><h2>{title}</h2><p>{explanation}</p></figcaption>\n<ol>");
-        for (index, run) in runs.iter().enumerate() {
-            let Some(bar) = &bars[index] else { continue };
-            let percent = |value: f64| 100.0 * value / longest;
-            let mark = if run.outcome.interrupted.is_some() { " <em>interrupted</em>" } else { "" };
-            let _ = writeln!(
-                html,
-                "<li><span class=\"name\"><span>{}</span>{mark}</span><span class=\"value\">{}</span>\
-                 <svg class=\"bar run{}\" viewBox=\"0 0 100 10\" preserveAspectRatio=\"none\">\
-                 <rect class=\"behind\" width=\"{:.2}\" height=\"10\"/><rect width=\"{:.2}\" height=\"10\"/></svg></li>",
-                Escaped(&run.outcome.name),
-                bar.label,
-                index % COLOURS,
-                percent(bar.secondary),
-                percent(bar.value),
-            );
-        }
-        html += "</ol></figure>\n";
+    charts.retain(|chart| chart.longest > 0.0);
+    charts
+}
+
+fn chart(title: &'static str, explanation: &'static str, runs: &[Run], bar_of: fn(&Run) -> Option<Bar>) -> BarChart {
+    let mut chart = BarChart { title, explanation, bars: Vec::new(), longest: 0.0 };
+    for (index, run) in runs.iter().enumerate() {
+        let Some(bar) = bar_of(run) else { continue };
+        chart.longest = chart.longest.max(bar.value).max(bar.secondary);
+        chart.bars.push((RunLabel::new(index, run), bar));
     }
-    html + "</div>\n"
+    chart
 }
 
 fn throughput(run: &Run) -> Option<Bar> {
     let (records, bytes) = rates(run.outcome.traffic(), run.outcome.seconds)?;
-    let label = format!("{} MB/s <small>{}/s</small>", number::show(bytes / 1e6), number::short(records));
-    Some(Bar { value: bytes, secondary: 0.0, label })
+    let label = format!("{} MB/s", number::show(bytes / 1e6));
+    let note = format!("{}/s", number::short(records));
+    Some(Bar { value: bytes, secondary: 0.0, label, note: Some(note) })
 }
 
 fn cpu(run: &Run) -> Option<Bar> {
     let (process, machine) = cpu_per_gigabyte(&run.outcome)?;
-    let label = format!("{} <small>{} machine</small>", number::show(process), number::show(machine));
-    Some(Bar { value: process, secondary: machine, label })
+    let note = format!("{} machine", number::show(machine));
+    Some(Bar { value: process, secondary: machine, label: number::show(process), note: Some(note) })
 }
 
 fn memory(run: &Run) -> Option<Bar> {
     let peak = run.outcome.cost?.resident_peak;
-    (peak > 0).then(|| Bar { value: peak as f64, secondary: 0.0, label: number::bytes(peak) })
+    (peak > 0).then(|| Bar { value: peak as f64, secondary: 0.0, label: number::bytes(peak), note: None })
 }

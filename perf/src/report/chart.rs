@@ -1,13 +1,15 @@
 //! SVG line chart, styled by the page's CSS.
 
-use std::fmt::Write as _;
 use std::io;
+use std::ops::Range;
 
+use askama::Template;
+use askama::filters::HtmlSafe;
 use plotters::drawing::DrawingAreaErrorKind;
 use plotters::prelude::{ChartBuilder, IntoDrawingArea, SVGBackend, TRANSPARENT};
 
-use super::axis::{Axis, Scale};
-use super::{COLOURS, Escaped, line_style};
+use super::axis::Axis;
+use super::stroke::Stroke;
 
 /// Size of the view box.
 const WIDTH: u32 = 960;
@@ -20,12 +22,17 @@ const TICKS_MAX: usize = 8;
 /// One data series.
 pub(super) struct Line {
     pub(super) name: String,
-    /// Run index, which selects the colour.
-    pub(super) run: usize,
-    /// Distinguishes several lines of one run; 0 is opaque.
-    pub(super) faintness: usize,
-    pub(super) interrupted: bool,
+    pub(super) stroke: Stroke,
+    pub(super) is_interrupted: bool,
     pub(super) points: Vec<(f64, f64)>,
+}
+
+pub(super) fn x_values(lines: &[Line]) -> impl Iterator<Item = f64> + Clone {
+    lines.iter().flat_map(|line| &line.points).map(|(x, _)| *x)
+}
+
+pub(super) fn y_values(lines: &[Line]) -> impl Iterator<Item = f64> + Clone {
+    lines.iter().flat_map(|line| &line.points).map(|(_, y)| *y)
 }
 
 /// Meaning of the x axis.
@@ -40,6 +47,8 @@ pub(super) enum XAxisKind {
 }
 
 /// Lines over a common pair of axes.
+#[derive(Template)]
+#[template(path = "chart.html")]
 pub(super) struct Chart {
     pub(super) title: String,
     pub(super) explanation: &'static str,
@@ -49,38 +58,45 @@ pub(super) struct Chart {
     pub(super) lines: Vec<Line>,
 }
 
-impl Line {
-    fn style(&self) -> String {
-        format!("{} style=\"opacity:{}\"", line_style(self.run), [1.0, 0.8, 0.65, 0.5][self.faintness.min(3)])
-    }
+impl HtmlSafe for Chart {}
+
+/// A chart as laid out by `plotters`. The template draws the lines, because a series of `plotters` would have a fixed
+/// colour and no name for the tooltip.
+#[derive(Default)]
+struct Plot {
+    /// SVG elements of the grid and the labels.
+    axes: String,
+    /// The area within the axes, in pixels.
+    columns: Range<i32>,
+    rows: Range<i32>,
+    /// The points of each line.
+    pixels: Vec<Vec<(i32, i32)>>,
 }
 
 impl Chart {
-    pub(super) fn html(&self) -> String {
-        let title = Escaped(&self.title);
-        let mut html = format!("<figure class=\"chart\">\n<figcaption><h2>{title}</h2>");
-        let _ = write!(html, "<p>{}</p></figcaption>\n<ul class=\"key\">", self.explanation);
-        for line in &self.lines {
-            let mark = if line.interrupted && line.faintness == 0 { " <em>interrupted</em>" } else { "" };
-            let _ = write!(
-                html,
-                "<li><svg class=\"swatch\" viewBox=\"0 0 26 10\"><path {} d=\"M1 5H25\"/></svg><span>{}{mark}</span></li>",
-                line.style(),
-                Escaped(&line.name)
-            );
-        }
-        html += "</ul>\n";
-        html += &self.svg().expect("drawing into a String cannot fail");
-        html + "</figure>\n"
+    fn height(&self) -> u32 {
+        if self.x_kind == XAxisKind::Percentile { HEIGHT } else { HEIGHT_OVER_TIME }
     }
 
-    /// Draws the plot. `hover.js` reads the `data-` attributes.
-    fn svg(&self) -> Result<String, DrawingAreaErrorKind<io::Error>> {
-        let height = if self.x_kind == XAxisKind::Percentile { HEIGHT } else { HEIGHT_OVER_TIME };
+    /// Tells `hover.js` how to format a position on the x axis.
+    fn x_kind_name(&self) -> &'static str {
+        if self.x_kind == XAxisKind::Time { "time" } else { self.x.scale.name() }
+    }
+
+    /// The number of points, counted from the end of `line`, that are marked with a dot.
+    fn dot_count(&self, line: &Line) -> usize {
+        match self.x_kind {
+            XAxisKind::Percentile => usize::from(!line.is_interrupted),
+            XAxisKind::Time => 0,
+            XAxisKind::Setting => line.points.len(),
+        }
+    }
+
+    fn plot(&self) -> Result<Plot, DrawingAreaErrorKind<io::Error>> {
+        let mut plot = Plot::default();
         let mut document = String::new();
-        let mut lines = String::new();
-        let (columns, rows) = {
-            let area = SVGBackend::with_string(&mut document, (WIDTH, height)).into_drawing_area();
+        {
+            let area = SVGBackend::with_string(&mut document, (WIDTH, self.height())).into_drawing_area();
             let mut chart = ChartBuilder::on(&area)
                 .margin_top(12)
                 .margin_right(20)
@@ -98,54 +114,17 @@ impl Chart {
                 .x_desc(&self.x.title)
                 .y_desc(&self.y.title)
                 .draw()?;
-            for line in &self.lines {
-                let pixels: Vec<_> = line.points.iter().map(|point| chart.backend_coord(point)).collect();
-                self.write_line(&mut lines, line, &pixels);
-            }
             area.present()?;
-            chart.plotting_area().get_pixel_range()
-        };
 
-        // The root element is replaced, because `plotters` cannot add attributes to it.
-        let (_, axes) = document.split_once('>').expect("the document has a root element");
-        let axes = axes.trim_end().trim_end_matches("</svg>");
-        let x_kind = match self.x_kind {
-            XAxisKind::Percentile => "percentile",
-            XAxisKind::Time => "time",
-            XAxisKind::Setting if self.x.scale == Scale::Logarithmic => "logarithmic",
-            XAxisKind::Setting => "linear",
-        };
-        let y_kind = if self.y.scale == Scale::Logarithmic { "logarithmic" } else { "linear" };
-        let title = Escaped(&self.title);
-        let area = format!("{} {} {} {}", columns.start, columns.end - 1, rows.start, rows.end - 1);
-        Ok(format!(
-            "<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\" \
-             data-area=\"{area}\" data-x=\"{} {}\" data-y=\"{} {}\" data-x-kind=\"{x_kind}\" \
-             data-y-kind=\"{y_kind}\">{axes}{lines}</svg>\n",
-            self.x.low, self.x.high, self.y.low, self.y.high,
-        ))
-    }
-
-    /// Writes a line with its markers. A series of `plotters` would have a fixed colour and no name for the tooltip.
-    fn write_line(&self, svg: &mut String, line: &Line, pixels: &[(i32, i32)]) {
-        let points: Vec<_> = pixels.iter().map(|(x, y)| format!("{x},{y}")).collect();
-        let name = Escaped(&line.name);
-        let _ = write!(svg, "<polyline {} data-name=\"{name}\" points=\"{}\">", line.style(), points.join(" "));
-        let _ = writeln!(svg, "<title>{name}</title></polyline>");
-
-        let dots = match self.x_kind {
-            XAxisKind::Percentile => usize::from(!line.interrupted),
-            XAxisKind::Time => 0,
-            XAxisKind::Setting => pixels.len(),
-        };
-        let colour = line.run % COLOURS;
-        for (x, y) in pixels.iter().rev().take(dots) {
-            let _ = writeln!(svg, "<circle class=\"end run{colour}\" cx=\"{x}\" cy=\"{y}\" r=\"4\"/>");
+            (plot.columns, plot.rows) = chart.plotting_area().get_pixel_range();
+            for line in &self.lines {
+                plot.pixels.push(line.points.iter().map(|point| chart.backend_coord(point)).collect());
+            }
         }
-        if line.interrupted
-            && let Some((x, y)) = pixels.last()
-        {
-            let _ = writeln!(svg, "<path {} d=\"M{} {}l10 10m0 -10l-10 10\"/>", line.style(), x - 5, y - 5);
-        }
+
+        // The template has its own root element, because `plotters` cannot add attributes to it.
+        let (_, elements) = document.split_once('>').expect("the document has a root element");
+        plot.axes = elements.trim_end().trim_end_matches("</svg>").to_owned();
+        Ok(plot)
     }
 }

@@ -3,7 +3,8 @@
 use hdrhistogram::Histogram;
 
 use super::axis::Axis;
-use super::chart::{Chart, Line, XAxisKind};
+use super::chart::{Chart, Line, XAxisKind, x_values, y_values};
+use super::stroke::Stroke;
 use crate::metrics::PERCENTILES;
 use crate::outcome::{Interval, NEVER};
 use crate::run::Run;
@@ -12,18 +13,22 @@ use crate::run::Run;
 const POINTS_PER_HALVING: u32 = 8;
 /// Maximum points per timeline.
 const POINTS_MAX: usize = 450;
+/// Index of the 99th percentile in [`PERCENTILES`].
+const P99: usize = 1;
 
 /// All charts for which there are measurements.
 pub(super) fn of(runs: &[Run]) -> Vec<Chart> {
-    let mut charts = Vec::new();
     let mut names: Vec<&str> = Vec::new();
     for (name, _) in runs.iter().flat_map(|run| &run.latencies) {
         if !names.contains(&name.as_str()) {
             names.push(name);
         }
     }
+
+    let mut charts = Vec::new();
     charts.extend(names.iter().map(|name| by_percentile(runs, name)));
     charts.extend(names.iter().filter_map(|name| over_time(runs, name)));
+
     let are_acknowledged = runs.iter().all(|run| run.outcome.durability != NEVER);
     let input = if are_acknowledged { "Acknowledged records over time" } else { "Sent records over time" };
     charts.extend(throughput(runs, input, |interval| interval.records_in));
@@ -33,21 +38,22 @@ pub(super) fn of(runs: &[Run]) -> Vec<Chart> {
 
 fn line(runs: &[Run], run: usize, points: Vec<(f64, f64)>) -> Line {
     let outcome = &runs[run].outcome;
-    Line { name: outcome.name.clone(), run, faintness: 0, interrupted: outcome.interrupted.is_some(), points }
-}
-
-fn values(lines: &[Line], which: fn(&(f64, f64)) -> f64) -> impl Iterator<Item = f64> + Clone {
-    lines.iter().flat_map(|line| &line.points).map(which)
+    Line { name: outcome.name.clone(), stroke: Stroke::new(run), is_interrupted: outcome.interrupted.is_some(), points }
 }
 
 fn by_percentile(runs: &[Run], name: &str) -> Chart {
-    let of_run = |(index, run): (usize, &Run)| Some(line(runs, index, curve(run.latency(name)?)));
-    let lines: Vec<_> = runs.iter().enumerate().filter_map(of_run).collect();
+    let mut lines = Vec::new();
+    for (index, run) in runs.iter().enumerate() {
+        if let Some(histogram) = run.latency(name) {
+            lines.push(line(runs, index, curve(histogram)));
+        }
+    }
+
     Chart {
         title: format!("Latency of {name} by percentile"),
         explanation: "Lower is better. The dot marks the maximum.",
-        x: Axis::percentiles(values(&lines, |point| point.0)),
-        y: Axis::fitting("ms", values(&lines, |point| point.1)),
+        x: Axis::percentiles(x_values(&lines)),
+        y: Axis::fitting("ms", y_values(&lines)),
         x_kind: XAxisKind::Percentile,
         lines,
     }
@@ -56,71 +62,91 @@ fn by_percentile(runs: &[Run], name: &str) -> Chart {
 /// Returns `(log10(1 / (1 - percentile)), milliseconds)` points. The maximum is at log10 of the sample count.
 fn curve(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
     let end = (histogram.len() as f64).log10();
-    let steps = histogram.iter_quantiles(POINTS_PER_HALVING);
-    let mut points: Vec<_> = steps
-        .map(|step| {
-            let distance = 1.0 - step.quantile_iterated_to();
-            let x = if distance > 0.0 { (-distance.log10()).min(end) } else { end };
-            (x, step.value_iterated_to() as f64 / 1e6)
-        })
-        .collect();
+    let mut points = Vec::new();
+    for step in histogram.iter_quantiles(POINTS_PER_HALVING) {
+        let distance = 1.0 - step.quantile_iterated_to();
+        let x = if distance > 0.0 { (-distance.log10()).min(end) } else { end };
+        points.push((x, step.value_iterated_to() as f64 / 1e6));
+    }
     points.dedup();
     points
 }
 
 /// Latency timeline: all percentiles for a single run, otherwise each run's p99.
 fn over_time(runs: &[Run], name: &str) -> Option<Chart> {
-    let of_run = |index: usize, percentile: usize| {
-        let intervals = runs[index].outcome.timeline.iter();
-        let points = intervals.filter_map(|interval| {
-            let nanoseconds = interval.latencies.get(name)?[percentile];
-            Some((interval.until, nanoseconds as f64 / 1e6))
-        });
-        line(runs, index, downsample(points.collect(), f64::max))
-    };
-    let mut lines: Vec<_> = match runs {
-        [_] => (0..PERCENTILES.len()).map(|percentile| of_run(0, percentile)).collect(),
-        _ => (0..runs.len()).map(|index| of_run(index, 1)).collect(),
-    };
-    if let [_] = runs {
-        for (faintness, line) in lines.iter_mut().enumerate() {
-            line.faintness = faintness;
-            line.name = PERCENTILES[faintness].0.to_owned();
+    let mut lines = Vec::new();
+    if let [run] = runs {
+        for (percentile, (label, _)) in PERCENTILES.into_iter().enumerate() {
+            let mut line = line(runs, 0, latency_points(run, name, percentile));
+            line.name = label.to_owned();
+            line.stroke.faintness = percentile;
+            lines.push(line);
+        }
+    } else {
+        for (index, run) in runs.iter().enumerate() {
+            lines.push(line(runs, index, latency_points(run, name, P99)));
         }
     }
+
     lines.retain(|line| !line.points.is_empty());
     if lines.is_empty() {
         return None;
     }
+
     Some(Chart {
         title: format!("Latency of {name} over time"),
         explanation: match runs {
             [_] => "Per interval; lower is better.",
             _ => "The 99th percentile of each interval; lower is better.",
         },
-        x: Axis::time("seconds", values(&lines, |point| point.0)),
-        y: Axis::fitting("ms", values(&lines, |point| point.1)),
+        x: Axis::time("seconds", x_values(&lines)),
+        y: Axis::fitting("ms", y_values(&lines)),
         x_kind: XAxisKind::Time,
         lines,
     })
 }
 
+/// Returns `(seconds, milliseconds)` points for an index into [`PERCENTILES`].
+fn latency_points(run: &Run, name: &str, percentile: usize) -> Vec<(f64, f64)> {
+    let mut points = Vec::new();
+    for interval in &run.outcome.timeline {
+        if let Some(nanoseconds) = interval.latencies.get(name) {
+            points.push((interval.until, nanoseconds[percentile] as f64 / 1e6));
+        }
+    }
+    downsample(points, f64::max)
+}
+
+/// Returns `(seconds, records per second)` points.
+fn rate_points(run: &Run, records: fn(&Interval) -> u64) -> Vec<(f64, f64)> {
+    let mut points = Vec::new();
+    let mut start = 0.0;
+    for interval in &run.outcome.timeline {
+        if interval.until > start {
+            points.push((interval.until, records(interval) as f64 / (interval.until - start)));
+        }
+        start = interval.until;
+    }
+    downsample(points, f64::min)
+}
+
 fn throughput(runs: &[Run], title: &str, records: fn(&Interval) -> u64) -> Option<Chart> {
-    let of_run = |(index, run): (usize, &Run)| {
-        let timeline = &run.outcome.timeline;
-        let begins = std::iter::once(0.0).chain(timeline.iter().map(|interval| interval.until));
-        let lasting = timeline.iter().zip(begins).filter(|(interval, begin)| interval.until > *begin);
-        let points =
-            lasting.map(|(interval, begin)| (interval.until, records(interval) as f64 / (interval.until - begin)));
-        line(runs, index, downsample(points.collect(), f64::min))
-    };
-    let mut lines: Vec<_> = runs.iter().enumerate().map(of_run).collect();
-    lines.retain(|line| line.points.iter().any(|(_, rate)| *rate > 0.0));
-    (!lines.is_empty()).then(|| Chart {
+    let mut lines = Vec::new();
+    for (index, run) in runs.iter().enumerate() {
+        let points = rate_points(run, records);
+        if points.iter().any(|(_, rate)| *rate > 0.0) {
+            lines.push(line(runs, index, points));
+        }
+    }
+    if lines.is_empty() {
+        return None;
+    }
+
+    Some(Chart {
         title: title.to_owned(),
         explanation: "Higher is better.",
-        x: Axis::time("seconds", values(&lines, |point| point.0)),
-        y: Axis::linear("records/s", values(&lines, |point| point.1)),
+        x: Axis::time("seconds", x_values(&lines)),
+        y: Axis::linear("records/s", y_values(&lines)),
         x_kind: XAxisKind::Time,
         lines,
     })
@@ -128,12 +154,12 @@ fn throughput(runs: &[Run], title: &str, records: fn(&Interval) -> u64) -> Optio
 
 /// Downsamples to the worst point of each chunk, which preserves spikes.
 fn downsample(points: Vec<(f64, f64)>, worse: fn(f64, f64) -> f64) -> Vec<(f64, f64)> {
-    let each = points.len().div_ceil(POINTS_MAX).max(1);
-    let worst = |some: &[(f64, f64)]| {
-        let end = some.last().expect("a chunk is never empty").0;
-        (end, some.iter().map(|point| point.1).reduce(worse).expect("a chunk is never empty"))
+    let chunk_size = points.len().div_ceil(POINTS_MAX).max(1);
+    let worst = |chunk: &[(f64, f64)]| {
+        let end = chunk.last().expect("a chunk is never empty").0;
+        (end, chunk.iter().map(|point| point.1).reduce(worse).expect("a chunk is never empty"))
     };
-    points.chunks(each).map(worst).collect()
+    points.chunks(chunk_size).map(worst).collect()
 }
 
 #[cfg(test)]

@@ -1,85 +1,75 @@
 //! Table of metrics and settings, with one column per run.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
-use super::{Escaped, head, swatch};
-use crate::metrics::{Metric, metrics, utilization};
+use super::header;
+use crate::metrics::{metrics, utilization};
 use crate::number;
+use crate::outcome::Outcome;
 use crate::run::Run;
 
-pub(super) fn html(runs: &[Run]) -> String {
-    let mut html = String::from("<section class=\"figures\">\n<h2>Metrics</h2>\n<div><table>\n<thead><tr><th></th>");
-    for (index, run) in runs.iter().enumerate() {
-        let mark = if run.outcome.interrupted.is_some() { " <em>interrupted</em>" } else { "" };
-        let _ = write!(html, "<th>{}<span>{}</span>{mark}</th>", swatch(index), Escaped(&run.outcome.name));
-    }
-    html += "</tr></thead>\n<tbody>\n";
-    let metrics = runs.iter().map(|run| [metrics(run), utilization(run, runs)].concat()).collect::<Vec<_>>();
-    for (group, names) in groups(&metrics) {
-        heading(&mut html, &group, runs.len());
-        for name in names {
-            let same = |metric: &&Metric| metric.group == group && metric.name == name;
-            let cells = metrics.iter().map(|metrics| metrics.iter().find(same));
-            let cells = cells.map(|metric| metric.map_or(String::new(), |metric| number::show(metric.value)));
-            row(&mut html, &name, "number", &cells.collect::<Vec<_>>());
-        }
-    }
-    heading(&mut html, "Setup", runs.len());
-    for (name, text) in [
-        ("workload", (|run| run.outcome.workload.clone()) as fn(&Run) -> String),
-        ("broker", |run| run.outcome.broker.clone()),
-        ("I/O backend", |run| run.outcome.io_backend.clone()),
-        ("acknowledged when", |run| run.outcome.durability.clone()),
-        ("machine", |run| head::machine(&run.outcome.machine)),
-        (
-            "started",
-            |run| if run.outcome.started_ms > 0 { number::date(run.outcome.started_ms) } else { String::new() },
-        ),
-        ("seconds", |run| number::short(run.outcome.seconds)),
-    ] {
-        row(&mut html, name, "text", &runs.iter().map(text).collect::<Vec<_>>());
-    }
-    let options: BTreeSet<_> = runs.iter().flat_map(|run| run.outcome.options.keys()).collect();
-    for option in options {
-        let cells = runs.iter().map(|run| run.outcome.options.get(option).cloned().unwrap_or_default());
-        row(&mut html, &format!("--{option}"), "text", &cells.collect::<Vec<_>>());
-    }
-    html + "</tbody>\n</table></div>\n</section>\n"
+/// Rows under a common heading.
+pub(super) struct Group {
+    pub(super) title: String,
+    /// Unlike numbers, the cells of a text row are merged if they are all equal.
+    pub(super) is_text: bool,
+    pub(super) rows: Vec<Row>,
 }
 
-/// Returns the metric names by group, in order of first appearance.
-fn groups(metrics: &[Vec<Metric>]) -> Vec<(String, Vec<String>)> {
-    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for metric in metrics.iter().flatten() {
-        let index = groups.iter().position(|(group, _)| *group == metric.group).unwrap_or_else(|| {
-            groups.push((metric.group.clone(), Vec::new()));
-            groups.len() - 1
-        });
-        let names = &mut groups[index].1;
-        if !names.contains(&metric.name) {
-            names.push(metric.name.clone());
+pub(super) struct Row {
+    pub(super) name: String,
+    pub(super) cells: Vec<String>,
+}
+
+impl Row {
+    pub(super) fn is_uniform(&self) -> bool {
+        self.cells.iter().all(|cell| *cell == self.cells[0])
+    }
+}
+
+/// Returns the metrics in order of first appearance, and then the setup. A cell is empty if its run lacks the value.
+pub(super) fn groups(runs: &[Run]) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for (column, run) in runs.iter().enumerate() {
+        for metric in metrics(run).into_iter().chain(utilization(run, runs)) {
+            let group = groups.iter().position(|group| group.title == metric.group).unwrap_or(groups.len());
+            if group == groups.len() {
+                groups.push(Group { title: metric.group, is_text: false, rows: Vec::new() });
+            }
+
+            let rows = &mut groups[group].rows;
+            let row = rows.iter().position(|row| row.name == metric.name).unwrap_or(rows.len());
+            if row == rows.len() {
+                rows.push(Row { name: metric.name, cells: vec![String::new(); runs.len()] });
+            }
+            rows[row].cells[column] = number::show(metric.value);
         }
     }
+
+    groups.push(setup(runs));
     groups
 }
 
-fn heading(html: &mut String, label: &str, runs: usize) {
-    let _ = writeln!(html, "<tr class=\"group\"><th colspan=\"{}\">{}</th></tr>", runs + 1, Escaped(label));
-}
+fn setup(runs: &[Run]) -> Group {
+    let row = |name: &str, cell: &dyn Fn(&Outcome) -> String| Row {
+        name: name.to_owned(),
+        cells: runs.iter().map(|run| cell(&run.outcome)).collect(),
+    };
+    let mut rows = vec![
+        row("workload", &|outcome| outcome.workload.clone()),
+        row("broker", &|outcome| outcome.broker.clone()),
+        row("I/O backend", &|outcome| outcome.io_backend.clone()),
+        row("acknowledged when", &|outcome| outcome.durability.clone()),
+        row("machine", &header::machine),
+        row("started", &header::start_time),
+        row("seconds", &|outcome| number::short(outcome.seconds)),
+    ];
 
-/// Appends a row unless it is empty. Identical text cells are merged.
-fn row(html: &mut String, name: &str, kind: &str, cells: &[String]) {
-    if cells.iter().all(String::is_empty) {
-        return;
+    let options: BTreeSet<_> = runs.iter().flat_map(|run| run.outcome.options.keys()).collect();
+    for option in options {
+        rows.push(row(&format!("--{option}"), &|outcome| outcome.options.get(option).cloned().unwrap_or_default()));
     }
-    let _ = write!(html, "<tr class=\"{kind}\"><th>{}</th>", Escaped(name));
-    if kind == "text" && cells.iter().all(|cell| *cell == cells[0]) {
-        let _ = write!(html, "<td colspan=\"{}\">{}</td>", cells.len(), Escaped(&cells[0]));
-    } else {
-        for cell in cells {
-            let _ = write!(html, "<td>{}</td>", Escaped(if cell.is_empty() { "-" } else { cell }));
-        }
-    }
-    *html += "</tr>\n";
+
+    rows.retain(|row| row.cells.iter().any(|cell| !cell.is_empty()));
+    Group { title: "Setup".to_owned(), is_text: true, rows }
 }

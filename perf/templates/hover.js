@@ -1,6 +1,6 @@
 // Optional hover tooltips for the line charts.
 const number = value => value.toLocaleString("en", { maximumSignificantDigits: 3 });
-const xWords = {
+const xLabels = {
   percentile: at => `${(100 - 100 / 10 ** at).toFixed(Math.max(1, Math.ceil(at) - 1))}%`,
   time: at => `${number(at)} s`,
   linear: number,
@@ -23,7 +23,7 @@ for (const plot of document.querySelectorAll(".plot")) {
     const x = (event.clientX - box.left) * plot.viewBox.baseVal.width / box.width;
     if (left > x || x > right) return hide();
     const at = x0 + (x - left) / (right - left) * (x1 - x0);
-    const rows = [xWords[plot.dataset.xKind](at)];
+    const rows = [xLabels[plot.dataset.xKind](at)];
     for (const { name, points } of lines) {
       const next = points.findIndex(point => point[0] >= x);
       if (next == -1) continue;
@@ -36,9 +36,9 @@ for (const plot of document.querySelectorAll(".plot")) {
     hair.setAttribute("d", `M${x} ${top}V${bottom}`);
     plot.append(hair);
     plot.parentNode.append(readout);
-    const behind = event.clientX - box.left + 14, before = behind - 28 - readout.offsetWidth;
-    const fits = box.width >= behind + readout.offsetWidth;
-    readout.style.left = `${fits ? behind : Math.max(0, before)}px`;
+    const after = event.clientX - box.left + 14, before = after - 28 - readout.offsetWidth;
+    const fits = box.width >= after + readout.offsetWidth;
+    readout.style.left = `${fits ? after : Math.max(0, before)}px`;
     readout.style.top = `${box.top - plot.parentNode.getBoundingClientRect().top + 34}px`;
   });
 }
