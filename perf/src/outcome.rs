@@ -45,7 +45,6 @@ pub struct Outcome {
     /// Broker resource usage, if its pid was given.
     pub cost: Option<Cost>,
     /// Workload-specific metrics by name and unit, e.g. `KB per idle connection`.
-    #[serde(rename = "figures")]
     pub metrics: BTreeMap<String, f64>,
 }
 

@@ -32,7 +32,6 @@ pub struct MetricComparison {
     /// Geometric mean of new/base over all pairs.
     pub ratio: f64,
     /// Adjusted p-value.
-    #[serde(rename = "chance")]
     pub p_value: f64,
     /// Verdict.
     pub change: Change,
@@ -42,7 +41,6 @@ pub struct MetricComparison {
 #[derive(Clone, Debug, Serialize)]
 pub struct Comparison {
     /// Metrics that were measured in every run.
-    #[serde(rename = "figures")]
     pub metrics: Vec<MetricComparison>,
     /// Number of completed pairs.
     pub pairs: usize,
@@ -176,5 +174,11 @@ mod tests {
         let mut sides = pairs(8, [1.5; METRICS.len()]);
         sides[1][3][0] = f64::NAN;
         assert_eq!(Comparison::of(&sides).metrics[0].name, "in: records/s");
+    }
+
+    #[test]
+    fn json_has_metrics_with_p_values() {
+        let json = serde_json::to_value(Comparison::of(&pairs(8, [1.5; METRICS.len()]))).unwrap();
+        assert_eq!(json["metrics"][0]["p_value"], 2.0 / 256.0);
     }
 }

@@ -122,7 +122,7 @@ fn commits_stop_on_sigint() {
     let result = bench.wait_with_output().unwrap();
     let outcome: Value = serde_json::from_str(&text(&result.stdout)).unwrap();
     assert_eq!(outcome["interrupted"], "interrupted");
-    assert!(number(&outcome["figures"]["commits/s"]) > 0.0, "{outcome}");
+    assert!(number(&outcome["metrics"]["commits/s"]) > 0.0, "{outcome}");
     assert!(!cluster.run_ok(&["topic", "list"]).contains(&topic));
 }
 
@@ -143,7 +143,7 @@ fn every_workload_produces_a_result() {
     let mixed = ["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"];
     let outcome = run(10, &mixed);
     assert!(number(&outcome["output"]["records"]) >= 60.0, "{outcome}");
-    assert!(number(&outcome["figures"]["catch-up records/s"]) > 0.0, "{outcome}");
+    assert!(number(&outcome["metrics"]["catch-up records/s"]) > 0.0, "{outcome}");
     let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
@@ -151,7 +151,7 @@ fn every_workload_produces_a_result() {
     let topic_args = ["--topic", &topic];
     let arguments = [&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat();
     let outcome = cluster.bench_records(1, &arguments);
-    assert!(number(&outcome["figures"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
+    assert!(number(&outcome["metrics"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
     assert!(latencies(&outcome).contains(&"connect") && latencies(&outcome).contains(&"end to end"), "{outcome}");
     let groups = ["groups", "--members", "4", "--replace", "1", "--rounds", "1", "--heartbeat", "100"];
     for protocol in ["classic", "consumer"] {
@@ -159,7 +159,7 @@ fn every_workload_produces_a_result() {
         assert_eq!(latencies(&cluster.bench(&arguments)), ["rebalance"]);
     }
     let outcome = cluster.bench(&[&["commits", "--commits", "200", "--groups", "3"], &topic_args[..]].concat());
-    assert!(number(&outcome["figures"]["commits/s"]) > 0.0);
+    assert!(number(&outcome["metrics"]["commits/s"]) > 0.0);
 }
 
 #[test]
@@ -218,8 +218,8 @@ fn transactions_commit_whole_with_both_versions() {
         assert_eq!(outcome["interrupted"], "interrupted");
         assert_eq!(outcome["options"]["transaction-version"], version);
         assert_eq!(latencies(&outcome), ["commit", "transaction"]);
-        assert!(number(&outcome["figures"]["transactions/s"]) > 0.0, "{outcome}");
-        assert!(outcome["figures"]["CONCURRENT_TRANSACTIONS responses"].is_number(), "{outcome}");
+        assert!(number(&outcome["metrics"]["transactions/s"]) > 0.0, "{outcome}");
+        assert!(outcome["metrics"]["CONCURRENT_TRANSACTIONS responses"].is_number(), "{outcome}");
 
         let written = count("read_uncommitted");
         assert_eq!(written % 10, 0, "a transaction has 10 records");
@@ -231,7 +231,7 @@ fn transactions_commit_whole_with_both_versions() {
 fn generator_runs_without_broker() {
     let outcome = corelog(&[&["bench", "generator", "--json"], SHORT].concat());
     let outcome: Value = serde_json::from_str(&text(&outcome.stdout)).unwrap();
-    assert!(number(&outcome["figures"]["records per generator CPU second"]) > 0.0, "{outcome}");
+    assert!(number(&outcome["metrics"]["records per generator CPU second"]) > 0.0, "{outcome}");
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn recovery_measures_restart() {
     let fill = ["--fill", "1000", "--batch-bytes", "8000", "--verify"];
     let outcome = cluster.bench(&[&["recovery", "--times", "1", "--restart", &restart], &fill[..]].concat());
     assert_eq!((latencies(&outcome), &outcome["interrupted"]), (vec!["recovery"], &Value::Null));
-    assert_eq!(number(&outcome["figures"]["records read back"]), 1000.0);
+    assert_eq!(number(&outcome["metrics"]["records read back"]), 1000.0);
 }
 
 #[test]

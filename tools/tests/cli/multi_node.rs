@@ -208,7 +208,7 @@ fn bench_runs_across_brokers_and_through_a_kill() {
     assert_eq!(verified["interrupted"], Value::Null);
     let fault = format!("kill -9 {}", nodes.node(2).process_id());
     let failover = bench("failover --fault-at 1 --duration 120 --until-recovered --keep", &["--fault", &fault]);
-    assert!(failover["figures"]["longest gap between acks, ms"].as_f64().unwrap() > 0.0, "{failover}");
+    assert!(failover["metrics"]["longest gap between acks, ms"].as_f64().unwrap() > 0.0, "{failover}");
     let leaders = column(&await_status(&cli, |status| column(status, "state")[1] == "fenced"), "leaders");
     assert_eq!(leaders[1], 0);
     let written = consume_sorted(&cli, &["corelog-bench", "--exit", "--format", "%o\\n"]).len();

@@ -261,6 +261,6 @@ fn the_benchmark_removes_its_schemas() {
     let registry = Registry::of(&broker);
     let command = format!("bench registry --url {} --versions 1500 --warm-up 0 --duration 0.1 --json", registry.url);
     let outcome: Value = serde_json::from_str(&run(&client(broker.bootstrap()), &command)).unwrap();
-    assert!(outcome["figures"]["look-ups/s"].as_f64().unwrap() > 0.0, "{outcome}");
+    assert!(outcome["metrics"]["look-ups/s"].as_f64().unwrap() > 0.0, "{outcome}");
     assert_eq!(registry.get("/subjects?deleted=true"), json!([]));
 }
