@@ -1,9 +1,11 @@
 //! Child process spawning.
 
 use std::io;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::SigSet;
+
+use crate::{Error, Result};
 
 /// Spawns `command` with an empty signal mask. It would otherwise inherit the termination signals that this process
 /// blocks for its signal-handling thread.
@@ -13,6 +15,13 @@ pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
     let child = command.spawn();
     blocked.thread_set_mask()?;
     child
+}
+
+/// Spawns a user's shell command. Its output is discarded, because standard output is reserved for results.
+pub(crate) fn spawn_shell(command: &str) -> Result<Child> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::null());
+    spawn(&mut shell).map_err(|error| Error::context(format!("cannot run `{command}`"), error))
 }
 
 #[cfg(test)]

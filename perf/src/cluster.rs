@@ -21,7 +21,7 @@ use crate::metrics::percentiles_ms;
 use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::workload::failover::{Failover, write_to_all};
-use crate::workload::options::TopicOptions;
+use crate::workload::options::{TopicOptions, parse};
 use crate::workload::produce::Produce;
 use crate::workload::topic::{Topic, call, describe};
 use crate::workload::{Bench, LONGEST_GAP_MS};
@@ -35,6 +35,8 @@ const LOAD_PARTITIONS: i32 = 6;
 
 /// Partitions of the small idle cluster.
 const FEW_PARTITIONS: i32 = 10;
+
+const ELECTIONS_PER_REQUEST: usize = 1_000;
 
 /// Bytes per second of full load for which disk space must be free.
 const WRITE_RATE_ESTIMATE: u64 = 700_000_000;
@@ -106,12 +108,23 @@ pub struct ClusterBench {
 /// Results of [`ClusterBench::run`].
 #[derive(Debug, Default)]
 pub struct Results {
-    /// Measurement name, Corelog's values and Kafka's values.
-    pub rows: Vec<[String; 3]>,
+    /// In order of measurement.
+    pub rows: Vec<Row>,
     /// The runs behind the rows, for a report.
     pub outcomes: Vec<Outcome>,
     /// Errors of the failed scenarios.
     pub failures: Vec<String>,
+}
+
+/// One measurement of both systems. Repeated values are separated by commas, and a missing one is a hyphen.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct Row {
+    /// Name, including the unit.
+    pub measurement: String,
+    /// Corelog's values.
+    pub corelog: String,
+    /// Kafka's values.
+    pub kafka: String,
 }
 
 /// Measurements without a broker, in bytes per second.
@@ -137,55 +150,69 @@ struct Trial<'a> {
 impl ClusterBench {
     /// Runs the scenarios, passing progress lines to `log`. Fails only if the options are invalid.
     pub fn run(&self, stop: &AtomicBool, limits: Limits, log: &mut dyn FnMut(&str)) -> Result<Results> {
-        let binary = self.corelog.clone().map_or_else(std::env::current_exe, Ok).map_err(Error::other)?;
-        let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
-        systems.extend(self.kafka.clone().map(|jars| System::Kafka { jars }));
-        systems.retain(|system| self.only.as_ref().is_none_or(|only| system.name().eq_ignore_ascii_case(only)));
+        let systems = self.systems()?;
         self.load_duration()?;
         std::fs::create_dir_all(&self.dir).map_err(Error::at_path(&self.dir))?;
+
         let mut results = Results::default();
-        for (scenario, system) in self.scenarios.iter().flat_map(|one| systems.iter().map(move |system| (one, system)))
-        {
-            let start_time = Instant::now();
-            let store = match (scenario, system) {
-                (Scenario::Tiering, System::Kafka { .. }) => continue,
-                (Scenario::Tiering, System::Corelog { .. }) => Some(tiering::Store::open(self.store.as_deref())?),
-                _ => None,
-            };
-            let settings = match &store {
-                Some(store) => store.settings.iter().map(String::as_str).collect(),
-                None if *scenario == Scenario::Stability => RETENTION_SETTINGS.to_vec(),
-                None => Vec::new(),
-            };
-            // Do not charge the previous scenario's writes to this one.
-            nix::unistd::sync();
-            let result = Nodes::start(system, &self.dir, &settings, stop).and_then(|nodes| {
-                let mut trial = Trial { options: self, system, nodes, stop, limits, results: &mut results, log };
-                let result = match scenario {
-                    Scenario::Failover => trial.failover(),
-                    Scenario::Throughput => trial.throughput(),
-                    Scenario::Partitions => trial.partitions(),
-                    Scenario::Stability => trial.stability(),
-                    Scenario::Tiering => tiering::run(&mut trial, store.as_ref().expect("opened above")),
+        for &scenario in &self.scenarios {
+            for system in &systems {
+                let start_time = Instant::now();
+                let store = match (scenario, system) {
+                    (Scenario::Tiering, System::Kafka { .. }) => continue,
+                    (Scenario::Tiering, System::Corelog { .. }) => Some(tiering::Store::open(self.store.as_deref())?),
+                    _ => None,
                 };
-                // A crash explains more than the client's error.
-                trial.nodes.check().and(result)
-            });
-            let label = format!("{} {}", system.name(), format!("{scenario:?}").to_lowercase());
-            let status = result.as_ref().map_or_else(ToString::to_string, |()| "done".to_owned());
-            log(&format!("{label}: {status} after {} s", start_time.elapsed().as_secs()));
-            results.failures.extend(result.err().map(|error| format!("{label}: {error}")));
-            if stop.load(Ordering::Relaxed) {
-                break;
+                let settings = match &store {
+                    Some(store) => store.settings.iter().map(String::as_str).collect(),
+                    None if scenario == Scenario::Stability => RETENTION_SETTINGS.to_vec(),
+                    None => Vec::new(),
+                };
+
+                // Do not charge the previous scenario's writes to this one.
+                nix::unistd::sync();
+                let result = Nodes::start(system, &self.dir, &settings, stop).and_then(|nodes| {
+                    let trial = Trial { options: self, system, nodes, stop, limits, results: &mut results, log };
+                    trial.run(scenario, store.as_ref())
+                });
+
+                let label = format!("{} {}", system.name(), format!("{scenario:?}").to_lowercase());
+                let seconds = start_time.elapsed().as_secs();
+                if let Err(error) = result {
+                    log(&format!("{label}: {error} after {seconds} s"));
+                    results.failures.push(format!("{label}: {error}"));
+                } else {
+                    log(&format!("{label}: done after {seconds} s"));
+                }
+                if stop.load(Ordering::Relaxed) {
+                    return Ok(results);
+                }
             }
         }
         Ok(results)
     }
 
+    fn systems(&self) -> Result<Vec<System>> {
+        let binary = match &self.corelog {
+            Some(binary) => binary.clone(),
+            None => std::env::current_exe().map_err(Error::other)?,
+        };
+
+        let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
+        if let Some(jars) = &self.kafka {
+            systems.push(System::Kafka { jars: jars.clone() });
+        }
+        if let Some(only) = &self.only {
+            systems.retain(|system| system.name().eq_ignore_ascii_case(only));
+        }
+        Ok(systems)
+    }
+
     fn load_duration(&self) -> Result<Duration> {
-        let duration = Duration::try_from_secs_f64(self.load_minutes * 60.0).ok();
-        let valid = duration.filter(|duration| (1..=86_400).contains(&duration.as_secs()));
-        valid.ok_or_else(|| Error::Options("--load-minutes must be between one second and one day".to_owned()))
+        match Duration::try_from_secs_f64(self.load_minutes * 60.0) {
+            Ok(duration) if (1..=86_400).contains(&duration.as_secs()) => Ok(duration),
+            _ => Err(Error::Options("--load-minutes must be between one second and one day".to_owned())),
+        }
     }
 }
 
@@ -194,32 +221,62 @@ fn workload<T: Args>(name: &str, arguments: &str) -> Result<T> {
     parse(arguments.split(' ').chain(["--existing", "--name", name]))
 }
 
-fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
-    let matches = T::augment_args(clap::Command::new("bench").no_binary_name(true)).try_get_matches_from(arguments);
-    matches.and_then(|matches| T::from_arg_matches(&matches)).map_err(Error::other)
+/// Returns the 99th percentile of the acknowledgement latency, or NaN if nothing was acknowledged.
+fn ack_p99_ms(outcome: &Outcome) -> Result<f64> {
+    let run = Run::new(outcome.clone())?;
+    let Some(times) = run.latency(ACK) else { return Ok(f64::NAN) };
+    let [_, p99, ..] = percentiles_ms(times);
+    Ok(p99)
 }
 
 /// Fails if the run ended early.
 fn completed(outcome: Outcome) -> Result<Outcome> {
-    outcome.interrupted.clone().map_or(Ok(outcome), |reason| Err(Error::Aborted(reason)))
+    match outcome.interrupted {
+        Some(reason) => Err(Error::Aborted(reason)),
+        None => Ok(outcome),
+    }
 }
 
-/// Returns the sum of the topic's leader epochs, and the epoch of the metadata quorum.
-fn epochs(driver: &mut Driver) -> Result<Option<(i64, i32)>> {
+struct Epochs {
+    /// The sum of the topic's leader epochs.
+    leaders: i64,
+    quorum: i32,
+}
+
+fn epochs(driver: &mut Driver) -> Result<Option<Epochs>> {
     let leaders = describe(driver, TOPIC)?.partitions.iter().map(|partition| i64::from(partition.leader_epoch)).sum();
-    Ok(Some((leaders, quorum(driver)?.leader_epoch)))
+    Ok(Some(Epochs { leaders, quorum: quorum(driver)?.leader_epoch }))
 }
 
 impl Trial<'_> {
+    fn run(mut self, scenario: Scenario, store: Option<&tiering::Store>) -> Result<()> {
+        let result = match scenario {
+            Scenario::Failover => self.failover(),
+            Scenario::Throughput => self.throughput(),
+            Scenario::Partitions => self.partitions(),
+            Scenario::Stability => self.stability(),
+            Scenario::Tiering => tiering::run(&mut self, store.expect("the tiering scenario has a store")),
+        };
+
+        // A crash explains more than the client's error.
+        self.nodes.check()?;
+        result
+    }
+
     /// Adds a value to a row of the table.
     fn record(&mut self, name: &str, value: &str) {
         (self.log)(&format!("{}: {name}: {value}", self.system.name()));
+
         let rows = &mut self.results.rows;
-        let index = rows.iter().position(|row| row[0] == name).unwrap_or_else(|| {
-            rows.push([name, "-", "-"].map(str::to_owned));
-            rows.len() - 1
-        });
-        let cell = &mut rows[index][if matches!(self.system, System::Corelog { .. }) { 1 } else { 2 }];
+        let index = rows.iter().position(|row| row.measurement == name).unwrap_or(rows.len());
+        if index == rows.len() {
+            rows.push(Row { measurement: name.to_owned(), corelog: "-".to_owned(), kafka: "-".to_owned() });
+        }
+
+        let cell = match self.system {
+            System::Corelog { .. } => &mut rows[index].corelog,
+            System::Kafka { .. } => &mut rows[index].kafka,
+        };
         *cell = if cell == "-" { value.to_owned() } else { format!("{cell}, {value}") };
     }
 
@@ -232,26 +289,42 @@ impl Trial<'_> {
     }
 
     fn create_topic_with(&mut self, name: &str, partitions: i32, configs: Vec<(String, String)>) -> Result<Topic> {
-        let first = Some(partitions.min(self.system.partitions_per_step()));
-        let defaults = TopicOptions { topic: name.to_owned(), configs, ..TopicOptions::default() };
-        let options = TopicOptions { partitions: first, replication_factor: Some(3), ..defaults };
+        let step = self.system.partitions_per_step();
+        let options = TopicOptions {
+            topic: name.to_owned(),
+            partitions: Some(partitions.min(step)),
+            replication_factor: Some(3),
+            configs,
+            ..TopicOptions::default()
+        };
         let mut topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
         while topic.leaders.len() < partitions as usize {
-            let count = partitions.min(topic.leaders.len() as i32 + self.system.partitions_per_step());
-            let grow = admin::create_partitions(vec![(name.to_owned(), count)], false);
-            let grown =
-                admin::decode_create_partitions(&call(&mut self.nodes.driver(), grow)?).map_err(Error::protocol)?;
-            grown.into_iter().try_for_each(|topic| topic.result).map_err(Error::other)?;
-            topic = self.nodes.wait_for("the new partitions", |driver| {
-                let grown = topic.refresh_leaders(driver)?;
-                // ListOffsets succeeds once the leaders have created their logs.
-                (grown.leaders.len() >= count as usize).then(|| grown.range(driver).map(|_| grown)).transpose()
-            })?;
+            topic = self.grow_topic(&topic, partitions.min(topic.leaders.len() as i32 + step))?;
         }
+
         // Returns once all replicas exist.
         write_to_all(&self.bench(&mut |_| {}), &topic, || {})?;
         self.wait_until_balanced(name)?;
         Ok(topic)
+    }
+
+    fn grow_topic(&mut self, topic: &Topic, partitions: i32) -> Result<Topic> {
+        let request = admin::create_partitions(vec![(topic.name.to_string(), partitions)], false);
+        let response = call(&mut self.nodes.driver(), request)?;
+        for grown in admin::decode_create_partitions(&response).map_err(Error::protocol)? {
+            grown.result.map_err(Error::other)?;
+        }
+
+        self.nodes.wait_for("the new partitions", |driver| {
+            let grown = topic.refresh_leaders(driver)?;
+            if grown.leaders.len() < partitions as usize {
+                return Ok(None);
+            }
+
+            // ListOffsets succeeds once the leaders have created their logs.
+            grown.range(driver)?;
+            Ok(Some(grown))
+        })
     }
 
     /// Waits until all replicas are in sync and the preferred ones lead, and returns the active controller.
@@ -261,14 +334,20 @@ impl Trial<'_> {
             if partitions.is_empty() || partitions.iter().any(|partition| partition.isr.len() < IDS.len()) {
                 return Ok(None);
             }
-            let displaced =
-                partitions.iter().filter(|partition| partition.leader != partition.replicas.first().copied());
-            let displaced: Vec<_> =
-                displaced.map(|partition| (topic.to_owned(), partition.index)).take(1_000).collect();
+
+            let mut displaced = Vec::new();
+            for partition in &partitions {
+                if partition.leader != partition.replicas.first().copied() {
+                    displaced.push((topic.to_owned(), partition.index));
+                }
+            }
             if displaced.is_empty() {
                 return Ok(Some(()));
             }
-            call(driver, cluster_admin::elect_preferred_leaders(displaced)).map(|_| None)
+
+            displaced.truncate(ELECTIONS_PER_REQUEST);
+            call(driver, cluster_admin::elect_preferred_leaders(displaced))?;
+            Ok(None)
         })?;
         self.nodes.wait_until_complete()
     }
@@ -276,30 +355,42 @@ impl Trial<'_> {
     fn failover(&mut self) -> Result<()> {
         // Each node leads one partition.
         self.create_topic(TOPIC, 3)?;
+
         let cases = [Signal::SIGKILL, Signal::SIGTERM].map(|signal| [(signal, false), (signal, true)]);
         let mut stopped = None;
         for round in 1..=self.options.rounds {
             for (signal, is_controller) in cases.into_iter().flatten() {
-                stopped.map_or(Ok(()), |id| self.nodes.spawn(id))?;
+                if let Some(id) = stopped {
+                    self.nodes.spawn(id)?;
+                }
                 let controller = self.wait_until_balanced(TOPIC)?;
+
                 // Prefer a node that was not just restarted.
                 let candidates = IDS.into_iter().filter(|id| (*id == controller) == is_controller);
                 let victim = candidates.min_by_key(|id| Some(*id) == stopped).expect("there are three nodes");
                 let case = format!("{signal} of a leader{}", if is_controller { " and controller" } else { "" });
-                let name = format!("{}, {case}, round {round}", self.system.name());
-                let arguments = "--rate 300 --warm-up 2 --fault-at 2 --duration 90 --until-recovered";
-                let server = self.nodes.take(victim);
+                self.measure_failover(victim, signal, &case, round)?;
                 stopped = Some(victim);
-                let outcome = workload::<Failover>(&name, arguments)?.run_with(&mut self.bench(&mut |_| {}), || {
-                    server.signal(signal);
-                    server.wait_for_exit()
-                });
-                let outcome = completed(outcome?)?;
-                let gap = outcome.metrics.get(LONGEST_GAP_MS).copied().unwrap_or(f64::NAN);
-                self.record(&format!("longest gap after {case}, s"), &format!("{:.2}", gap / 1e3));
-                self.results.outcomes.push(outcome);
             }
         }
+        Ok(())
+    }
+
+    /// Stops node `victim` under load, and leaves it stopped.
+    fn measure_failover(&mut self, victim: i32, signal: Signal, case: &str, round: u32) -> Result<()> {
+        let name = format!("{}, {case}, round {round}", self.system.name());
+        let load: Failover = workload(&name, "--rate 300 --warm-up 2 --fault-at 2 --duration 90 --until-recovered")?;
+
+        let server = self.nodes.take(victim);
+        let fault = || {
+            server.signal(signal);
+            server.wait_for_exit()
+        };
+        let outcome = completed(load.run_with(&mut self.bench(&mut |_| {}), fault)?)?;
+
+        let gap = outcome.metrics.get(LONGEST_GAP_MS).copied().unwrap_or(f64::NAN);
+        self.record(&format!("longest gap after {case}, s"), &format!("{:.2}", gap / 1e3));
+        self.results.outcomes.push(outcome);
         Ok(())
     }
 
@@ -323,23 +414,27 @@ impl Trial<'_> {
             let needed = crate::number::bytes(needed);
             return Err(Error::Options(format!("needs {needed} of free disk space; change --dir or reduce --seconds")));
         }
+
         let disk = (self.limits.write)(&self.options.dir, self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
+
         // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
-        let usage = self.nodes.usage();
-        let mut samples = [None, None];
+        let mut before = None;
+        let mut after = None;
         let seconds = Duration::from_secs(self.options.seconds.into());
         let outcome = self.load("throughput", self.options.seconds, seconds, &mut |progress| {
-            samples[usize::from(progress.is_measured)] = usage().ok();
+            let sample = if progress.is_measured { &mut after } else { &mut before };
+            *sample = self.nodes.usage().ok();
         });
         let outcome = completed(outcome?)?;
-        let [Some(before), Some(after)] = samples else {
+        let (Some(before), Some(after)) = (before, after) else {
             return Err(Error::Process("cannot read the brokers' CPU time".to_owned()));
         };
+
         let cpu = after.cpu - before.cpu;
         let written = after.written.saturating_sub(before.written);
         let per_second = |amount: u64| amount as f64 / outcome.seconds;
-        let p99 = Run::new(outcome.clone())?.latency(ACK).map_or(f64::NAN, |times| percentiles_ms(times)[1]);
+        let p99 = ack_p99_ms(&outcome)?;
         for (name, value) in [
             ("RF 3, acks=all, 200 bytes: records/s", format!("{:.0}", per_second(outcome.input.records))),
             ("  MB/s acknowledged", format!("{:.0}", per_second(outcome.input.bytes) / 1e6)),
@@ -356,18 +451,18 @@ impl Trial<'_> {
     }
 
     fn idle(&mut self, partitions: i32) -> Result<()> {
-        let usage = self.nodes.usage();
         let seconds = Duration::from_secs(self.options.seconds.into());
         self.nodes.pause(seconds)?;
-        let before = usage()?.cpu;
+
+        let before = self.cpu_seconds()?;
         self.nodes.pause(seconds)?;
-        let percent = (usage()?.cpu - before) / seconds.as_secs_f64() * 100.0;
+        let percent = (self.cpu_seconds()? - before) / seconds.as_secs_f64() * 100.0;
         self.record(
             &format!("idle CPU with {partitions} partitions, all nodes, % of a core"),
             &format!("{percent:.2}"),
         );
 
-        let megabytes = usage()?.resident / IDS.len() as u64 / 1_000_000;
+        let megabytes = self.nodes.usage()?.resident / IDS.len() as u64 / 1_000_000;
         self.record(&format!("resident memory with {partitions} partitions, per node, MB"), &megabytes.to_string());
         Ok(())
     }
@@ -380,7 +475,7 @@ impl Trial<'_> {
     }
 
     fn cpu_seconds(&self) -> Result<f64> {
-        Ok(self.nodes.usage()()?.cpu)
+        Ok(self.nodes.usage()?.cpu)
     }
 
     fn partitions(&mut self) -> Result<()> {
@@ -423,29 +518,35 @@ impl Trial<'_> {
     fn stability(&mut self) -> Result<()> {
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;
         let before = self.nodes.wait_for("the epochs", epochs)?;
+
         let duration = self.options.load_duration()?;
         let start_time = Instant::now();
         let mut errors = 0;
         let mut bytes = 0;
         let mut gap = 0.0;
+
         // The load generator does not retry, so it is restarted after an error.
         while let Some(left) = duration.checked_sub(start_time.elapsed()) {
             let outcome = self.load(&format!("stability {}", errors + 1), 0, left, &mut |_| {});
             if let Ok(outcome) = &outcome {
                 bytes += outcome.input.bytes;
-                gap = outcome.metrics.get(LONGEST_GAP_MS).map_or(gap, |longest| longest.max(gap));
+                if let Some(longest) = outcome.metrics.get(LONGEST_GAP_MS) {
+                    gap = longest.max(gap);
+                }
                 self.results.outcomes.push(outcome.clone());
             }
+
             let Err(error) = outcome.and_then(completed) else { break };
             (self.log)(&format!("{}: restarting the load: {error}", self.system.name()));
             errors += 1;
             self.nodes.check()?;
             self.nodes.pause(Duration::from_secs(1))?;
         }
+
         let after = self.nodes.wait_for("the epochs", epochs)?;
         let name = format!("leader epoch changes in {} minutes of full load", self.options.load_minutes);
-        self.record(&name, &(after.0 - before.0).to_string());
-        self.record("  controller elections", &(after.1 - before.1).to_string());
+        self.record(&name, &(after.leaders - before.leaders).to_string());
+        self.record("  controller elections", &(after.quorum - before.quorum).to_string());
         self.record("  producer errors", &errors.to_string());
         self.record("  longest gap between acknowledgements, s", &format!("{:.2}", gap / 1e3));
         self.record("  mean MB/s acknowledged", &format!("{:.0}", bytes as f64 / duration.as_secs_f64() / 1e6));

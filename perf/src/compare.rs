@@ -14,11 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use corelog_client::security::Security;
-use hdrhistogram::Histogram;
 
 use crate::file::check_writable;
 use crate::histogram;
-use crate::outcome::{Latency, Outcome};
+use crate::outcome::Latency;
 use crate::report;
 use crate::run::Run;
 use crate::workload::Bench;
@@ -68,18 +67,28 @@ pub struct Pairs {
 impl Compare {
     /// Runs all pairs, calling `on_start` before each run. Fails only if no pair completed.
     pub fn run(&self, security: &Security, stop: &AtomicBool, on_start: &mut dyn FnMut(&str)) -> Result<Pairs> {
-        self.report.as_deref().map_or(Ok(()), check_writable)?;
-        let mut rounds: [Vec<Round>; 2] = [Vec::new(), Vec::new()];
+        if let Some(file) = &self.report {
+            check_writable(file)?;
+        }
+
+        let mut rounds = [Vec::new(), Vec::new()];
         let result = self.measure(security, stop, on_start, &mut rounds);
-        let pairs = rounds[0].len().min(rounds[1].len());
+        let [mut base, mut new] = rounds;
+
+        // A failure may have left half of a pair.
+        let pairs = base.len().min(new.len());
+        base.truncate(pairs);
+        new.truncate(pairs);
         let interrupted = match result {
+            Ok(()) => None,
             Err(error) if pairs == 0 => return Err(error),
-            result => result.err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
         };
-        rounds.iter_mut().for_each(|of_side| of_side.truncate(pairs));
-        let comparison = Comparison::of(&rounds.each_ref().map(|of_side| of_side.iter().map(|it| it.values).collect()));
-        let [base, new] = [("base", 0), ("new", 1)].map(|(name, side)| merged(name, &rounds[side], &comparison, side));
-        Ok(Pairs { sides: [base?, new?], comparison, interrupted })
+
+        let values = |rounds: &[Round]| rounds.iter().map(|round| round.values).collect();
+        let comparison = Comparison::of(&[values(&base), values(&new)]);
+        let sides = [merge("base", &base, &comparison, 0)?, merge("new", &new, &comparison, 1)?];
+        Ok(Pairs { comparison, sides, interrupted })
     }
 
     /// Writes the HTML report, if one was requested.
@@ -98,12 +107,15 @@ impl Compare {
     ) -> Result<()> {
         let sides =
             [Side { name: "base", command: self.base.clone() }, Side { name: "new", command: self.new.clone() }];
-        let cores = crate::machine::cores();
+        let mut placement = Placement { dir: std::path::absolute(&self.dir).map_err(Error::other)?, core: None };
+        let mut load = Load { seconds: self.seconds, rate: self.rate, core: None };
+
         // Separate cores keep the load generator from competing with the broker.
-        let (broker_core, load_core) = if cores.len() > 1 { (Some(cores[0]), Some(cores[1])) } else { (None, None) };
-        let dir = std::path::absolute(&self.dir).map_err(Error::other)?;
-        let placement = Placement { dir, core: broker_core };
-        let load = Load { seconds: self.seconds, rate: self.rate, core: load_core };
+        if let [first, second, ..] = crate::machine::cores()[..] {
+            placement.core = Some(first);
+            load.core = Some(second);
+        }
+
         for pair in 0..self.pairs as usize {
             for side in [pair % 2, 1 - pair % 2] {
                 on_start(&format!("pair {} of {}: {}", pair + 1, self.pairs, sides[side].name));
@@ -121,37 +133,46 @@ impl Compare {
 }
 
 /// Merges one side's fixed-rate runs and attaches the medians of the compared metrics.
-fn merged(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) -> Result<Run> {
-    let mut merged: Outcome = rounds[0].at_rate.clone();
-    name.clone_into(&mut merged.name);
-    merged.workload = "compare".to_owned();
-    let mut times: Vec<(String, Histogram<u64>)> = Run::new(merged.clone())?.latencies;
+fn merge(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) -> Result<Run> {
+    let mut merged = Run::new(rounds[0].at_rate.clone())?;
     for round in &rounds[1..] {
-        let run = Run::new(round.at_rate.clone())?;
-        for (name, all) in &mut times {
-            if let Some(more) = run.latency(name) {
-                all.add(more).map_err(Error::other)?;
-            }
-        }
-        let began = merged.seconds;
-        merged.timeline.extend(run.outcome.timeline.iter().cloned().map(|mut interval| {
-            interval.until += began;
-            interval
-        }));
-        merged.seconds += run.outcome.seconds;
-        merged.input.records += run.outcome.input.records;
-        merged.input.bytes += run.outcome.input.bytes;
-        if let (Some(cost), Some(more)) = (&mut merged.cost, run.outcome.cost) {
-            cost.cpu_process += more.cpu_process;
-            cost.cpu_machine += more.cpu_machine;
-            cost.context_switches += more.context_switches;
-            cost.io_calls = cost.io_calls.zip(more.io_calls).map(|(calls, more)| calls + more);
-            cost.resident_peak = cost.resident_peak.max(more.resident_peak);
+        append(&mut merged, Run::new(round.at_rate.clone())?)?;
+    }
+
+    let outcome = &mut merged.outcome;
+    outcome.name = name.to_owned();
+    outcome.workload = "compare".to_owned();
+
+    outcome.latencies.clear();
+    for (name, times) in &merged.latencies {
+        outcome.latencies.push(Latency { name: name.clone(), histogram: histogram::encode(times) });
+    }
+
+    outcome.metrics.clear();
+    for metric in &comparison.metrics {
+        outcome.set_metric(&format!("median {}", metric.name), metric.medians[side]);
+    }
+    Ok(merged)
+}
+
+/// Adds `next` as if it had directly followed `merged`. Of the histograms, only the decoded ones are updated.
+fn append(merged: &mut Run, next: Run) -> Result<()> {
+    for (name, times) in &mut merged.latencies {
+        if let Some(more) = next.latency(name) {
+            times.add(more).map_err(Error::other)?;
         }
     }
-    let latencies = times.iter();
-    merged.latencies =
-        latencies.map(|(name, times)| Latency { name: name.clone(), histogram: histogram::encode(times) }).collect();
-    merged.metrics = comparison.metrics.iter().map(|it| (format!("median {}", it.name), it.medians[side])).collect();
-    Run::new(merged)
+
+    let outcome = &mut merged.outcome;
+    for mut interval in next.outcome.timeline {
+        interval.until += outcome.seconds;
+        outcome.timeline.push(interval);
+    }
+
+    outcome.seconds += next.outcome.seconds;
+    outcome.input += next.outcome.input;
+    if let (Some(cost), Some(more)) = (&mut outcome.cost, &next.outcome.cost) {
+        cost.add(more);
+    }
+    Ok(())
 }

@@ -28,6 +28,7 @@ impl Sample {
         let missing = |error| Error::context(format!("cannot inspect process {pid} (is the broker running?)"), error);
         let process = Process::new(pid.cast_signed()).map_err(missing)?;
         let status = process.status().map_err(missing)?;
+
         // Context switches are counted per thread, and threads may exit during the scan.
         let threads = process.tasks()?.flatten().filter_map(|thread| thread.status().ok());
         Ok(Self {
@@ -39,6 +40,11 @@ impl Sample {
             context_switches: threads.map(|status| switches(&status)).sum(),
             io_calls: process.io().ok().map(|io| io.syscr + io.syscw),
         })
+    }
+
+    /// The broker's resident memory in bytes.
+    pub(crate) fn resident(&self) -> u64 {
+        self.resident
     }
 
     /// Returns the usage between this sample and a later one of the same process.
@@ -56,10 +62,31 @@ impl Sample {
     }
 }
 
+/// Measures a broker's resource usage from one moment on. Without a process id, it measures nothing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CostMeter {
+    start: Option<(u32, Sample)>,
+}
+
+impl CostMeter {
+    /// Takes the first sample. Fails if there is no process `pid`.
+    pub(crate) fn start(pid: Option<u32>) -> Result<Self> {
+        let Some(pid) = pid else { return Ok(Self { start: None }) };
+        Ok(Self { start: Some((pid, Sample::take(pid)?)) })
+    }
+
+    /// Returns the usage since the start. Fails if the process has exited.
+    pub(crate) fn read(&self) -> Result<Option<outcome::Cost>> {
+        let Some((pid, start)) = self.start else { return Ok(None) };
+        Ok(Some(start.until(&Sample::take(pid)?)))
+    }
+}
+
 /// Infers the I/O backend of a local process of any broker from its open descriptors.
 pub(crate) fn io_backend(pid: u32) -> Option<&'static str> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     let targets: Vec<_> = entries.filter_map(|entry| entry.ok()?.path().read_link().ok()).collect();
+
     let has = |name: &str| targets.iter().any(|target| target.as_os_str() == name);
     if has("anon_inode:[io_uring]") {
         Some("io_uring")

@@ -7,14 +7,15 @@ use crate::{Error, Result};
 
 /// Checks before a long run that `path` is writable, without modifying it or leaving a new file.
 pub fn check_writable(path: &Path) -> Result<()> {
-    let found = fs::metadata(path);
+    let metadata = fs::metadata(path);
     // Opening and closing a FIFO would send EOF to its reader.
-    if found.as_ref().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+    if metadata.as_ref().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir()) {
         return Ok(());
     }
+
     let opened = OpenOptions::new().create(true).append(true).open(path);
     opened.map_err(|error| Error::context(format!("cannot write to {}", path.display()), error))?;
-    if found.is_err() {
+    if metadata.is_err() {
         // A leftover empty file is harmless.
         let _ = fs::remove_file(path);
     }

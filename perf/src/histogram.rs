@@ -38,6 +38,7 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
     let ms = |nanoseconds: f64| nanoseconds / NANOSECONDS_PER_MS;
     let digits = usize::from(histogram.sigfig());
     let mut text = format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
+
     let mut total = 0;
     for step in histogram.iter_quantiles(LINES_PER_HALVING) {
         total += step.count_since_last_iteration();
@@ -50,13 +51,14 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
         }
         text.push('\n');
     }
+
     let mean = ms(histogram.mean());
     let deviation = ms(histogram.stdev());
-    let longest = ms(histogram.max() as f64);
+    let max = ms(histogram.max() as f64);
     let count = histogram.len();
     let sub_buckets = (2 * 10_u32.pow(u32::from(histogram.sigfig()))).next_power_of_two();
     let _ = writeln!(text, "#[Mean    = {mean:>12.digits$}, StdDeviation   = {deviation:>12.digits$}]");
-    let _ = writeln!(text, "#[Max     = {longest:>12.digits$}, Total count    = {count:>12}]");
+    let _ = writeln!(text, "#[Max     = {max:>12.digits$}, Total count    = {count:>12}]");
     let _ = writeln!(text, "#[Buckets = {:>12}, SubBuckets     = {sub_buckets:>12}]", histogram.buckets());
     text
 }
@@ -88,8 +90,8 @@ impl<W: Write> IntervalLog<W> {
         let tag = name.replace(|ch: char| ch == ',' || ch.is_whitespace() || ch.is_control(), "-");
         let from = from.as_secs_f64();
         let length = length.as_secs_f64();
-        let longest = histogram.max() as f64 / NANOSECONDS_PER_MS;
-        writeln!(self.out, "Tag={tag},{from:.3},{length:.3},{longest:.3},{}", encode(histogram))
+        let max = histogram.max() as f64 / NANOSECONDS_PER_MS;
+        writeln!(self.out, "Tag={tag},{from:.3},{length:.3},{max:.3},{}", encode(histogram))
     }
 
     /// Returns the underlying writer.

@@ -13,6 +13,7 @@ pub mod distribution;
 pub mod drain;
 pub mod e2e_latency;
 pub mod endpoint;
+mod epoll;
 pub mod fetch_parser;
 pub mod interval_stats;
 pub mod pipeline;

@@ -1,5 +1,7 @@
 //! The machine of a benchmark: its hardware, kernel and cores, and the keys that identify its measured limits.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use procfs::{CpuInfo, Current, Meminfo};
 
 use crate::outcome::Machine;
@@ -12,6 +14,11 @@ pub const LOOP: &str = "loop";
 /// Returns the ids of the cores this process may run on.
 pub fn cores() -> Vec<usize> {
     core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
+}
+
+/// Returns the time since the Unix epoch by this machine's clock.
+pub fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 impl Machine {

@@ -45,7 +45,11 @@ pub fn cpu_per_gigabyte(outcome: &Outcome) -> Option<(f64, f64)> {
 
 /// Returns records and bytes per second, or `None` if there was no traffic.
 pub fn rates(traffic: Traffic, seconds: f64) -> Option<(f64, f64)> {
-    (traffic.records > 0 && seconds > 0.0).then(|| (traffic.records as f64 / seconds, traffic.bytes as f64 / seconds))
+    if traffic.records > 0 && seconds > 0.0 {
+        Some((traffic.records as f64 / seconds, traffic.bytes as f64 / seconds))
+    } else {
+        None
+    }
 }
 
 /// Returns all metrics of a run.
@@ -53,6 +57,7 @@ pub fn metrics(run: &Run) -> Vec<Metric> {
     let outcome = &run.outcome;
     let mut metrics = Vec::new();
     let mut add = |group: &str, name: &str, value: f64| metrics.push(Metric::new(group, name, value));
+
     let input = if outcome.durability == NEVER { "Sent" } else { "Acknowledged" };
     for (group, traffic) in [(input, outcome.input), ("Received", outcome.output)] {
         if let Some((records, bytes)) = rates(traffic, outcome.seconds) {
@@ -60,12 +65,14 @@ pub fn metrics(run: &Run) -> Vec<Metric> {
             add(group, "MB/s", bytes / 1e6);
         }
     }
+
     for (name, histogram) in &run.latencies {
         let group = format!("Latency of {name}, ms");
         for ((percentile, _), ms) in PERCENTILES.iter().zip(percentiles_ms(histogram)) {
             add(&group, percentile, ms);
         }
     }
+
     if let Some((process, machine)) = cpu_per_gigabyte(outcome) {
         add("CPU seconds per GB", "process", process);
         add("CPU seconds per GB", "machine minus generator", machine);
@@ -86,6 +93,7 @@ pub fn metrics(run: &Run) -> Vec<Metric> {
             add("Resident memory, MB", "final", cost.resident as f64 / 1e6);
         }
     }
+
     for (name, value) in &outcome.metrics {
         add("Other", name, *value);
     }
@@ -98,22 +106,35 @@ pub fn utilization(run: &Run, runs: &[Run]) -> Vec<Metric> {
     if outcome.workload == machine::WORKLOAD {
         return Vec::new();
     }
-    let best = |bare_loop: &str| {
-        let of_machine = runs.iter().map(|run| &run.outcome).filter(|other| other.workload == machine::WORKLOAD);
-        let loops = of_machine.filter(|other| other.options.get(machine::LOOP).is_some_and(|name| name == bare_loop));
-        loops.filter_map(|other| rates(other.traffic(), other.seconds)).map(|(_, bytes)| bytes).reduce(f64::max)
-    };
+
     let directions = [
         ("acknowledged / raw receive", outcome.input, "receive"),
         ("acknowledged / raw synced write", outcome.input, "write"),
         ("received / raw send", outcome.output, "send"),
     ];
-    let percent = |(name, traffic, bare_loop)| {
-        let (_, bytes) = rates(traffic, outcome.seconds)?;
-        let limit = best(bare_loop)?;
-        Some(Metric::new("Throughput relative to machine limit, %", name, 100.0 * bytes / limit))
-    };
-    directions.into_iter().filter_map(percent).collect()
+    let mut metrics = Vec::new();
+    for (name, traffic, bare_loop) in directions {
+        if let Some((_, bytes)) = rates(traffic, outcome.seconds)
+            && let Some(limit) = machine_limit(runs, bare_loop)
+        {
+            metrics.push(Metric::new("Throughput relative to machine limit, %", name, 100.0 * bytes / limit));
+        }
+    }
+    metrics
+}
+
+/// Returns the highest rate, in bytes per second, that `corelog bench machine` measured for a kind of loop.
+fn machine_limit(runs: &[Run], bare_loop: &str) -> Option<f64> {
+    let mut limit = None;
+    for Run { outcome, .. } in runs {
+        if outcome.workload == machine::WORKLOAD
+            && outcome.options.get(machine::LOOP).is_some_and(|name| name == bare_loop)
+            && let Some((_, bytes)) = rates(outcome.traffic(), outcome.seconds)
+        {
+            limit = Some(bytes.max(limit.unwrap_or(0.0)));
+        }
+    }
+    limit
 }
 
 #[cfg(test)]

@@ -4,17 +4,21 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// Formats with thousands separators and at least three significant digits: `1,234,567`, `12.3`, `0.0456`.
 pub fn show(number: f64) -> String {
-    if number == 0.0 || !number.is_finite() {
-        return if number == 0.0 { "0".to_owned() } else { "-".to_owned() };
+    if number == 0.0 {
+        return "0".to_owned();
     }
+    if !number.is_finite() {
+        return "-".to_owned();
+    }
+
     // Decimal exponent after rounding to three digits.
     let scientific = format!("{number:.2e}");
     let power: i32 = scientific.rsplit('e').next().and_then(|text| text.parse().ok()).unwrap_or(0);
     let digits = usize::try_from(2 - power).unwrap_or(0).min(6);
-    let text = format!("{number:.digits$}");
+    let text = format!("{:.digits$}", number.abs());
+
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
-    let (sign, whole) = whole.strip_prefix('-').map_or(("", whole), |rest| ("-", rest));
-    let mut grouped = String::from(sign);
+    let mut grouped = String::from(if number < 0.0 { "-" } else { "" });
     for (i, digit) in whole.chars().enumerate() {
         if i > 0 && (whole.len() - i).is_multiple_of(3) {
             grouped.push(',');
@@ -26,13 +30,14 @@ pub fn show(number: f64) -> String {
 
 /// Formats a compact axis label: `1.2M`, `600k`, `0.05`.
 pub fn short(number: f64) -> String {
-    let units = [(1e9, "G"), (1e6, "M"), (1e4, "k")];
-    let (number, unit) = match units.into_iter().find(|(size, _)| number.abs() >= *size) {
-        Some((_, "k")) => (number / 1e3, "k"),
-        Some((size, unit)) => (number / size, unit),
-        None => (number, ""),
+    let (divisor, unit) = match number.abs() {
+        1e9.. => (1e9, "G"),
+        1e6.. => (1e6, "M"),
+        1e4.. => (1e3, "k"),
+        _ => (1.0, ""),
     };
-    let text = show(number);
+
+    let text = show(number / divisor);
     let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     format!("{text}{unit}")
 }

@@ -4,6 +4,7 @@
 //! New fields need a default so that older files stay readable.
 
 use std::collections::BTreeMap;
+use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +73,13 @@ pub struct Traffic {
     pub bytes: u64,
 }
 
+impl AddAssign for Traffic {
+    fn add_assign(&mut self, other: Self) {
+        self.records += other.records;
+        self.bytes += other.bytes;
+    }
+}
+
 /// Named latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -114,9 +122,24 @@ pub struct Cost {
     pub io_calls: Option<u64>,
 }
 
+impl Cost {
+    /// Adds the usage of another period. The final resident memory stays that of `self`.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.cpu_process += other.cpu_process;
+        self.cpu_machine += other.cpu_machine;
+        self.resident_peak = self.resident_peak.max(other.resident_peak);
+        self.context_switches += other.context_switches;
+        self.io_calls = self.io_calls.zip(other.io_calls).map(|(calls, more)| calls + more);
+    }
+}
+
 impl Outcome {
     /// Traffic used to normalize costs: the input, or the output if nothing was produced.
     pub fn traffic(&self) -> Traffic {
         if self.input.records > 0 { self.input } else { self.output }
+    }
+
+    pub(crate) fn set_metric(&mut self, name: &str, value: f64) {
+        self.metrics.insert(name.to_owned(), value);
     }
 }

@@ -28,6 +28,7 @@ impl Run {
         if outcome.name.trim().is_empty() {
             return Err(Error::Results("run has no name".to_owned()));
         }
+
         let mut latencies = Vec::new();
         for latency in &outcome.latencies {
             let histogram = histogram::decode(&latency.histogram).map_err(|error| {
@@ -54,14 +55,16 @@ pub fn read<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
         let text = fs::read_to_string(file).map_err(|error| Error::context(format!("cannot read {path}"), error))?;
         runs.extend(parse(&text).map_err(|error| Error::context(&path, error))?);
     }
+
     let mut names = BTreeSet::new();
-    match runs.iter().find(|run| !names.insert(&run.outcome.name)) {
-        Some(run) => Err(Error::Results(format!(
-            "duplicate run name \"{}\"; edit \"name\" in the file or rerun with --name",
-            run.outcome.name
-        ))),
-        None => Ok(runs),
+    for run in &runs {
+        let name = &run.outcome.name;
+        if !names.insert(name) {
+            let message = format!("duplicate run name \"{name}\"; edit \"name\" in the file or rerun with --name");
+            return Err(Error::Results(message));
+        }
     }
+    Ok(runs)
 }
 
 fn parse(text: &str) -> Result<Vec<Run>> {

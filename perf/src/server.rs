@@ -28,7 +28,10 @@ const LINES_MAX: usize = 5;
 /// Each wrapper execs the next, so the child's pid becomes the program's.
 pub fn command(program: &Path, cores: Option<&str>) -> Command {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "--"]).args(cores.into_iter().flat_map(|cores| ["taskset", "-c", cores]));
+    command.args(["--pdeathsig", "KILL", "--"]);
+    if let Some(cores) = cores {
+        command.args(["taskset", "-c", cores]);
+    }
     command.arg(program).stdin(Stdio::null());
     command
 }
@@ -45,8 +48,9 @@ pub struct Server {
 impl Server {
     /// Starts a broker with its output redirected to `log`.
     pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
-        let output = File::create(log).and_then(|file| Ok((file.try_clone()?, file)));
-        let (stdout, stderr) = output.map_err(Error::at_path(log))?;
+        let stdout = File::create(log).map_err(Error::at_path(log))?;
+        let stderr = stdout.try_clone().map_err(Error::at_path(log))?;
+
         let child = spawn(command.stdout(stdout).stderr(stderr).process_group(0));
         let child = child.map_err(|error| Error::context(format!("cannot start {command:?}"), error))?;
         Ok(Self { child, log: log.to_owned(), helper: None })
@@ -70,6 +74,7 @@ impl Server {
             if let Some(connected) = connect() {
                 return Ok(connected);
             }
+
             self.check()?;
             if stop.load(Ordering::Relaxed) {
                 return Err(Error::Interrupted);
@@ -140,6 +145,7 @@ impl Drop for Server {
         while self.check().is_ok() && start_time.elapsed() < STOP_TIMEOUT {
             sleep(POLL_INTERVAL);
         }
+
         // Also kills any remaining children.
         self.signal(Signal::SIGKILL);
         let _ = self.child.wait();

@@ -11,15 +11,14 @@ pub const HEADINGS: &[&str] = &["RUN", "GROUP", "METRIC", "VALUE"];
 /// Formats a progress line with fixed-width fields.
 pub fn progress(progress: &Progress) -> String {
     let interval = &progress.interval;
-    let mut line = match progress.is_measured {
-        true => format!("{:>8.0} s", interval.until),
-        false => "warming up".to_owned(),
-    };
+    let mut line = if progress.is_measured { format!("{:>8.0} s", interval.until) } else { "warming up".to_owned() };
+
     for (records, direction) in [(interval.records_in, "in"), (interval.records_out, "out")] {
         if records > 0 && progress.seconds > 0.0 {
             line += &format!("  {direction} {:>9}/s", number::show((records as f64 / progress.seconds).round()));
         }
     }
+
     for (name, nanoseconds) in &interval.latencies {
         line += &format!("  {name}");
         for ((percentile, _), nanoseconds) in PERCENTILES.iter().zip(nanoseconds) {
@@ -46,6 +45,7 @@ pub fn rows(runs: &[Run], human_readable: bool) -> Vec<[String; 4]> {
                 rows.push([name.clone(), metric.group, metric.name, metric.value.to_string()]);
             }
         }
+
         if human_readable && !run.outcome.io_backend.is_empty() {
             rows.push([name, "Broker".to_owned(), "I/O backend".to_owned(), run.outcome.io_backend.clone()]);
         }

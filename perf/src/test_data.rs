@@ -16,6 +16,7 @@ pub(crate) fn outcome(name: &str, slowness: f64) -> Outcome {
             let ms = slowness * 0.2 / (1.0 - uniform).powf(0.25 + 0.1 * slowness.ln().max(0.0));
             interval.saturating_record((ms * 1e6) as u64);
         }
+
         let records = (600_000.0 / slowness.sqrt()) as u64 + rng.u64(..1 << 16);
         let metrics = [0.5, 0.99, 0.999, 1.0].map(|quantile| interval.value_at_quantile(quantile));
         timeline.push(Interval {
@@ -26,6 +27,7 @@ pub(crate) fn outcome(name: &str, slowness: f64) -> Outcome {
         });
         all.add(&interval).expect("both have the same bounds");
     }
+
     let input = timeline.iter().map(|interval| interval.records_in).sum::<u64>();
     let output = timeline.iter().map(|interval| interval.records_out).sum::<u64>();
     let gigabytes = input as f64 * 200.0 / 1e9;

@@ -22,18 +22,21 @@ pub mod schedule;
 pub mod topic;
 pub mod transactions;
 
-use std::sync::atomic::AtomicBool;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
+use hdrhistogram::Histogram;
 
-use crate::cost::io_backend;
+use crate::cost::{CostMeter, io_backend};
 use crate::histogram;
+use crate::load::interval_stats;
 use crate::load::worker::OVERDUE;
 use crate::load::worker_pool::{self, Measurement, Progress, RunConfig, WorkerSpec};
-use crate::outcome::{Latency, Machine, NEVER, Outcome};
+use crate::machine::unix_time;
+use crate::outcome::{Interval, Latency, Machine, NEVER, Outcome};
 use crate::{Error, Result};
 use options::{RecordedOptions, RunOptions, TopicOptions};
 use topic::Topic;
@@ -69,6 +72,64 @@ impl Bench<'_> {
     pub fn measure(&mut self, workers: Vec<WorkerSpec>, timing: &RunConfig) -> Result<Measurement> {
         worker_pool::run(workers, timing, self.stop, self.progress)
     }
+
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Measures `calls`, which makes blocking requests and returns their latencies. These are stored under `name`.
+    fn measure_calls(
+        &self,
+        name: &'static str,
+        broker_pid: Option<u32>,
+        calls: impl FnOnce() -> Result<Histogram<u64>>,
+    ) -> Result<Measurement> {
+        let meter = CostMeter::start(broker_pid)?;
+        let start_time = Instant::now();
+        let times = calls()?;
+        let seconds = start_time.elapsed().as_secs_f64();
+
+        let mut measured = Measurement { seconds, cost: meter.read()?, ..Measurement::default() };
+        measured.stats.times.insert(name, times);
+        if self.is_stopped() {
+            measured.interrupted = Some(Error::Interrupted.to_string());
+        }
+        Ok(measured)
+    }
+
+    /// Measures slow operations, such as restarts, each of which becomes an interval of the timeline. That begins at
+    /// `start_time`. `round` performs one and returns its latency. Fails only if the first round does.
+    fn measure_rounds(
+        &mut self,
+        name: &'static str,
+        rounds: u32,
+        start_time: Instant,
+        round: &mut dyn FnMut(&Self) -> Result<Duration>,
+    ) -> Result<Measurement> {
+        let mut measured = Measurement::default();
+        let mut times = interval_stats::histogram();
+        for _ in 0..rounds {
+            let latency = match round(self) {
+                Ok(latency) => latency,
+                Err(error) if times.is_empty() => return Err(error),
+                Err(error) => {
+                    measured.interrupted = Some(error.to_string());
+                    break;
+                }
+            };
+            let nanoseconds = latency.as_nanos() as u64;
+            times.saturating_record(nanoseconds);
+
+            let latencies = [(name.to_owned(), [nanoseconds; 4])].into();
+            let interval = Interval { until: start_time.elapsed().as_secs_f64(), latencies, ..Interval::default() };
+            measured.timeline.push(interval.clone());
+            (self.progress)(&Progress { is_measured: true, seconds: latency.as_secs_f64(), interval });
+        }
+
+        measured.seconds = start_time.elapsed().as_secs_f64();
+        measured.stats.times.insert(name, times);
+        Ok(measured)
+    }
 }
 
 /// Creates an HTTP client that ignores the proxy settings of the environment.
@@ -85,26 +146,29 @@ fn with_topic(
     let topic = Topic::prepare(&mut bench.driver, options)?;
     let result = topic.durability(&mut bench.driver).and_then(|durability| {
         let mut outcome = work(bench, &topic)?;
+
+        // Only Corelog has a durability config. Labels from the command line take precedence.
         if let Some(durability) = durability {
-            let detected = [(&mut outcome.broker, "Corelog"), (&mut outcome.durability, durability)];
-            for (field, text) in detected.into_iter().filter(|(field, _)| field.is_empty()) {
-                text.clone_into(field);
+            if outcome.broker.is_empty() {
+                outcome.broker = "Corelog".to_owned();
+            }
+            if outcome.durability.is_empty() {
+                outcome.durability = durability.to_owned();
             }
         }
         Ok(outcome)
     });
-    let cleaned = topic.clean_up(&mut bench.driver, options);
-    let left = |reason: &Error| format!("topic {} was not deleted ({reason})", topic.name);
-    match (result, cleaned) {
-        (result, Ok(())) => result,
-        // Report the run's error first.
-        (Err(error), Err(reason)) => Err(Error::Aborted(format!("{error}; {}", left(&reason)))),
-        (Ok(mut outcome), Err(reason)) => {
-            let interrupted = outcome.interrupted.take().map(|error| format!("{error}; "));
-            outcome.interrupted = Some(interrupted.unwrap_or_default() + &left(&reason));
-            Ok(outcome)
-        }
-    }
+
+    let Err(reason) = topic.clean_up(&mut bench.driver, options) else { return result };
+    let not_deleted = format!("topic {} was not deleted ({reason})", topic.name);
+
+    // Report the run's error first.
+    let mut outcome = result.map_err(|error| Error::Aborted(format!("{error}; {not_deleted}")))?;
+    outcome.interrupted = match outcome.interrupted {
+        Some(error) => Some(format!("{error}; {not_deleted}")),
+        None => Some(not_deleted),
+    };
+    Ok(outcome)
 }
 
 /// Builds the result fields common to all workloads.
@@ -116,6 +180,7 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
         broker: run.broker.clone().unwrap_or_default(),
         durability: if is_acknowledged { run.durability.clone().unwrap_or_default() } else { NEVER.to_owned() },
         io_backend: run.broker_pid.and_then(io_backend).unwrap_or_default().to_owned(),
+        started_ms: unix_time().as_millis() as i64 - (measured.seconds * 1000.0) as i64,
         machine: Machine::detect(),
         options: options.0,
         seconds: measured.seconds,
@@ -126,23 +191,21 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
         interrupted: measured.interrupted.clone(),
         ..Outcome::default()
     };
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    outcome.started_ms = since.as_millis() as i64 - (measured.seconds * 1000.0) as i64;
-    let latencies = measured.stats.times.iter();
-    outcome.latencies = latencies
-        .map(|(name, times)| Latency { name: (*name).to_owned(), histogram: histogram::encode(times) })
-        .collect();
-    outcome.metrics.insert(GENERATOR_CPU_PERCENT.to_owned(), measured.generator_utilization() * 100.0);
+    for (name, times) in &measured.stats.times {
+        outcome.latencies.push(Latency { name: (*name).to_owned(), histogram: histogram::encode(times) });
+    }
+
+    outcome.set_metric(GENERATOR_CPU_PERCENT, measured.generator_utilization() * 100.0);
     if measured.stats.longest_gap > 0 {
-        outcome.metrics.insert(LONGEST_GAP_MS.to_owned(), measured.stats.longest_gap as f64 / 1e6);
+        outcome.set_metric(LONGEST_GAP_MS, measured.stats.longest_gap as f64 / 1e6);
     }
     if measured.steal > 0.0 {
         let available = measured.seconds * f64::from(outcome.machine.cores.max(1));
-        outcome.metrics.insert(STEAL_PERCENT.to_owned(), measured.steal / available * 100.0);
+        outcome.set_metric(STEAL_PERCENT, measured.steal / available * 100.0);
     }
-    let overdue = measured.stats.counts.get(OVERDUE).copied().unwrap_or(0);
+    let overdue = measured.stats.counter(OVERDUE);
     if overdue > 0 {
-        outcome.metrics.insert("records overdue at the end".to_owned(), overdue as f64);
+        outcome.set_metric("records overdue at the end", overdue as f64);
     }
     outcome
 }

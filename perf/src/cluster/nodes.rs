@@ -56,7 +56,7 @@ impl System {
 }
 
 /// Resources used since the processes started.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
     /// CPU seconds.
     pub(super) cpu: f64,
@@ -66,14 +66,33 @@ pub(super) struct Usage {
     pub(super) resident: u64,
 }
 
+/// The listeners of one node.
+#[derive(Clone, Copy, Default)]
+struct Ports {
+    client: u16,
+    peer: u16,
+}
+
+fn free_ports() -> Result<[Ports; 3]> {
+    // Concurrent benchmarks start their search at different ports.
+    let first = PORTS.start + (std::process::id() % 1_000 * 6) as u16;
+    let mut free = (first..PORTS.end).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+    let mut next = || free.next().ok_or_else(|| Error::Options("no free port".to_owned()));
+
+    let mut nodes = [Ports::default(); 3];
+    for ports in &mut nodes {
+        *ports = Ports { client: next()?, peer: next()? };
+    }
+    Ok(nodes)
+}
+
 /// Running nodes. Dropping them kills the processes and deletes their data.
 pub(super) struct Nodes<'a> {
     system: &'a System,
     dir: PathBuf,
     /// Broker settings as `KEY=VALUE`.
     settings: &'a [&'a str],
-    /// Client and peer port of each node.
-    ports: [[u16; 2]; 3],
+    ports: [Ports; 3],
     servers: [Option<Server>; 3],
     stop: &'a AtomicBool,
 }
@@ -90,19 +109,17 @@ impl<'a> Nodes<'a> {
         settings: &'a [&'a str],
         stop: &'a AtomicBool,
     ) -> Result<Self> {
-        let first = PORTS.start + (std::process::id() % 1_000 * 6) as u16;
-        let mut free = (first..PORTS.end).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-        let mut ports = [[0; 2]; 3];
-        for port in ports.as_flattened_mut() {
-            *port = free.next().ok_or_else(|| Error::Options("no free port".to_owned()))?;
-        }
+        let ports = free_ports()?;
         let dir = parent.join(format!("corelog-bench-{}", std::process::id()));
         fs::create_dir(&dir).map_err(Error::at_path(&dir))?;
         let mut nodes = Self { system, dir, settings, ports, servers: [None, None, None], stop };
+
         if let System::Kafka { jars } = system {
             nodes.format_kafka(jars)?;
         }
-        IDS.into_iter().try_for_each(|id| nodes.spawn(id))?;
+        for id in IDS {
+            nodes.spawn(id)?;
+        }
         nodes.wait_until_complete()?;
         Ok(nodes)
     }
@@ -112,10 +129,10 @@ impl<'a> Nodes<'a> {
     }
 
     fn format_kafka(&self, jars: &Path) -> Result<()> {
-        let voters = IDS.map(|id| format!("{id}@127.0.0.1:{}", self.ports[index(id)][1])).join(",");
+        let voters = IDS.map(|id| format!("{id}@127.0.0.1:{}", self.ports[index(id)].peer)).join(",");
         let mut formatting = Vec::new();
         for id in IDS {
-            let [client, peer] = self.ports[index(id)];
+            let Ports { client, peer } = self.ports[index(id)];
             let file = self.path(id, ".properties");
             let properties = format!(
                 "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
@@ -125,10 +142,12 @@ impl<'a> Nodes<'a> {
                 self.settings.join("\n"),
             );
             fs::write(&file, properties).map_err(Error::at_path(&file))?;
+
             let mut format = java(jars, &["-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool"]);
             format.args(["format", "-t", "AAAAAAAAAAAAAAAAAAAAAA", "-c"]).arg(file);
             formatting.push((id, Server::start(&mut format, &self.path(id, ".log"))?));
         }
+
         for (id, mut tool) in formatting {
             let exit = loop {
                 match tool.check() {
@@ -146,19 +165,7 @@ impl<'a> Nodes<'a> {
     /// Starts a node without waiting for it.
     pub(super) fn spawn(&mut self, id: i32) -> Result<()> {
         let mut start = match self.system {
-            System::Corelog { binary, arguments } => {
-                let [client, peer] = self.ports[index(id)].map(|port| format!("127.0.0.1:{port}"));
-                let seeds = self.ports.map(|[_, peer]| format!("127.0.0.1:{peer}")).join(",");
-                let mut start = command(binary, None);
-                start.args(["start", "--node-id", &id.to_string(), "--listen", &client, "--peer-listen", &peer]);
-                start.args(["--seeds", &seeds, "--metrics", "off", "--data-dir"]);
-                start.arg(self.path(id, "")).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
-                if !arguments.iter().any(|argument| argument.starts_with("--memory")) {
-                    start.args(["--memory", "1G"]);
-                }
-                start.args(arguments);
-                start
-            }
+            System::Corelog { binary, arguments } => self.corelog_command(id, binary, arguments),
             System::Kafka { jars } => {
                 // The heap and collector of kafka-server-start.sh.
                 let mut start =
@@ -169,6 +176,26 @@ impl<'a> Nodes<'a> {
         };
         self.servers[index(id)] = Some(Server::start(&mut start, &self.path(id, ".log"))?);
         Ok(())
+    }
+
+    fn corelog_command(&self, id: i32, binary: &Path, arguments: &[String]) -> Command {
+        let address = |port: u16| format!("127.0.0.1:{port}");
+        let Ports { client, peer } = self.ports[index(id)];
+        let seeds = self.ports.map(|ports| address(ports.peer)).join(",");
+
+        let mut start = command(binary, None);
+        start.args(["start", "--node-id", &id.to_string()]);
+        start.args(["--listen", &address(client), "--peer-listen", &address(peer), "--seeds", &seeds]);
+        start.args(["--metrics", "off", "--data-dir"]).arg(self.path(id, ""));
+        for setting in self.settings {
+            start.args(["--set", setting]);
+        }
+
+        if !arguments.iter().any(|argument| argument.starts_with("--memory")) {
+            start.args(["--memory", "1G"]);
+        }
+        start.args(arguments);
+        start
     }
 
     /// Takes a node's process, in order to stop it.
@@ -187,7 +214,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn bootstrap(&self) -> Vec<Address> {
-        self.ports.iter().map(|[client, _]| Address::new("127.0.0.1", *client)).collect()
+        self.ports.iter().map(|ports| Address::new("127.0.0.1", ports.client)).collect()
     }
 
     /// Creates a client, which connects on demand.
@@ -221,14 +248,16 @@ impl<'a> Nodes<'a> {
         let start_time = Instant::now();
         let mut driver = self.driver();
         loop {
-            let last = match driver.connect(POLL_INTERVAL).map_err(Error::other).and_then(|()| condition(&mut driver)) {
+            let connected = driver.connect(POLL_INTERVAL).map_err(Error::other);
+            let last_error = match connected.and_then(|()| condition(&mut driver)) {
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => String::new(),
                 Err(error) => format!(": {error}"),
             };
+
             self.check()?;
             if start_time.elapsed() > WAIT_MAX {
-                return Err(Error::Timeout(format!("timed out waiting for {what}{last}")));
+                return Err(Error::Timeout(format!("timed out waiting for {what}{last_error}")));
             }
             self.pause(POLL_INTERVAL)?;
             // Reconnect if all nodes were unreachable.
@@ -238,36 +267,45 @@ impl<'a> Nodes<'a> {
 
     /// Waits until all nodes are unfenced voters, and returns the id of the active controller.
     pub(super) fn wait_until_complete(&mut self) -> Result<i32> {
-        for (server, [client, _]) in self.servers.iter_mut().zip(self.ports) {
-            server.as_mut().map_or(Ok(()), |server| server.wait_for(client, self.stop))?;
+        for (server, ports) in self.servers.iter_mut().zip(self.ports) {
+            if let Some(server) = server {
+                server.wait_for(ports.client, self.stop)?;
+            }
         }
+
         self.wait_for("three brokers and voters", |driver| {
             let quorum = quorum(driver)?;
             let voters = quorum.members.iter().filter(|member| member.is_voter).count();
-            let is_complete = voters == IDS.len() && cluster(driver)?.brokers.len() == IDS.len();
-            Ok(quorum.leader.filter(|leader| is_complete && IDS.contains(leader)))
+            if voters != IDS.len() || cluster(driver)?.brokers.len() != IDS.len() {
+                return Ok(None);
+            }
+            Ok(quorum.leader.filter(|leader| IDS.contains(leader)))
         })
     }
 
-    /// Returns a function that reads the summed usage of the running nodes.
-    pub(super) fn usage(&self) -> impl Fn() -> Result<Usage> + use<> {
-        let pids: Vec<i32> = self.servers.iter().flatten().map(|server| server.pid().cast_signed()).collect();
-        move || {
-            pids.iter().try_fold(Usage { cpu: 0.0, written: 0, resident: 0 }, |sum, pid| {
-                // The clock ticks in /proc are too coarse for an idle process.
-                let cpu = Duration::from(clock_getcpuclockid(Pid::from_raw(*pid))?.now()?).as_secs_f64();
-                let process = Process::new(*pid)?;
-                let written = process.io().map_or(0, |io| io.write_bytes);
-                let resident = process.status()?.vmrss.unwrap_or(0) * 1024;
-                Ok(Usage { cpu: sum.cpu + cpu, written: sum.written + written, resident: sum.resident + resident })
-            })
+    /// Returns the summed usage of the running nodes.
+    pub(super) fn usage(&self) -> Result<Usage> {
+        let mut usage = Usage::default();
+        for server in self.servers.iter().flatten() {
+            // The clock ticks in /proc are too coarse for an idle process.
+            let pid = server.pid().cast_signed();
+            usage.cpu += Duration::from(clock_getcpuclockid(Pid::from_raw(pid))?.now()?).as_secs_f64();
+
+            let process = Process::new(pid)?;
+            usage.written += process.io().map_or(0, |io| io.write_bytes);
+            usage.resident += process.status()?.vmrss.unwrap_or(0) * 1024;
         }
+        Ok(usage)
     }
 }
 
 impl Drop for Nodes<'_> {
     fn drop(&mut self) {
-        self.servers.iter().flatten().for_each(|server| server.signal(Signal::SIGKILL));
+        for server in self.servers.iter().flatten() {
+            server.signal(Signal::SIGKILL);
+        }
+
+        // Dropping a server waits for its exit, after which nothing writes to the directory.
         self.servers = [None, None, None];
         let _ = fs::remove_dir_all(&self.dir);
     }

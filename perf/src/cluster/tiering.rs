@@ -8,13 +8,10 @@ use corelog_client::admin;
 use corelog_client::driver::Driver;
 
 use super::nodes::IDS;
-use super::{Trial, completed, parse, workload};
-use crate::load::context::ACK;
-use crate::metrics::percentiles_ms;
-use crate::run::Run;
+use super::{Trial, ack_p99_ms, completed, workload};
 use crate::workload::consume::Consume;
 use crate::workload::fill::FillOptions;
-use crate::workload::options::RecordOptions;
+use crate::workload::options::{RecordOptions, parse};
 use crate::workload::produce::Produce;
 use crate::workload::topic::{Topic, call, delete, describe};
 use crate::{Error, Result};
@@ -157,7 +154,7 @@ fn produce(trial: &mut Trial<'_>) -> Result<()> {
             );
             let load = workload::<Produce>(&format!("{topic}, round {round}"), &arguments)?;
             let outcome = completed(load.run(&mut trial.bench(&mut |_| {}))?)?;
-            let p99 = Run::new(outcome.clone())?.latency(ACK).map_or(f64::NAN, |times| percentiles_ms(times)[1]);
+            let p99 = ack_p99_ms(&outcome)?;
             (trial.log)(&format!("{}: p99 {p99:.1} ms", outcome.name));
             p99s.push(p99);
             trial.results.outcomes.push(outcome);
@@ -171,7 +168,9 @@ fn produce(trial: &mut Trial<'_>) -> Result<()> {
     trial.record(&format!("producers' p99 at {RATE} records/s, ms"), &format!("{plain:.1}"));
     trial.record("  with uploads, ms", &format!("{tiered:.1}"));
     trial.record("  ratio (target: at most 1.5)", &format!("{:.2}", tiered / plain));
-    ["plain", "tiered"].into_iter().try_for_each(|topic| delete(&mut trial.nodes.driver(), topic))
+
+    delete(&mut trial.nodes.driver(), "plain")?;
+    delete(&mut trial.nodes.driver(), "tiered")
 }
 
 /// Returns the seconds from the start of an emptied node until its replicas are in sync.
@@ -187,7 +186,8 @@ fn replace_node(trial: &mut Trial<'_>, is_tiered: bool) -> Result<f64> {
     let has_in_sync = |count: usize| {
         move |driver: &mut Driver| {
             let partitions = describe(driver, name)?.partitions;
-            Ok((!partitions.is_empty() && partitions.iter().all(|it| it.isr.len() == count)).then_some(()))
+            let all_match = partitions.iter().all(|partition| partition.isr.len() == count);
+            Ok((all_match && !partitions.is_empty()).then_some(()))
         }
     };
     let controller = trial.wait_until_balanced(name)?;

@@ -1,13 +1,14 @@
 //! One comparison run: produce throughput, tail-read throughput, then ack latency at a fixed rate.
 
-use clap::{Args, Parser};
+use clap::Args;
 
 use super::side::Broker;
-use crate::metrics::{cpu_per_gigabyte, rates};
+use crate::metrics::{cpu_per_gigabyte, percentiles_ms, rates};
 use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::workload::Bench;
 use crate::workload::consume::Consume;
+use crate::workload::options;
 use crate::workload::produce::Produce;
 use crate::{Error, Result};
 
@@ -53,28 +54,22 @@ pub struct Round {
     pub at_rate: Outcome,
 }
 
-/// Parses workload options, so that the command-line defaults apply.
-#[derive(Parser)]
-#[command(no_binary_name = true)]
-struct CommandLine<W: Args> {
-    #[command(flatten)]
-    workload: W,
-}
-
 impl Load {
     /// Runs the three phases against `broker`. Fails if any ends early.
     pub fn run(&self, broker: &Broker, bench: &mut Bench<'_>) -> Result<Round> {
-        let input = self.workload::<Produce>(broker, "--keep")?.run(bench).and_then(require_complete)?;
-        let tail = format!("--existing --tail {TAIL_RECORDS}");
-        let output = self.workload::<Consume>(broker, &tail)?.run(bench).and_then(require_complete)?;
-        let rate = format!("--existing --rate {}", self.rate);
-        let at_rate = self.workload::<Produce>(broker, &rate)?.run(bench).and_then(require_complete)?;
-        let [p50, p99] = {
-            let run = Run::new(at_rate.clone())?;
-            let (_, times) =
-                run.latencies.first().ok_or_else(|| Error::Results("no ack latency was recorded".to_owned()))?;
-            [0.5, 0.99].map(|quantile| times.value_at_quantile(quantile) as f64 / 1e6)
+        let produce: Produce = self.workload(broker, "--keep")?;
+        let input = require_complete(produce.run(bench)?)?;
+
+        let consume: Consume = self.workload(broker, &format!("--existing --tail {TAIL_RECORDS}"))?;
+        let output = require_complete(consume.run(bench)?)?;
+
+        let produce: Produce = self.workload(broker, &format!("--existing --rate {}", self.rate))?;
+        let at_rate = Run::new(require_complete(produce.run(bench)?)?)?;
+        let Some((_, times)) = at_rate.latencies.first() else {
+            return Err(Error::Results("no ack latency was recorded".to_owned()));
         };
+        let [p50, p99, ..] = percentiles_ms(times);
+
         let cpu = |outcome: &Outcome| cpu_per_gigabyte(outcome).map_or(f64::NAN, |(process, _)| process);
         let records = |traffic, seconds| rates(traffic, seconds).map_or(f64::NAN, |(records, _)| records);
         let values = [
@@ -85,17 +80,17 @@ impl Load {
             p50,
             p99,
         ];
-        Ok(Round { values, at_rate })
+        Ok(Round { values, at_rate: at_rate.outcome })
     }
 
     fn workload<W: Args>(&self, broker: &Broker, options: &str) -> Result<W> {
         let seconds = self.seconds;
         let warm_up = self.seconds / 3.0;
-        let process = broker.process();
-        let pin = self.core.map_or(String::new(), |core| format!("--pin {core}"));
-        let line = format!("--duration {seconds} --warm-up {warm_up} --broker-pid {process} {pin} {options}");
-        let line = CommandLine::<W>::try_parse_from(line.split_whitespace());
-        line.map(|line| line.workload).map_err(Error::other)
+        let mut line = format!("--duration {seconds} --warm-up {warm_up} --broker-pid {} {options}", broker.pid());
+        if let Some(core) = self.core {
+            line += &format!(" --pin {core}");
+        }
+        options::parse(line.split_whitespace())
     }
 }
 

@@ -51,6 +51,7 @@ impl Side {
         if self.command.contains("{port}") {
             return Ok(self.command.replace("{port}", &port.to_string()).replace("{data}", data));
         }
+
         // The shell would look up a bare name in PATH.
         let program = std::path::absolute(&self.command).unwrap_or_else(|_| PathBuf::from(&self.command));
         if !program.is_file() {
@@ -59,6 +60,7 @@ impl Side {
                 self.name, self.command
             )));
         }
+
         let options = format!("--listen 127.0.0.1:{port} --data-dir '{data}' --cores 1 --memory 1G --metrics off");
         Ok(format!("'{}' start {options}", program.display()))
     }
@@ -68,14 +70,18 @@ impl Side {
         if security.tls.is_some() && !self.command.contains("{port}") {
             return Err(Error::Options(format!("--{}: with TLS, give a command containing {{port}}", self.name)));
         }
-        let failed = |error: std::io::Error| Error::context(placement.dir.display(), error);
+
         let dir = placement.dir.join(format!("corelog-compare-{}", std::process::id()));
-        fs::create_dir_all(&dir).map_err(failed)?;
+        fs::create_dir_all(&dir).map_err(Error::at_path(&placement.dir))?;
         let port = free_port()?;
         let command_line = self.command_line(port, &dir.join("data").display().to_string())?;
         let dir = ScratchDir(dir);
-        let mut command = server::command(Path::new("sh"), placement.core.map(|core| core.to_string()).as_deref());
-        let mut server = Server::start(command.args(["-c", &format!("exec {command_line}")]), &dir.0.join("output"))?;
+
+        let cores = placement.core.map(|core| core.to_string());
+        let mut command = server::command(Path::new("sh"), cores.as_deref());
+        command.args(["-c", &format!("exec {command_line}")]);
+        let mut server = Server::start(&mut command, &dir.0.join("output"))?;
+
         let address = Address::new(Ipv4Addr::LOCALHOST.to_string(), port);
         let driver = server.wait_until(&AtomicBool::new(false), || {
             let mut driver =
@@ -94,7 +100,7 @@ fn free_port() -> Result<u16> {
 
 impl Broker {
     /// Returns the process id.
-    pub fn process(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.server.pid()
     }
 }

@@ -22,27 +22,35 @@ const _: () = assert!(2.0 / (1_u64 << PAIRS_MIN) as f64 <= P_VALUE_MAX, "the sma
 pub fn p_values(metrics: &[Vec<f64>]) -> Vec<f64> {
     let pairs = metrics.first().map_or(0, Vec::len);
     assert!(pairs <= PAIRS_MAX && metrics.iter().all(|ratios| ratios.len() == pairs), "invalid pair count {pairs}");
-    // Normalize by the root sum of squares, which is invariant under sign flips.
-    let scales: Vec<f64> =
-        metrics.iter().map(|ratios| ratios.iter().map(|ratio| ratio * ratio).sum::<f64>().sqrt()).collect();
-    let statistics = |flips: u32| {
-        let statistic = |(ratios, scale): (&Vec<f64>, &f64)| {
-            let sign = |pair: usize| if flips >> pair & 1 == 1 { -1.0 } else { 1.0 };
-            let sum: f64 = ratios.iter().enumerate().map(|(pair, ratio)| sign(pair) * ratio).sum();
-            if *scale > 0.0 { sum.abs() / scale } else { 0.0 }
-        };
-        metrics.iter().zip(&scales).map(statistic).collect::<Vec<_>>()
-    };
-    let observed = statistics(0);
+
+    let metrics: Vec<_> = metrics.iter().map(|ratios| normalize(ratios)).collect();
+    let observed: Vec<_> = metrics.iter().map(|ratios| statistic(ratios, 0)).collect();
+
     let mut as_extreme = vec![0_u32; metrics.len()];
     for flips in 0..1 << pairs {
-        let max_statistic = statistics(flips).into_iter().fold(0.0, f64::max);
+        let max_statistic = metrics.iter().map(|ratios| statistic(ratios, flips)).fold(0.0, f64::max);
         for (count, observed) in as_extreme.iter_mut().zip(&observed) {
             // Allow for floating-point rounding.
             *count += u32::from(max_statistic >= observed - 1e-9);
         }
     }
     as_extreme.into_iter().map(|count| f64::from(count) / f64::from(1_u32 << pairs)).collect()
+}
+
+/// Makes metrics comparable by dividing by the root sum of squares, which is invariant under sign flips.
+fn normalize(ratios: &[f64]) -> Vec<f64> {
+    let scale = ratios.iter().map(|ratio| ratio * ratio).sum::<f64>().sqrt();
+    ratios.iter().map(|ratio| if scale > 0.0 { ratio / scale } else { 0.0 }).collect()
+}
+
+/// The absolute sum of the ratios, after negating those whose bit is set in `flips`.
+fn statistic(ratios: &[f64], flips: u32) -> f64 {
+    let mut sum = 0.0;
+    for (pair, ratio) in ratios.iter().enumerate() {
+        let is_flipped = flips & (1 << pair) != 0;
+        sum += if is_flipped { -ratio } else { *ratio };
+    }
+    sum.abs()
 }
 
 #[cfg(test)]

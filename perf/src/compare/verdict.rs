@@ -1,10 +1,8 @@
 //! Classifies each metric of a comparison as better, worse or unchanged.
 
-use std::fmt::Write as _;
-
 use serde::Serialize;
 
-use super::round::METRICS;
+use super::round::{METRICS, Metric};
 use super::significance::{P_VALUE_MAX, PAIRS_MIN, p_values};
 use crate::number;
 
@@ -20,6 +18,18 @@ pub enum Change {
     Better,
     /// Significant regression.
     Worse,
+}
+
+impl Change {
+    fn classify(metric: Metric, ratio: f64, p_value: f64) -> Self {
+        let is_large = ratio.max(1.0 / ratio) > 1.0 + RATIO_MIN;
+        if !is_large || p_value > P_VALUE_MAX {
+            return Self::None;
+        }
+
+        let is_higher = ratio > 1.0;
+        if is_higher == metric.higher_is_better { Self::Better } else { Self::Worse }
+    }
 }
 
 /// Comparison of one metric.
@@ -52,40 +62,41 @@ impl Comparison {
     /// # Panics
     /// If the sides have different numbers of runs.
     pub fn of(sides: &[Vec<[f64; METRICS.len()]>; 2]) -> Self {
-        let pairs = sides[0].len();
-        assert_eq!(pairs, sides[1].len(), "runs come in pairs");
-        let ratios = |metric: usize| -> Vec<f64> {
-            sides[0].iter().zip(&sides[1]).map(|(base, new)| (new[metric] / base[metric]).ln()).collect()
-        };
-        let known: Vec<_> = (0..METRICS.len())
-            .map(|metric| (metric, ratios(metric)))
-            .filter(|(_, ratios)| ratios.iter().all(|ratio| ratio.is_finite()))
-            .collect();
-        let p_values = p_values(&known.iter().map(|(_, ratios)| ratios.clone()).collect::<Vec<_>>());
-        let compared = |((metric, ratios), p_value): ((usize, Vec<f64>), f64)| {
-            let ratio = (ratios.iter().sum::<f64>() / pairs as f64).exp();
-            let is_more = ratio > 1.0;
-            let counts = ratio.max(1.0 / ratio) > 1.0 + RATIO_MIN && p_value <= P_VALUE_MAX;
-            let change = match counts {
-                false => Change::None,
-                true if is_more == METRICS[metric].higher_is_better => Change::Better,
-                true => Change::Worse,
-            };
-            let median = |side: usize| median(sides[side].iter().map(|values| values[metric]).collect());
-            MetricComparison { name: METRICS[metric].name, medians: [median(0), median(1)], ratio, p_value, change }
-        };
-        Self { metrics: known.into_iter().zip(p_values).map(compared).collect(), pairs }
+        let [base, new] = sides;
+        let pairs = base.len();
+        assert_eq!(pairs, new.len(), "runs come in pairs");
+
+        // Indexes into `METRICS`, and the log ratio of each such metric in every pair.
+        let mut measured = Vec::new();
+        let mut log_ratios = Vec::new();
+        for index in 0..METRICS.len() {
+            let ratios: Vec<_> = base.iter().zip(new).map(|(base, new)| (new[index] / base[index]).ln()).collect();
+            if ratios.iter().all(|ratio| ratio.is_finite()) {
+                measured.push(index);
+                log_ratios.push(ratios);
+            }
+        }
+
+        let mut metrics = Vec::new();
+        for (position, p_value) in p_values(&log_ratios).into_iter().enumerate() {
+            let index = measured[position];
+            let ratio = (log_ratios[position].iter().sum::<f64>() / pairs as f64).exp();
+            let medians = [base, new].map(|runs| median(runs.iter().map(|values| values[index]).collect()));
+            let change = Change::classify(METRICS[index], ratio, p_value);
+            metrics.push(MetricComparison { name: METRICS[index].name, medians, ratio, p_value, change });
+        }
+        Self { metrics, pairs }
     }
 
     /// Describes the regressions, if any.
     pub fn worse(&self) -> Option<String> {
-        let worse: Vec<_> = self.metrics.iter().filter(|metric| metric.change == Change::Worse).collect();
-        let mut text = String::new();
-        for metric in &worse {
-            let _ =
-                write!(text, "{}{} {:+.0}%", if text.is_empty() { "" } else { ", " }, metric.name, metric.percent());
+        let mut regressions = Vec::new();
+        for metric in &self.metrics {
+            if metric.change == Change::Worse {
+                regressions.push(format!("{} {:+.0}%", metric.name, metric.percent()));
+            }
         }
-        (!worse.is_empty()).then_some(text)
+        if regressions.is_empty() { None } else { Some(regressions.join(", ")) }
     }
 
     /// Returns table rows: name, both medians, change, p-value, verdict.
@@ -116,6 +127,7 @@ impl Comparison {
                 self.pairs
             );
         }
+
         let percent = RATIO_MIN * 100.0;
         let p_value = P_VALUE_MAX * 100.0;
         format!(

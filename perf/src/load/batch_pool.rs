@@ -8,10 +8,10 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use corelog_client::wire::compression::Compression;
+use fastrand::Rng;
 
 use super::batch_template::{BatchSpec, BatchTemplate, Prefix};
 use super::distribution::{Keys, Sizes, Text};
-use fastrand::Rng;
 
 /// Pool size. It exceeds a core's cache, like a real producer's data, and is larger with keys to cover more of them.
 const POOL_BYTES: usize = 4 << 20;
@@ -39,7 +39,7 @@ struct Templates {
     /// Full-size batches, always sent whole.
     full: Vec<Arc<BatchTemplate>>,
     /// Groups of 1, 2, 4, ... records for partial batches, so that more than half of a group is used.
-    short: Vec<Groups>,
+    partial: Vec<Groups>,
 }
 
 /// Groups of equal record count. A group spans several templates if it exceeds the batch size.
@@ -55,72 +55,84 @@ pub struct PoolCursor {
     producers: usize,
     full: usize,
     /// One position per group length. With a single counter, alternating lengths would always skip some groups.
-    short: Vec<usize>,
-    /// Length, group and template index at which to resume a partly sent group.
-    open: Option<(usize, usize, usize)>,
+    partial: Vec<usize>,
+    /// The position at which to resume a partly sent group.
+    resume_at: Option<GroupPosition>,
+}
+
+/// Indexes into [`Templates::partial`], its groups, and the templates of a group.
+#[derive(Clone, Copy, Debug)]
+struct GroupPosition {
+    length: usize,
+    group: usize,
+    template: usize,
 }
 
 impl PoolCursor {
     /// Returns the initial position of producer number `producer`.
     pub fn new(producer: usize, producers: usize) -> Self {
         assert!(producer < producers, "producer index out of range");
-        Self { producers, full: producer, short: vec![producer; LENGTHS_MAX], open: None }
+        Self { producers, full: producer, partial: vec![producer; LENGTHS_MAX], resume_at: None }
     }
 }
 
 impl BatchPool {
-    /// Builds the pool. With `is_whole`, only a producer's final batch is expected to be partial.
-    pub fn new(spec: &BatchSpec, is_whole: bool) -> Self {
+    /// Builds the pool. With `is_closed_loop`, only a producer's final batch is expected to be partial.
+    pub fn new(spec: &BatchSpec, is_closed_loop: bool) -> Self {
         let bytes = if spec.keys == Keys::None { POOL_BYTES } else { POOL_BYTES_KEYS };
-        let bytes = match (is_whole, spec.compression) {
+        let bytes = match (is_closed_loop, spec.compression) {
             (true, _) => bytes,
             // The records are encoded once per group length.
             (false, Compression::None) => bytes / 2,
             // Every prefix is also compressed separately.
             (false, _) => bytes / 8,
         };
-        Self::of_size(bytes, spec, is_whole)
+        Self::of_size(bytes, spec, is_closed_loop)
     }
 
-    fn of_size(bytes: usize, spec: &BatchSpec, is_whole: bool) -> Self {
+    fn of_size(bytes: usize, spec: &BatchSpec, is_closed_loop: bool) -> Self {
         let overhead = if spec.keys == Keys::None { OVERHEAD_BYTES } else { OVERHEAD_BYTES_KEYS };
-        let each = spec.sizes.mean() + overhead;
-        let count = (bytes.max(TEMPLATES_MIN * spec.batch_bytes) / each).max(TEMPLATES_MIN);
+        let record_bytes = spec.sizes.mean() + overhead;
+        let count = (bytes.max(TEMPLATES_MIN * spec.batch_bytes) / record_bytes).max(TEMPLATES_MIN);
         let mut records = sample(count, spec);
-        let mut full = templates(&records, spec, [u64::MAX; 2]);
+
+        let mut full = pack(&records, spec, u64::MAX, u64::MAX);
         // The last batch may be partial. With a fixed record size, dropping it causes no bias.
         if matches!(spec.sizes, Sizes::Fixed(_)) && full.len() > 1 {
             full.pop();
         }
-        let most = full.iter().map(|template| template.whole().records).max().expect("pool is not empty");
-        let lengths = successors(Some(1), |length| Some(length * 2)).take_while(|length| *length < most);
-        let lengths: Vec<u64> = if is_whole { vec![most] } else { lengths.chain([most]).collect() };
+
+        let records_max = full.iter().map(|template| template.whole().records).max().expect("pool is not empty");
+        let lengths = successors(Some(1), |length| Some(length * 2)).take_while(|length| *length < records_max);
+        let lengths: Vec<u64> = if is_closed_loop { vec![records_max] } else { lengths.chain([records_max]).collect() };
         assert!(lengths.len() <= LENGTHS_MAX, "a batch is below 2 GiB");
-        let mut short = Vec::with_capacity(lengths.len());
-        let mut shorter = 0;
+
+        let mut partial = Vec::with_capacity(lengths.len());
+        let mut previous_length = 0;
         for length in &lengths {
             // Use all records, unless large batches inflated the pool. One group suffices for a final batch.
-            let part = if is_whole { 0 } else { 2 * bytes / each }.clamp(*length as usize, records.len());
-            let groups = records[..part].chunks(*length as usize);
-            let groups = groups.map(|group| templates(group, spec, [shorter + 1, 1])).collect();
-            short.push(Groups { records: *length, groups });
-            shorter = *length;
+            let used = if is_closed_loop { 0 } else { 2 * bytes / record_bytes }.clamp(*length as usize, records.len());
+            let groups = records[..used].chunks(*length as usize);
+            let groups = groups.map(|group| pack(group, spec, previous_length + 1, 1)).collect();
+            partial.push(Groups { records: *length, groups });
+            previous_length = *length;
+
             // Start each length with different records.
             let split = records.len() / lengths.len();
             records.rotate_left(split);
         }
-        Self(Arc::new(Templates { full, short }))
+        Self(Arc::new(Templates { full, partial }))
     }
 
     /// Maximum number of records in a batch.
     pub fn records_max(&self) -> u64 {
-        self.0.short.last().expect("pool is not empty").records
+        self.0.partial.last().expect("pool is not empty").records
     }
 
     /// Record count of the next full batch.
-    pub fn full(&self, cursor: &PoolCursor) -> u64 {
-        let template = match cursor.open {
-            Some((groups, group, template)) => &self.0.short[groups].groups[group][template],
+    pub fn next_full_records(&self, cursor: &PoolCursor) -> u64 {
+        let template = match cursor.resume_at {
+            Some(position) => &self.group(position)[position.template],
             None => self.next_full(cursor),
         };
         template.whole().records
@@ -130,24 +142,37 @@ impl BatchPool {
     pub fn take(&self, cursor: &mut PoolCursor, wanted: u64) -> (Arc<BatchTemplate>, Prefix) {
         assert!(wanted > 0, "empty batch");
         let full = self.next_full(cursor);
-        if cursor.open.is_none() && wanted >= full.whole().records {
+        if cursor.resume_at.is_none() && wanted >= full.whole().records {
             cursor.full += cursor.producers;
             return (full.clone(), full.whole());
         }
-        let (groups, group, at) = cursor.open.take().unwrap_or_else(|| {
-            let groups = self.0.short.iter().position(|groups| groups.records >= wanted);
-            let groups = groups.expect("the longest groups have as many records as a full batch");
-            let group = cursor.short[groups] % self.0.short[groups].groups.len();
-            cursor.short[groups] += cursor.producers;
-            (groups, group, 0)
-        });
-        let templates = &self.0.short[groups].groups[group];
-        let template = &templates[at];
+
+        let position = match cursor.resume_at.take() {
+            Some(position) => position,
+            None => self.next_group(cursor, wanted),
+        };
+        let templates = self.group(position);
+        let template = &templates[position.template];
+
         // Resume with the records that did not fit, or large records would be underrepresented.
-        if wanted > template.whole().records && at + 1 < templates.len() {
-            cursor.open = Some((groups, group, at + 1));
+        if wanted > template.whole().records && position.template + 1 < templates.len() {
+            cursor.resume_at = Some(GroupPosition { template: position.template + 1, ..position });
         }
         (template.clone(), template.prefix(wanted))
+    }
+
+    /// Advances to the next of the shortest groups that have `wanted` records.
+    fn next_group(&self, cursor: &mut PoolCursor, wanted: u64) -> GroupPosition {
+        let length = self.0.partial.iter().position(|groups| groups.records >= wanted);
+        let length = length.expect("the longest groups have as many records as a full batch");
+
+        let group = cursor.partial[length] % self.0.partial[length].groups.len();
+        cursor.partial[length] += cursor.producers;
+        GroupPosition { length, group, template: 0 }
+    }
+
+    fn group(&self, position: GroupPosition) -> &[Arc<BatchTemplate>] {
+        &self.0.partial[position.length].groups[position.group]
     }
 
     fn next_full(&self, cursor: &PoolCursor) -> &Arc<BatchTemplate> {
@@ -160,17 +185,18 @@ fn sample(count: usize, spec: &BatchSpec) -> Vec<Record> {
     let mut rng = Rng::with_seed(1);
     let text = Text::new(&mut rng);
     let sizes = spec.sizes.stratified_sample(count, &mut rng);
-    let record = |size| {
+
+    let mut records = Vec::with_capacity(sizes.len());
+    for size in sizes {
         let mut value = Vec::new();
         text.write(size, &mut rng, &mut value);
-        (spec.keys.sample(&mut rng), value)
-    };
-    sizes.into_iter().map(record).collect()
+        records.push((spec.keys.sample(&mut rng), value));
+    }
+    records
 }
 
-/// Packs records into templates in order. `least` is the shortest prefix needed of the first template and of the
-/// others.
-fn templates(records: &[Record], spec: &BatchSpec, least: [u64; 2]) -> Vec<Arc<BatchTemplate>> {
+/// Packs records into templates in order, given the shortest prefix needed of the first template and of the others.
+fn pack(records: &[Record], spec: &BatchSpec, first_prefix_min: u64, later_prefix_min: u64) -> Vec<Arc<BatchTemplate>> {
     let mut templates = Vec::new();
     let mut rest = records.iter().peekable();
     while rest.peek().is_some() {
@@ -178,8 +204,8 @@ fn templates(records: &[Record], spec: &BatchSpec, least: [u64; 2]) -> Vec<Arc<B
             let fits = |(key, value): &&Record| key.as_ref().map_or(0, Vec::len) + value.len() <= available;
             rest.next_if(fits).map(|(key, value)| (key.as_ref(), value))
         };
-        let least = least[usize::from(!templates.is_empty())];
-        templates.push(Arc::new(BatchTemplate::build(spec.compression, spec.batch_bytes, least, next)));
+        let prefix_min = if templates.is_empty() { first_prefix_min } else { later_prefix_min };
+        templates.push(Arc::new(BatchTemplate::build(spec.compression, spec.batch_bytes, prefix_min, next)));
     }
     templates
 }
@@ -220,16 +246,16 @@ mod tests {
     fn size_distribution_is_independent_of_batch_length() {
         for (sizes, wanted) in [("100:99,900000:1", 9099.0), ("100:90,10000:10", 1090.0), ("50-4000", 2025.0)] {
             let spec = spec(sizes, "none", Compression::None);
-            for is_whole in [true, false] {
-                let found = mean(&BatchPool::new(&spec, is_whole), &[500]);
+            for is_closed_loop in [true, false] {
+                let found = mean(&BatchPool::new(&spec, is_closed_loop), &[500]);
                 assert!((found / wanted - 1.0).abs() < 0.03, "{sizes}, full: {found}");
             }
             let pool = BatchPool::new(&spec, false);
             for few in [&[1][..], &[2], &[3, 1], &[7], &[1, 2, 3, 5, 9, 14, 20]] {
                 let found = mean(&pool, few);
                 // The pool holds only three records of the largest size.
-                let most = if sizes.contains("900000") { 0.5 } else { 0.1 };
-                assert!((found / wanted - 1.0).abs() < most, "{sizes}, {few:?}: {found}");
+                let tolerance = if sizes.contains("900000") { 0.5 } else { 0.1 };
+                assert!((found / wanted - 1.0).abs() < tolerance, "{sizes}, {few:?}: {found}");
             }
         }
     }

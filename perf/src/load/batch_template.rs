@@ -41,20 +41,43 @@ pub struct Prefix {
     crc: u32,
 }
 
+/// The fields by which the broker detects a duplicate batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerSequence {
+    /// Producer id.
+    pub id: i64,
+    /// Producer epoch.
+    pub epoch: i16,
+    /// Sequence number of the first record.
+    pub sequence: i32,
+}
+
+impl ProducerSequence {
+    const NONE: Self = Self { id: NO_PRODUCER_ID, epoch: NO_PRODUCER_EPOCH, sequence: NO_SEQUENCE };
+}
+
 /// Batch header fields set at send time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeaderFields {
     /// Timestamp of all records, in Unix milliseconds.
     pub timestamp: i64,
     /// Producer id, epoch and base sequence.
-    pub producer: (i64, i16, i32),
+    pub producer: ProducerSequence,
 }
 
 impl HeaderFields {
     /// Fields for a non-idempotent producer.
     pub fn plain(timestamp: i64) -> Self {
-        Self { timestamp, producer: (NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE) }
+        Self { timestamp, producer: ProducerSequence::NONE }
     }
+}
+
+/// The end of a record in an uncompressed payload.
+#[derive(Clone, Copy)]
+struct RecordEnd {
+    position: usize,
+    /// Bytes of all keys and values up to here.
+    bytes: u64,
 }
 
 /// Encoded records of one batch.
@@ -68,50 +91,63 @@ pub struct BatchTemplate {
 
 impl BatchTemplate {
     /// Encodes key-value pairs from `next(index, bytes_available)` until it returns `None`, which it must do if its
-    /// next record does not fit. Prefixes shorter than `least` records may be unavailable.
+    /// next record does not fit. Prefixes shorter than `prefix_min` records may be unavailable.
     pub fn build<Bytes: AsRef<[u8]>>(
         compression: Compression,
         batch_bytes: usize,
-        least: u64,
+        prefix_min: u64,
         mut next: impl FnMut(u64, usize) -> Option<(Option<Bytes>, Bytes)>,
     ) -> Self {
         let mut batch = BatchBuilder::new();
-        // Per record: end position and cumulative key and value bytes.
-        let mut marks: Vec<(usize, u64)> = Vec::new();
+        let mut ends: Vec<RecordEnd> = Vec::new();
+        let mut bytes = 0;
+
         // The first record is accepted regardless of size.
         let mut available = Some(usize::MAX);
-        while let Some((key, value)) = available.and_then(|available| next(marks.len() as u64, available)) {
+        while let Some((key, value)) = available.and_then(|available| next(ends.len() as u64, available)) {
             let key = key.as_ref().map(AsRef::as_ref);
             let value = value.as_ref();
             batch.append(&NewRecord { timestamp: 0, key, value: Some(value), headers: &[] });
-            let before = marks.last().map_or(0, |(_, bytes)| *bytes);
-            let bytes = key.map_or(0, <[u8]>::len) + value.len();
-            marks.push((batch.uncompressed_size() - HEADER_LEN, before + bytes as u64));
+            bytes += (key.map_or(0, <[u8]>::len) + value.len()) as u64;
+            ends.push(RecordEnd { position: batch.uncompressed_size() - HEADER_LEN, bytes });
             available = batch_bytes.checked_sub(batch.uncompressed_size() + FRAMING_BYTES_MAX);
         }
-        assert!(!marks.is_empty(), "empty batch");
+        assert!(!ends.is_empty(), "empty batch");
+
         let plain = batch.build().split_off(HEADER_LEN);
-        let attributes = Attributes::default().with_compression(compression);
-        let mut prefixes = Vec::with_capacity(marks.len());
         if compression == Compression::None {
-            let mut crc = 0;
-            let mut start = 0;
-            for (index, (end, bytes)) in marks.iter().enumerate() {
-                crc = crc32c::crc32c_append(crc, &plain[start..*end]);
-                start = *end;
-                prefixes.push(Prefix { records: index as u64 + 1, bytes: *bytes, start: 0, end: *end, crc });
-            }
-            return Self { payload: plain, prefixes, attributes };
+            Self::uncompressed(plain, &ends)
+        } else {
+            Self::compressed(compression, &plain, &ends, prefix_min)
         }
+    }
+
+    /// All prefixes share one payload, so there is one for every record count.
+    fn uncompressed(payload: Vec<u8>, ends: &[RecordEnd]) -> Self {
+        let mut prefixes = Vec::with_capacity(ends.len());
+        let mut crc = 0;
+        let mut start = 0;
+        for (records, end) in (1..).zip(ends) {
+            crc = crc32c::crc32c_append(crc, &payload[start..end.position]);
+            start = end.position;
+            prefixes.push(Prefix { records, bytes: end.bytes, start: 0, end: end.position, crc });
+        }
+        Self { payload, prefixes, attributes: Attributes::default() }
+    }
+
+    /// Compressed data cannot be cut short, so each prefix is compressed separately.
+    fn compressed(compression: Compression, plain: &[u8], ends: &[RecordEnd], prefix_min: u64) -> Self {
         let mut payload = Vec::new();
-        for records in counts(least, marks.len()) {
-            let (end, bytes) = marks[records - 1];
+        let mut prefixes = Vec::new();
+        for records in prefix_lengths(prefix_min, ends.len()) {
+            let RecordEnd { position, bytes } = ends[records - 1];
             let start = payload.len();
-            compress(compression, None, &plain[..end], &mut payload);
+            compress(compression, None, &plain[..position], &mut payload);
+
             let crc = crc32c::crc32c(&payload[start..]);
             prefixes.push(Prefix { records: records as u64, bytes, start, end: payload.len(), crc });
         }
-        Self { payload, prefixes, attributes }
+        Self { payload, prefixes, attributes: Attributes::default().with_compression(compression) }
     }
 
     /// Returns the prefix that covers all records.
@@ -131,16 +167,16 @@ impl BatchTemplate {
     }
 
     /// Builds the batch header for a prefix.
-    pub fn header(&self, prefix: &Prefix, stamp: &HeaderFields) -> [u8; HEADER_LEN] {
+    pub fn header(&self, prefix: &Prefix, fields: &HeaderFields) -> [u8; HEADER_LEN] {
         let count = i32::try_from(prefix.records).expect("record count fits in i32");
         let header = BatchHeader {
             attributes: self.attributes,
             last_offset_delta: count - 1,
-            base_timestamp: stamp.timestamp,
-            max_timestamp: stamp.timestamp,
-            producer_id: stamp.producer.0,
-            producer_epoch: stamp.producer.1,
-            base_sequence: stamp.producer.2,
+            base_timestamp: fields.timestamp,
+            max_timestamp: fields.timestamp,
+            producer_id: fields.producer.id,
+            producer_epoch: fields.producer.epoch,
+            base_sequence: fields.producer.sequence,
             record_count: count,
             ..BatchHeader::default()
         };
@@ -149,9 +185,9 @@ impl BatchTemplate {
 }
 
 /// Record counts for which compressed prefixes are built.
-fn counts(least: u64, all: usize) -> Vec<usize> {
+fn prefix_lengths(prefix_min: u64, all: usize) -> Vec<usize> {
     let mut counts = Vec::new();
-    let mut count = usize::try_from(least.max(1)).unwrap_or(usize::MAX);
+    let mut count = usize::try_from(prefix_min.max(1)).unwrap_or(usize::MAX);
     while count < all {
         counts.push(count);
         count += if count < EXACT_COUNTS { 1 } else { count / 8 };
@@ -176,10 +212,10 @@ mod tests {
             let template = BatchTemplate::build(compression, 8 << 10, 1, next);
             let all = template.whole().records;
             assert!(all > 20, "{all}");
-            for (wanted, stamp) in [
+            for (wanted, fields) in [
                 (1, HeaderFields::plain(1_700_000_000_000)),
-                (2, HeaderFields { timestamp: 5, producer: (77, 2, i32::MAX) }),
-                (all - 1, HeaderFields { timestamp: 0, producer: (0, 0, 0) }),
+                (2, HeaderFields { timestamp: 5, producer: ProducerSequence { id: 77, epoch: 2, sequence: i32::MAX } }),
+                (all - 1, HeaderFields { timestamp: 0, producer: ProducerSequence { id: 0, epoch: 0, sequence: 0 } }),
                 (all, HeaderFields::plain(1)),
                 (u64::MAX, HeaderFields::plain(1)),
             ] {
@@ -188,17 +224,20 @@ mod tests {
                     prefix.records <= wanted && prefix.records >= wanted.min(all) * 7 / 8,
                     "{prefix:?} of {wanted}"
                 );
-                let bytes = [&template.header(&prefix, &stamp)[..], template.payload(&prefix)].concat();
+                let bytes = [&template.header(&prefix, &fields)[..], template.payload(&prefix)].concat();
                 let (batch, rest) = RecordBatch::split_from(&bytes).unwrap();
                 assert!(rest.is_empty() && batch.has_valid_crc(), "{compression} {wanted}");
                 let payload = batch.decompressed_payload(1 << 20).unwrap();
                 let records: Vec<_> = batch.records(&payload).map(Result::unwrap).collect();
                 assert_eq!(records.len() as u64, prefix.records);
-                assert!(records.iter().all(|record| record.timestamp == stamp.timestamp));
+                assert!(records.iter().all(|record| record.timestamp == fields.timestamp));
                 let sizes = records.iter().map(|record| record.key.unwrap().len() + record.value.unwrap().len());
                 assert_eq!(sizes.sum::<usize>() as u64, prefix.bytes);
-                assert_eq!((batch.producer_id(), batch.base_sequence()), (stamp.producer.0, stamp.producer.2));
-                let rules = ProduceRules { now_ms: stamp.timestamp, ..ProduceRules::default() };
+                assert_eq!(
+                    (batch.producer_id(), batch.base_sequence()),
+                    (fields.producer.id, fields.producer.sequence)
+                );
+                let rules = ProduceRules { now_ms: fields.timestamp, ..ProduceRules::default() };
                 assert_eq!(validate(&bytes, &rules).unwrap().1.timestamp_patch, None);
             }
         }

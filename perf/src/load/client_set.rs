@@ -13,9 +13,10 @@ use corelog_client::client::{Client, ClientConfig};
 use corelog_client::cluster::{Action, ConnectionId};
 use corelog_client::connection::ConnectionError;
 use corelog_client::security::{Security, Stream};
-use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 
 use super::endpoint::Endpoint;
+use super::epoll::wait_for_events;
 use crate::{Error, Result};
 
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -26,7 +27,7 @@ pub type ClientIndex = usize;
 
 #[derive(Debug)]
 struct Socket {
-    member: ClientIndex,
+    owner: ClientIndex,
     id: ConnectionId,
     stream: Stream,
     output: VecDeque<Bytes>,
@@ -95,13 +96,11 @@ impl ClientSet {
     /// a broker is unreachable.
     pub fn poll(&mut self, wait_max: Duration, polled: &mut Vec<ClientIndex>) -> Result<()> {
         self.poll_scheduled(polled)?;
+
         let mut events = [EpollEvent::empty(); 512];
         let millis = u16::try_from(wait_max.min(DEADLINE_CHECK_INTERVAL).as_millis()).unwrap_or(0);
-        let count = match self.epoll.wait(&mut events, EpollTimeout::from(millis)) {
-            Ok(count) => count,
-            Err(nix::errno::Errno::EINTR) => 0,
-            Err(error) => return Err(Error::context("epoll", error)),
-        };
+        let count =
+            wait_for_events(&self.epoll, &mut events, millis.into()).map_err(|error| Error::context("epoll", error))?;
         for event in &events[..count] {
             let token = event.data() as usize;
             if event.events().intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR) {
@@ -111,6 +110,7 @@ impl ClientSet {
                 self.write(token);
             }
         }
+
         let now = self.now();
         if now >= self.deadlines_at {
             self.deadlines_at = now + DEADLINE_CHECK_INTERVAL;
@@ -137,6 +137,7 @@ impl ClientSet {
             polled.push(index);
             let now = self.now();
             self.clients[index].poll(now, &mut actions);
+
             for action in actions.drain(..) {
                 match action {
                     Action::Connect(id, address) => self.open(index, id, &address)?,
@@ -159,18 +160,24 @@ impl ClientSet {
 
     fn find(&self, index: ClientIndex, id: ConnectionId) -> Option<usize> {
         // Clients have one or two sockets, so start the search at the client's own index.
-        let is_match = |socket: &Option<Socket>| socket.as_ref().is_some_and(|s| s.member == index && s.id == id);
+        let is_match =
+            |socket: &Option<Socket>| socket.as_ref().is_some_and(|socket| socket.owner == index && socket.id == id);
         let near = index.min(self.sockets.len());
         let (before, after) = self.sockets.split_at(near);
-        after.iter().position(is_match).map(|at| at + near).or_else(|| before.iter().rposition(is_match))
+        match after.iter().position(is_match) {
+            Some(position) => Some(near + position),
+            None => before.iter().rposition(is_match),
+        }
     }
 
     /// Connects synchronously, which is fast for a local broker and paces new connections.
-    fn open(&mut self, member: ClientIndex, id: ConnectionId, address: &Address) -> Result<()> {
+    fn open(&mut self, owner: ClientIndex, id: ConnectionId, address: &Address) -> Result<()> {
         let failed = |error: std::io::Error| Error::context(format!("cannot connect to {address}"), error);
         let mut stream =
-            Endpoint::resolve(&address.host, address.port, &self.security[member])?.open(CONNECT_TIMEOUT)?;
-        stream.handshake().and_then(|()| stream.socket().set_nonblocking(true)).map_err(failed)?;
+            Endpoint::resolve(&address.host, address.port, &self.security[owner])?.open(CONNECT_TIMEOUT)?;
+        stream.handshake().map_err(failed)?;
+        stream.socket().set_nonblocking(true).map_err(failed)?;
+
         let token = self.free.pop().unwrap_or_else(|| {
             self.sockets.push(None);
             self.sockets.len() - 1
@@ -179,25 +186,28 @@ impl ClientSet {
         self.epoll
             .add(stream.socket(), EpollEvent::new(flags, token as u64))
             .map_err(|error| Error::context("epoll", error))?;
-        self.sockets[token] = Some(Socket { member, id, stream, output: VecDeque::new() });
+        self.sockets[token] = Some(Socket { owner, id, stream, output: VecDeque::new() });
+
         let now = self.now();
-        self.clients[member].handle_connected(now, id);
-        self.schedule(member);
+        self.clients[owner].handle_connected(now, id);
+        self.schedule(owner);
         Ok(())
     }
 
     fn read(&mut self, token: usize) {
         loop {
             let Some(socket) = self.sockets[token].as_mut() else { return };
-            let member = socket.member;
+            let owner = socket.owner;
             let id = socket.id;
             let now = self.started.elapsed();
-            let client = &mut self.clients[member];
+
+            let client = &mut self.clients[owner];
             let Some(unfilled) = client.read_buffer(id) else { return };
             let result = socket.stream.read(unfilled);
-            if !std::mem::replace(&mut self.is_scheduled[member], true) {
-                self.scheduled.push_back(member);
+            if !std::mem::replace(&mut self.is_scheduled[owner], true) {
+                self.scheduled.push_back(owner);
             }
+
             match result {
                 Ok(0) => return self.handle_disconnect(token, "the broker closed the connection".to_owned()),
                 Ok(count) => client.handle_read(now, id, count),
@@ -220,19 +230,16 @@ impl ClientSet {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    let reason = error.to_string();
-                    return self.handle_disconnect(token, reason);
-                }
+                Err(error) => return self.handle_disconnect(token, error.to_string()),
             }
         }
     }
 
     fn handle_disconnect(&mut self, token: usize, reason: String) {
-        let Some(Socket { member, id, .. }) = self.remove_socket(token) else { return };
+        let Some(Socket { owner, id, .. }) = self.remove_socket(token) else { return };
         let now = self.now();
-        self.clients[member].handle_closed(now, id, ConnectionError::Broken(reason));
-        self.schedule(member);
+        self.clients[owner].handle_closed(now, id, ConnectionError::Broken(reason));
+        self.schedule(owner);
     }
 
     /// Removes a socket. Dropping it deregisters it from epoll.

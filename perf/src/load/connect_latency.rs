@@ -5,17 +5,14 @@ use std::io::IoSlice;
 use std::time::Instant;
 
 use corelog_client::wire::api::api_versions::ApiVersionsRequest;
-use corelog_client::wire::api_key::ApiKey;
-use corelog_client::wire::frame::encode_request;
-use corelog_client::wire::header::RequestHeader;
 use hdrhistogram::Histogram;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::CLIENT_ID;
 use super::endpoint::Endpoint;
 use super::interval_stats::histogram;
+use super::pipeline::frame;
 use super::socket::{ReadProgress, SCRATCH_BYTES, Socket};
 use crate::{Error, Result};
 
@@ -31,7 +28,31 @@ pub struct SocketPool(BTreeMap<Endpoint, Vec<Socket>>);
 impl SocketPool {
     /// Takes a pooled connection to `broker`, or opens a new one.
     pub fn take(&mut self, broker: &Endpoint) -> Result<Socket> {
-        self.0.get_mut(broker).and_then(Vec::pop).map_or_else(|| Socket::connect(broker), Ok)
+        match self.0.get_mut(broker).and_then(Vec::pop) {
+            Some(socket) => Ok(socket),
+            None => Socket::connect(broker),
+        }
+    }
+}
+
+/// A connection that waits for its first response.
+struct Attempt<'a> {
+    broker: &'a Endpoint,
+    socket: Socket,
+    start_time: Instant,
+}
+
+impl Attempt<'_> {
+    /// Reads the available bytes, and returns whether the response is complete.
+    fn receive(&mut self, scratch: &mut Vec<u8>) -> Result<bool> {
+        let mut is_complete = false;
+        self.socket.read(scratch, |bytes| {
+            if let Some((length, body)) = bytes.split_first_chunk() {
+                is_complete = body.len() >= u32::from_be_bytes(*length) as usize;
+            }
+            Ok(ReadProgress { consumed: if is_complete { bytes.len() } else { 0 }, skip: 0, needed: 4 })
+        })?;
+        Ok(is_complete)
     }
 }
 
@@ -40,17 +61,14 @@ impl SocketPool {
 pub fn open(brokers: &[Endpoint]) -> Result<(SocketPool, Histogram<u64>)> {
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
-    let header = RequestHeader {
-        request_api_key: ApiKey::ApiVersions.key(),
-        client_id: Some(CLIENT_ID),
-        ..RequestHeader::default()
-    };
-    let request = encode_request(&header, &ApiVersionsRequest::default()).map_err(Error::other)?.concat();
+
+    let request = frame(0, &ApiVersionsRequest::default())?;
     let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); CONCURRENCY_MAX];
-    let mut waiting: BTreeMap<usize, (Socket, Instant, &Endpoint)> = BTreeMap::new();
-    let mut open = SocketPool::default();
+
+    let mut waiting = BTreeMap::new();
+    let mut pool = SocketPool::default();
     let mut times = histogram();
     let mut brokers = brokers.iter().enumerate();
     loop {
@@ -62,11 +80,12 @@ pub fn open(brokers: &[Endpoint]) -> Result<(SocketPool, Histogram<u64>)> {
                 Socket::connect(broker).map_err(|error| Error::context(format!("connection {}", number + 1), error))?;
             socket.write(&[IoSlice::new(&request)])?;
             epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
-            waiting.insert(number, (socket, start_time, broker));
+            waiting.insert(number, Attempt { broker, socket, start_time });
         }
         if waiting.is_empty() {
-            return Ok((open, times));
+            return Ok((pool, times));
         }
+
         // Interleave connecting and reading, or the latencies would include the time to open later connections.
         let opens_more = waiting.len() < CONCURRENCY_MAX && brokers.len() > 0;
         let timeout = if opens_more { EpollTimeout::ZERO } else { EpollTimeout::from(REQUEST_TIMEOUT_MS) };
@@ -77,20 +96,15 @@ pub fn open(brokers: &[Endpoint]) -> Result<(SocketPool, Histogram<u64>)> {
             Err(Errno::EINTR) => 0,
             Err(error) => return Err(error.into()),
         };
+
         for event in &events[..count] {
             let number = event.data() as usize;
-            let Some((socket, start_time, _)) = waiting.get_mut(&number) else { continue };
-            let mut is_complete = false;
-            socket.read(&mut scratch, |bytes| {
-                let length = bytes.first_chunk().map_or(usize::MAX - 4, |length| u32::from_be_bytes(*length) as usize);
-                is_complete = bytes.len() >= 4 + length;
-                Ok(ReadProgress { consumed: if is_complete { bytes.len() } else { 0 }, skip: 0, needed: 4 })
-            })?;
-            if is_complete {
+            let Some(attempt) = waiting.get_mut(&number) else { continue };
+            if attempt.receive(&mut scratch)? {
+                let Attempt { broker, socket, start_time } = waiting.remove(&number).expect("entry exists");
                 times.saturating_record(start_time.elapsed().as_nanos() as u64);
-                epoll.delete(&*socket)?;
-                let (socket, _, broker) = waiting.remove(&number).expect("entry exists");
-                open.0.entry(broker.clone()).or_default().push(socket);
+                epoll.delete(&socket)?;
+                pool.0.entry(broker.clone()).or_default().push(socket);
             }
         }
     }

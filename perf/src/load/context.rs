@@ -1,13 +1,14 @@
 //! Per-thread load generator state: clock, statistics, read buffer and per-partition tracking.
 
 use std::collections::BTreeMap;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use super::e2e_latency::LatencyTracker;
 use super::interval_stats::{IntervalStats, Window};
 use super::schedule::Due;
 use super::socket::SCRATCH_BYTES;
 use super::verify::Verifier;
+use crate::machine::unix_time;
 use crate::{Error, Result};
 
 /// Latency from a record's scheduled send time to its acknowledgement.
@@ -27,8 +28,7 @@ pub struct Clock {
 impl Clock {
     /// Starts a clock at zero.
     pub fn start() -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { started: Instant::now(), started_ms: since.as_millis() as i64 }
+        Self { started: Instant::now(), started_ms: unix_time().as_millis() as i64 }
     }
 
     /// Nanoseconds since the start.
@@ -96,9 +96,10 @@ impl Context {
     pub fn acknowledged(&mut self, batch: ProducedBatch) {
         let now = self.clock.now();
         self.last_progress_at = now;
-        self.input(ACK, &batch, now);
-        if let Some(trackers) = self.trackers.get_mut(&batch.partition) {
-            for at in trackers.acknowledged(batch.base_offset, batch.due) {
+        self.record_input(ACK, &batch, now);
+
+        if let Some(tracker) = self.trackers.get_mut(&batch.partition) {
+            for at in tracker.acknowledged(batch.base_offset, batch.due) {
                 self.stats.time(&self.window, END_TO_END, batch.due, at);
             }
         }
@@ -109,10 +110,10 @@ impl Context {
 
     /// Records a batch sent with `acks=0`.
     pub fn sent(&mut self, batch: &ProducedBatch) {
-        self.input(SEND, batch, self.clock.now());
+        self.record_input(SEND, batch, self.clock.now());
     }
 
-    fn input(&mut self, name: &'static str, batch: &ProducedBatch, now: u64) {
+    fn record_input(&mut self, name: &'static str, batch: &ProducedBatch, now: u64) {
         self.stats.input.records += batch.due.count;
         self.stats.input.bytes += batch.bytes;
         self.stats.time(&self.window, name, batch.due, now);
@@ -122,7 +123,9 @@ impl Context {
     pub fn arrived(&mut self, partition: i32, base_offset: i64) {
         let now = self.clock.now();
         self.last_progress_at = now;
-        if let Some(due) = self.trackers.get_mut(&partition).and_then(|trackers| trackers.arrived(base_offset, now)) {
+        if let Some(tracker) = self.trackers.get_mut(&partition)
+            && let Some(due) = tracker.arrived(base_offset, now)
+        {
             self.stats.time(&self.window, END_TO_END, due, now);
         }
     }
@@ -141,14 +144,18 @@ impl Context {
     /// If verification finds that acknowledged records are missing.
     pub fn abandon(&mut self) -> Result<()> {
         let now = self.clock.now();
-        for trackers in self.trackers.values_mut() {
-            trackers.abandon().for_each(|due| self.stats.time(&self.window, END_TO_END, due, now));
+        for due in self.trackers.values_mut().flat_map(LatencyTracker::abandon) {
+            self.stats.time(&self.window, END_TO_END, due, now);
         }
-        self.verifiers.iter().try_for_each(|(partition, verifier)| {
-            verifier.finish().map_err(|fault| {
-                Error::Verification(format!("acknowledged records lost in partition {partition}: {fault}"))
-            })
-        })
+
+        for (partition, verifier) in &self.verifiers {
+            if let Err(error) = verifier.finish() {
+                return Err(Error::Verification(format!(
+                    "acknowledged records lost in partition {partition}: {error}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Whether all acknowledged records have reached the tail consumers.

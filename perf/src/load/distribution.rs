@@ -24,7 +24,7 @@ pub enum Sizes {
 impl Sizes {
     /// Draws a random size.
     pub fn sample(&self, rng: &mut Rng) -> usize {
-        self.of(rng.u64(..self.total_weight()))
+        self.at_rank(rng.u64(..self.total_weight()))
     }
 
     /// Returns a shuffled, stratified sample of at least `count` sizes. Independent draws would be too noisy when rare
@@ -34,8 +34,9 @@ impl Sizes {
         let total_weight = self.total_weight();
         // Round up to a multiple of the total weight to get exact proportions.
         let count = if total_weight <= count as u64 { count.next_multiple_of(total_weight as usize) } else { count };
+
         let rank = |record: usize| (2 * record as u128 + 1) * u128::from(total_weight) / (2 * count as u128);
-        let mut sizes: Vec<_> = (0..count).map(|record| self.of(rank(record) as u64)).collect();
+        let mut sizes: Vec<_> = (0..count).map(|record| self.at_rank(rank(record) as u64)).collect();
         rng.shuffle(&mut sizes);
         sizes
     }
@@ -43,23 +44,24 @@ impl Sizes {
     fn total_weight(&self) -> u64 {
         match self {
             Self::Fixed(_) => 1,
-            Self::Between(least, most) => (most - least) as u64 + 1,
+            Self::Between(min, max) => (max - min) as u64 + 1,
             Self::Weighted(sizes) => sizes.iter().map(|(_, weight)| weight).sum(),
         }
     }
 
     /// Maps a rank below the total weight to a size.
-    fn of(&self, mut rank: u64) -> usize {
+    fn at_rank(&self, mut rank: u64) -> usize {
         match self {
             Self::Fixed(size) => *size,
-            Self::Between(least, _) => least + rank as usize,
+            Self::Between(min, _) => min + rank as usize,
             Self::Weighted(sizes) => {
-                let drawn = sizes.iter().find(|(_, weight)| {
-                    let is_match = rank < *weight;
-                    rank = rank.saturating_sub(*weight);
-                    is_match
-                });
-                drawn.expect("rank is below the total weight").0
+                for (size, weight) in sizes {
+                    if rank < *weight {
+                        return *size;
+                    }
+                    rank -= weight;
+                }
+                panic!("rank exceeds the total weight")
             }
         }
     }
@@ -68,20 +70,43 @@ impl Sizes {
     pub fn mean(&self) -> usize {
         match self {
             Self::Fixed(size) => *size,
-            Self::Between(least, most) => (least + most) / 2,
+            Self::Between(min, max) => (min + max) / 2,
             Self::Weighted(sizes) => {
                 let sum: u128 = sizes.iter().map(|(size, weight)| *size as u128 * u128::from(*weight)).sum();
-                (sum / sizes.iter().map(|(_, weight)| u128::from(*weight)).sum::<u128>()) as usize
+                (sum / u128::from(self.total_weight())) as usize
             }
         }
     }
 
     /// Minimum size.
-    pub fn least(&self) -> usize {
+    pub fn min(&self) -> usize {
         match self {
             Self::Fixed(size) | Self::Between(size, _) => *size,
             Self::Weighted(sizes) => sizes.iter().map(|(size, _)| *size).min().expect("list is not empty"),
         }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let parse_size = |text: &str| text.trim().parse().ok().filter(|size| *size <= SIZE_MAX);
+
+        if text.contains(':') {
+            let mut pairs = Vec::new();
+            for pair in text.split(',') {
+                let (size, weight) = pair.split_once(':')?;
+                let weight: u32 = weight.trim().parse().ok()?;
+                pairs.push((parse_size(size)?, u64::from(weight)));
+            }
+            let sizes = Self::Weighted(pairs);
+            return (sizes.total_weight() > 0).then_some(sizes);
+        }
+
+        if let Some((min, max)) = text.split_once('-') {
+            let min = parse_size(min)?;
+            let max = parse_size(max)?;
+            return (min <= max).then_some(Self::Between(min, max));
+        }
+
+        parse_size(text).map(Self::Fixed)
     }
 }
 
@@ -89,31 +114,9 @@ impl FromStr for Sizes {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let invalid = || {
+        Self::parse(text).ok_or_else(|| {
             Error::Options(format!("invalid size \"{text}\"; expected 200, 100-1000 or 100:90,10000:10 (size:weight)"))
-        };
-        let size = |text: &str| text.trim().parse::<usize>().ok().filter(|size| *size <= SIZE_MAX).ok_or_else(invalid);
-        if text.contains(':') {
-            let parts = text.split(',').map(|part| {
-                let (bytes, weight) = part.split_once(':').ok_or_else(invalid)?;
-                let weight: u32 = weight.trim().parse().map_err(|_| invalid())?;
-                Ok((size(bytes)?, u64::from(weight)))
-            });
-            let parts = parts.collect::<Result<Vec<_>>>()?;
-            return if parts.iter().all(|(_, weight)| *weight == 0) {
-                Err(invalid())
-            } else {
-                Ok(Self::Weighted(parts))
-            };
-        }
-        match text.split_once('-') {
-            None => Ok(Self::Fixed(size(text)?)),
-            Some((least, most)) => {
-                let least = size(least)?;
-                let most = size(most)?;
-                if least <= most { Ok(Self::Between(least, most)) } else { Err(invalid()) }
-            }
-        }
+        })
     }
 }
 
@@ -121,7 +124,7 @@ impl fmt::Display for Sizes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fixed(size) => write!(f, "{size}"),
-            Self::Between(least, most) => write!(f, "{least}-{most}"),
+            Self::Between(min, max) => write!(f, "{min}-{max}"),
             Self::Weighted(sizes) => {
                 let parts: Vec<_> = sizes.iter().map(|(size, weight)| format!("{size}:{weight}")).collect();
                 f.write_str(&parts.join(","))
@@ -228,7 +231,7 @@ mod tests {
         let large = (0..10_000).map(|_| weighted.sample(&mut rng)).filter(|size| *size == 1000).count();
         assert!((800..1200).contains(&large), "{large}");
         assert_eq!(weighted.to_string(), "10:9,1000:1,7:0");
-        assert_eq!((weighted.least(), weighted.mean(), between.mean()), (7, 109, 6));
+        assert_eq!((weighted.min(), weighted.mean(), between.mean()), (7, 109, 6));
         for invalid in ["", "x", "9-3", "1:0", "1:2,3", "99999999999"] {
             assert!(invalid.parse::<Sizes>().unwrap_err().to_string().contains("invalid size"), "{invalid}");
         }

@@ -39,9 +39,10 @@ impl Outstanding {
         if self.is_in_flight || (self.is_unverified && is_stalled) {
             return false;
         }
-        let begins = if self.is_unverified { ends.max(self.last_progress_at) } else { ends };
+
+        let grace_start = if self.is_unverified { ends.max(self.last_progress_at) } else { ends };
         let is_anything_left = self.is_unsent || self.is_undelivered || self.is_unverified;
-        !is_anything_left || now >= begins + GRACE_PERIOD
+        !is_anything_left || now >= grace_start + GRACE_PERIOD
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::schedule::Due;
 
 /// Limit on batches that have arrived but are not acknowledged; they may be from other producers.
-const SEEN_MAX: usize = 100_000;
+const EARLY_ARRIVALS_MAX: usize = 100_000;
 
 /// Matches acknowledgements with arrivals in one partition.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub struct LatencyTracker {
     /// the highest latencies.
     acknowledged: BTreeMap<i64, (Due, usize)>,
     /// By base offset: arrival times that preceded the acknowledgement.
-    seen: BTreeMap<i64, Vec<u64>>,
+    early_arrivals: BTreeMap<i64, Vec<u64>>,
 }
 
 impl LatencyTracker {
@@ -34,11 +34,11 @@ impl LatencyTracker {
 
     /// Records an acknowledgement and returns the times of any earlier arrivals.
     pub fn acknowledged(&mut self, base_offset: i64, due: Due) -> Vec<u64> {
-        let seen = self.seen.remove(&base_offset).unwrap_or_default();
-        if seen.len() < self.readers {
-            self.acknowledged.insert(base_offset, (due, self.readers - seen.len()));
+        let early_arrivals = self.early_arrivals.remove(&base_offset).unwrap_or_default();
+        if early_arrivals.len() < self.readers {
+            self.acknowledged.insert(base_offset, (due, self.readers - early_arrivals.len()));
         }
-        seen
+        early_arrivals
     }
 
     /// Records an arrival and returns the batch's due times if it is already acknowledged.
@@ -51,12 +51,13 @@ impl LatencyTracker {
             }
             return Some(due);
         }
-        match self.seen.get_mut(&base_offset) {
-            Some(seen) => seen.push(now),
+
+        match self.early_arrivals.get_mut(&base_offset) {
+            Some(early_arrivals) => early_arrivals.push(now),
             None => {
-                self.seen.insert(base_offset, vec![now]);
-                if self.seen.len() > SEEN_MAX {
-                    self.seen.pop_first();
+                self.early_arrivals.insert(base_offset, vec![now]);
+                if self.early_arrivals.len() > EARLY_ARRIVALS_MAX {
+                    self.early_arrivals.pop_first();
                 }
             }
         }
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn evicts_foreign_batches() {
         let mut tracker = with_readers(1);
-        for offset in 0..SEEN_MAX as i64 + 5 {
+        for offset in 0..EARLY_ARRIVALS_MAX as i64 + 5 {
             tracker.arrived(offset, 1);
         }
         assert!(tracker.acknowledged(4, Due::now(0, 1)).is_empty());
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn keeps_all_batches_for_lagging_consumer() {
         let mut tracker = with_readers(1);
-        let batches = SEEN_MAX as i64 * 2;
+        let batches = EARLY_ARRIVALS_MAX as i64 * 2;
         (0..batches).for_each(|offset| assert!(tracker.acknowledged(offset, Due::now(offset as u64, 1)).is_empty()));
         assert_eq!(tracker.arrived(0, 7_000_000), Some(Due::now(0, 1)), "oldest batch");
         assert_eq!(tracker.abandon().count() as i64, batches - 1);

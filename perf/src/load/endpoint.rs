@@ -26,12 +26,19 @@ pub struct Endpoint {
 impl Endpoint {
     /// Resolves a broker's host name, preferring the first address that accepts connections.
     pub fn resolve(host: &str, port: u16, security: &Security) -> Result<Self> {
-        let found = (host, port).to_socket_addrs();
-        let found: Vec<_> = found.map_err(|it| Error::context(format!("cannot resolve {host}:{port}"), it))?.collect();
-        let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, PROBE_TIMEOUT).is_ok();
-        let first = if found.len() > 1 { found.iter().find(listens) } else { None };
-        let address = first.or(found.first()).ok_or_else(|| Error::Broker(format!("no address found for {host}")))?;
-        Ok(Self { address: *address, host: host.into(), security: security.clone() })
+        let addresses: Vec<_> = match (host, port).to_socket_addrs() {
+            Ok(addresses) => addresses.collect(),
+            Err(error) => return Err(Error::context(format!("cannot resolve {host}:{port}"), error)),
+        };
+
+        // A name such as localhost may have an IPv6 address on which the broker does not listen.
+        let listens = |address: &SocketAddr| TcpStream::connect_timeout(address, PROBE_TIMEOUT).is_ok();
+        let address = match addresses[..] {
+            [] => return Err(Error::Broker(format!("no address found for {host}"))),
+            [only] => only,
+            [first, ..] => addresses.into_iter().find(listens).unwrap_or(first),
+        };
+        Ok(Self { address, host: host.into(), security: security.clone() })
     }
 
     /// Returns an endpoint without encryption or authentication.
@@ -57,8 +64,10 @@ impl Endpoint {
     /// Like [`Self::open`], but completes the TLS handshake and SASL.
     pub fn connect(&self, timeout: Duration) -> Result<(Stream, Session)> {
         let mut stream = self.open(timeout)?;
+        stream.handshake().map_err(|error| self.failed(error))?;
+
         let mut session = Session { security: self.security.clone(), timeout, renew_at: None };
-        stream.handshake().and_then(|()| session.authenticate(&mut stream)).map_err(|error| self.failed(error))?;
+        session.authenticate(&mut stream).map_err(|error| self.failed(error))?;
         Ok((stream, session))
     }
 

@@ -11,13 +11,13 @@ pub const FETCH_VERSION: i16 = 11;
 const RESPONSE_BYTES_MAX: u32 = 1 << 30;
 
 /// Length, correlation id, throttle time, error, session, number of topics.
-const HEAD: usize = 4 + 4 + 4 + 2 + 4 + 4;
+const RESPONSE_HEADER_LEN: usize = 4 + 4 + 4 + 2 + 4 + 4;
 /// Index, error, high watermark, last stable offset, log start offset, number of aborted transactions.
-const PARTITION: usize = 4 + 2 + 8 + 8 + 8 + 4;
+const PARTITION_HEADER_LEN: usize = 4 + 2 + 8 + 8 + 8 + 4;
 /// Preferred read replica, length of the records.
-const RECORDS: usize = 4 + 4;
+const RECORDS_HEADER_LEN: usize = 4 + 4;
 /// Producer id and first offset of an aborted transaction.
-const ABORTED: usize = 8 + 8;
+const ABORTED_TRANSACTION_LEN: usize = 8 + 8;
 
 /// Parsed element of a response.
 #[derive(Clone, Copy, Debug)]
@@ -33,23 +33,30 @@ pub enum Parsed<'a> {
 pub enum Step<'a> {
     /// At least this many input bytes are required.
     Needs(usize),
-    /// Optional item, bytes consumed, and bytes to skip after those.
-    Parsed(Option<Parsed<'a>>, usize, usize),
+    /// The parser has advanced.
+    Parsed {
+        /// `None` for a part of the response that is of no interest to the consumer.
+        item: Option<Parsed<'a>>,
+        /// Bytes parsed.
+        consumed: usize,
+        /// Bytes to discard after those; they need not have arrived yet.
+        skip: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    Head,
+    Header,
     Topic,
     Partition,
-    Aborted,
+    RecordsLength,
     Batch,
 }
 
 /// Parser state.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchParser {
-    at: State,
+    state: State,
     topics: u32,
     partitions: u32,
     /// Record bytes remaining in the current partition.
@@ -58,7 +65,7 @@ pub struct FetchParser {
 
 impl Default for FetchParser {
     fn default() -> Self {
-        Self { at: State::Head, topics: 0, partitions: 0, records: 0 }
+        Self { state: State::Header, topics: 0, partitions: 0, records: 0 }
     }
 }
 
@@ -73,87 +80,100 @@ impl FetchParser {
     /// # Errors
     /// If the response is malformed or has a top-level error code.
     pub fn step<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>> {
-        let needs = match self.at {
-            State::Head => HEAD,
+        let needs = match self.state {
+            State::Header => RESPONSE_HEADER_LEN,
             State::Topic => 2,
-            State::Partition => PARTITION,
-            State::Aborted => RECORDS,
+            State::Partition => PARTITION_HEADER_LEN,
+            State::RecordsLength => RECORDS_HEADER_LEN,
             State::Batch => HEADER_LEN.min(self.records),
         };
         if bytes.len() < needs {
             return Ok(Step::Needs(needs));
         }
+
         let error = |at: usize| ErrorCode(i16::from_be_bytes([bytes[at], bytes[at + 1]]));
-        match self.at {
-            State::Head => {
+        match self.state {
+            State::Header => {
                 if read_u32(bytes, 0) > RESPONSE_BYTES_MAX {
                     return Err(Error::Protocol("Fetch response is too large".to_owned()));
                 }
                 if !error(12).is_none() {
                     return Err(Error::Rejected { request: "Fetch".to_owned(), code: error(12) });
                 }
-                self.topics = read_u32(bytes, HEAD - 4);
-                Ok(self.next(HEAD, 0))
+                self.topics = read_u32(bytes, RESPONSE_HEADER_LEN - 4);
+                Ok(self.next(RESPONSE_HEADER_LEN, 0))
             }
             State::Topic => {
-                let name = usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
-                if bytes.len() < 2 + name + 4 {
-                    return Ok(Step::Needs(2 + name + 4));
+                let name_len = usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
+                if bytes.len() < 2 + name_len + 4 {
+                    return Ok(Step::Needs(2 + name_len + 4));
                 }
                 self.topics -= 1;
-                self.partitions = read_u32(bytes, 2 + name);
-                Ok(self.next(2 + name + 4, 0))
+                self.partitions = read_u32(bytes, 2 + name_len);
+                Ok(self.next(2 + name_len + 4, 0))
             }
             State::Partition => {
                 self.partitions -= 1;
-                let aborted = read_u32(bytes, PARTITION - 4) as i32;
-                self.at = State::Aborted;
+                let aborted = read_u32(bytes, PARTITION_HEADER_LEN - 4) as i32;
+                self.state = State::RecordsLength;
                 let item = Parsed::Partition(read_u32(bytes, 0) as i32, error(4));
-                Ok(Step::Parsed(Some(item), PARTITION, aborted.max(0) as usize * ABORTED))
+                Ok(Step::Parsed {
+                    item: Some(item),
+                    consumed: PARTITION_HEADER_LEN,
+                    skip: aborted.max(0) as usize * ABORTED_TRANSACTION_LEN,
+                })
             }
-            State::Aborted => {
+            State::RecordsLength => {
                 self.records = (read_u32(bytes, 4) as i32).max(0) as usize;
-                Ok(self.next(RECORDS, 0))
+                Ok(self.next(RECORDS_HEADER_LEN, 0))
             }
             State::Batch => self.batch(bytes, is_whole),
         }
     }
 
     fn batch<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>> {
-        let span = (self.records >= HEADER_LEN).then(|| BatchSpan::read(bytes)).transpose();
-        let span = span.map_err(|error| Error::Protocol(format!("invalid batch: {error}")))?;
-        let Some(span) = span.filter(|span| span.size <= self.records) else {
-            // The batch was truncated at the fetch size limit.
-            let rest = std::mem::take(&mut self.records);
-            return Ok(self.next(0, rest));
-        };
+        if self.records < HEADER_LEN {
+            return Ok(self.skip_truncated_batch());
+        }
+        let span = BatchSpan::read(bytes).map_err(|error| Error::Protocol(format!("invalid batch: {error}")))?;
+        if span.size > self.records {
+            return Ok(self.skip_truncated_batch());
+        }
+
         let len = if is_whole { span.size } else { HEADER_LEN };
         if bytes.len() < len {
             return Ok(Step::Needs(len));
         }
+
         self.records -= span.size;
         self.find_next();
-        Ok(Step::Parsed(Some(Parsed::Batch(span, &bytes[..len])), len, span.size - len))
+        Ok(Step::Parsed { item: Some(Parsed::Batch(span, &bytes[..len])), consumed: len, skip: span.size - len })
+    }
+
+    /// The broker may cut off a partition's last batch at the fetch size limit.
+    fn skip_truncated_batch(&mut self) -> Step<'static> {
+        let rest = std::mem::take(&mut self.records);
+        self.next(0, rest)
     }
 
     fn next(&mut self, consumed: usize, skip: usize) -> Step<'static> {
         self.find_next();
-        Step::Parsed(None, consumed, skip)
+        Step::Parsed { item: None, consumed, skip }
     }
 
     /// Selects the next state from the remaining counts.
     fn find_next(&mut self) {
-        self.at = match (self.records, self.partitions, self.topics) {
+        self.state = match (self.records, self.partitions, self.topics) {
             (1.., ..) => State::Batch,
             (0, 1.., _) => State::Partition,
             (0, 0, 1..) => State::Topic,
-            (0, 0, 0) => State::Head,
+            (0, 0, 0) => State::Header,
         };
     }
 
     /// Whether the parser is between responses.
     pub fn is_at_start(&self) -> bool {
-        matches!(self.at, State::Head)
+        matches!(self.state, State::Header)
     }
 }
 
@@ -218,7 +238,7 @@ mod tests {
                     }
                     available = (available + piece).min(bytes.len());
                 }
-                Step::Parsed(item, consumed, skip) => {
+                Step::Parsed { item, consumed, skip } => {
                     at += consumed + skip;
                     match item {
                         Some(Parsed::Partition(index, error)) => seen.push(format!("partition {index} {}", error.0)),

@@ -92,14 +92,20 @@ impl IntervalStats {
         *self.counts.entry(name).or_default() += count;
     }
 
+    /// Returns a named counter; 0 if it was never added to.
+    pub fn counter(&self, name: &str) -> u64 {
+        self.counts.get(name).copied().unwrap_or(0)
+    }
+
     /// Merges `other` into `self`.
     pub fn add(&mut self, other: &Self) {
-        for (sum, one) in [(&mut self.input, other.input), (&mut self.output, other.output)] {
-            sum.records += one.records;
-            sum.bytes += one.bytes;
-        }
+        self.input += other.input;
+        self.output += other.output;
         self.longest_gap = self.longest_gap.max(other.longest_gap);
-        other.counts.iter().for_each(|(name, count)| self.count(name, *count));
+
+        for (name, count) in &other.counts {
+            self.count(name, *count);
+        }
         for (name, times) in &other.times {
             let sum = self.times.entry(name).or_insert_with(histogram);
             sum.add(times).expect("all histograms have the same bounds");

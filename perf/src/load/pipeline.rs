@@ -78,6 +78,7 @@ impl<'a> Pipeline<'a> {
         if self.in_flight == 0 && self.session.is_expiring() {
             self.session.authenticate(&mut self.stream).map_err(|error| self.failed(error))?;
         }
+
         self.in_flight += 1;
         self.stream.write_all(frame).map_err(|error| self.failed(error))
     }
@@ -102,6 +103,8 @@ impl<'a> Pipeline<'a> {
         let mut requests = frames.iter().cycle().take(count as usize);
         loop {
             self.check_interrupt()?;
+
+            // An expiring SASL session can be renewed only once the pipeline is empty.
             while waiting.len() < in_flight
                 && (waiting.is_empty() || !self.session.is_expiring())
                 && let Some(frame) = requests.next()
@@ -109,6 +112,7 @@ impl<'a> Pipeline<'a> {
                 waiting.push_back(Instant::now());
                 self.send(frame)?;
             }
+
             let Some(sent) = waiting.pop_front() else { return Ok(()) };
             self.receive().map_err(|error| self.failed(error))?;
             times.saturating_record(sent.elapsed().as_nanos() as u64);
@@ -118,12 +122,14 @@ impl<'a> Pipeline<'a> {
 
     fn receive(&mut self) -> io::Result<()> {
         self.in_flight = self.in_flight.saturating_sub(1);
+
         let mut length = [0; 4];
         self.read(&mut length)?;
         let length = u32::from_be_bytes(length) as usize;
         if length > RESPONSE_BYTES_MAX {
             return Err(io::Error::other(format!("response of {length} bytes is too large")));
         }
+
         let mut response_bytes = std::mem::take(&mut self.response_bytes);
         response_bytes.resize(length, 0);
         let result = self.read(&mut response_bytes);
@@ -154,7 +160,10 @@ impl<'a> Pipeline<'a> {
     }
 
     fn failed(&self, source: io::Error) -> Error {
-        self.check_interrupt().err().unwrap_or(Error::Connection { address: self.address, source })
+        if self.stop.load(Ordering::Relaxed) {
+            return Error::Interrupted;
+        }
+        Error::Connection { address: self.address, source }
     }
 }
 

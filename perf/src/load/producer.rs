@@ -10,21 +10,20 @@ use std::sync::Arc;
 use corelog_client::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::decoder::Decoder;
-use corelog_client::wire::frame::encode_request;
-use corelog_client::wire::header::{RequestHeader, ResponseHeader};
+use corelog_client::wire::header::ResponseHeader;
 use corelog_client::wire::message::Message;
 use corelog_client::wire::record_batch::HEADER_LEN;
+use fastrand::Rng;
 
-use super::CLIENT_ID;
 use super::batch_pool::{BatchPool, PoolCursor};
-use super::batch_template::{BatchSpec, BatchTemplate, HeaderFields, Prefix};
+use super::batch_template::{BatchSpec, BatchTemplate, HeaderFields, Prefix, ProducerSequence};
 use super::context::{ACK, Context, ProducedBatch, SEND};
 use super::interval_stats::GRACE_PERIOD;
+use super::pipeline::frame;
 use super::schedule::{Due, Schedule};
 use super::socket::{ReadProgress, Socket};
 use super::verify;
 use crate::{Error, Result};
-use fastrand::Rng;
 
 /// Produce version used (Kafka 2.1+). Its fixed-width lengths allow patching the header in place.
 pub const PRODUCE_VERSION: i16 = 7;
@@ -83,17 +82,46 @@ struct InFlightRequest {
     sent_at: u64,
 }
 
+/// Generates the verifiable records of one producer.
+#[derive(Debug)]
+struct RecordGenerator {
+    /// Identifies the producer in each value.
+    tag: u32,
+    /// Key and size of a record that did not fit in the previous batch. Dropping it would bias the sizes.
+    carry_over: Option<(Option<Vec<u8>>, usize)>,
+    rng: Rng,
+}
+
+impl RecordGenerator {
+    /// Encodes at most `records` records, numbered from `sequence`.
+    fn batch(&mut self, spec: &BatchSpec, sequence: u64, records: u64) -> BatchTemplate {
+        BatchTemplate::build(spec.compression, spec.batch_bytes, u64::MAX, |index, available| {
+            if index == records {
+                return None;
+            }
+
+            let (key, size) = match self.carry_over.take() {
+                Some(record) => record,
+                None => (spec.keys.sample(&mut self.rng), spec.sizes.sample(&mut self.rng)),
+            };
+            if key.as_ref().map_or(0, Vec::len) + size > available {
+                self.carry_over = Some((key, size));
+                return None;
+            }
+            Some((key, verify::write(self.tag, sequence + index, size)))
+        })
+    }
+}
+
 /// Producer with one connection that sends one batch per request.
 #[derive(Debug)]
 pub struct Producer {
     socket: Socket,
-    /// Producer tag in verifiable records.
-    name: u32,
-    producer_config: Arc<ProducerConfig>,
+    config: Arc<ProducerConfig>,
     /// Id and epoch of an idempotent producer.
     identity: Option<(i64, i16)>,
     /// Request header followed by the batch header.
-    head: Vec<u8>,
+    headers: Vec<u8>,
     targets: Vec<PartitionState>,
     /// Batch counter; determines the partition and correlation id.
     batches: usize,
@@ -106,9 +134,7 @@ pub struct Producer {
     /// Time of the last acknowledgement.
     acknowledged_at: Option<u64>,
     cursor: PoolCursor,
-    /// Key and size of a verifiable record that did not fit in the previous batch.
-    carry_over: Option<(Option<Vec<u8>>, usize)>,
-    rng: Rng,
+    generator: RecordGenerator,
 }
 
 impl Producer {
@@ -116,23 +142,24 @@ impl Producer {
     /// runs in a closed loop.
     pub fn new(
         socket: Socket,
-        (number, producers): (u32, u32),
-        producer_config: Arc<ProducerConfig>,
+        number: u32,
+        producers: u32,
+        config: Arc<ProducerConfig>,
         partitions: &[i32],
         schedule: Option<Schedule>,
     ) -> Self {
         assert!(!partitions.is_empty(), "producer has no partitions");
-        let head = request_header(&producer_config);
-        let name = match producer_config.source {
+        let headers = request_header(&config);
+        let tag = match config.source {
             Source::BatchPool(_) => number,
             Source::Verifiable { first, .. } => first.wrapping_add(number),
         };
+
         Self {
             socket,
-            name,
-            producer_config,
+            config,
             identity: None,
-            head,
+            headers,
             targets: partitions.iter().map(|partition| PartitionState { partition: *partition, sent: 0 }).collect(),
             // Stagger the starting partition.
             batches: number as usize,
@@ -143,8 +170,7 @@ impl Producer {
             served: 0,
             acknowledged_at: None,
             cursor: PoolCursor::new(number as usize, producers as usize),
-            carry_over: None,
-            rng: Rng::with_seed(u64::from(number)),
+            generator: RecordGenerator { tag, carry_over: None, rng: Rng::with_seed(u64::from(number)) },
         }
     }
 
@@ -203,61 +229,51 @@ impl Producer {
         let mut is_writable = self.write(context)?;
         for _ in 0..BATCHES_PER_POLL {
             let now = context.clock.now();
-            let may_send = is_writable && self.in_flight.len() < self.producer_config.in_flight_max;
+            let may_send = is_writable && self.in_flight.len() < self.config.in_flight_max;
             if !may_send || self.records_left == 0 {
                 return Ok(None);
             }
-            let records = match &self.schedule {
+
+            let records = if now >= context.window.ends + GRACE_PERIOD {
+                0
+            } else if now >= context.window.ends {
                 // The backlog is still sent during the grace period after the window.
-                _ if now >= context.window.ends + GRACE_PERIOD => 0,
-                _ if now >= context.window.ends => self.waiting(context.window.ends),
-                None => self.records_left,
-                Some(schedule) => {
-                    let ready_at = schedule.ready_at(self.full());
-                    if ready_at > now {
-                        return Ok(Some(ready_at));
-                    }
-                    self.waiting(now + 1)
+                self.waiting(context.window.ends)
+            } else if let Some(schedule) = &self.schedule {
+                let ready_at = schedule.ready_at(self.next_full_records());
+                if ready_at > now {
+                    return Ok(Some(ready_at));
                 }
+                self.waiting(now + 1)
+            } else {
+                self.records_left
             };
             if records == 0 || !self.socket.prepare(self.in_flight.is_empty())? {
                 return Ok(None);
             }
-            self.begin(context, now, records);
+
+            self.start_request(context, now, records);
             is_writable = self.write(context)?;
         }
         Ok(Some(context.clock.now()))
     }
 
     /// Record count of the next full batch.
-    fn full(&self) -> u64 {
-        match &self.producer_config.source {
-            Source::BatchPool(pool) => pool.full(&self.cursor),
+    fn next_full_records(&self) -> u64 {
+        match &self.config.source {
+            Source::BatchPool(pool) => pool.next_full_records(&self.cursor),
             Source::Verifiable { spec, .. } => (spec.batch_bytes / (spec.sizes.mean() + 10)).max(1) as u64,
         }
     }
 
     /// Prepares a request with at most `records` records.
-    fn begin(&mut self, context: &Context, now: u64, records: u64) {
+    fn start_request(&mut self, context: &Context, now: u64, records: u64) {
         let index = self.batches % self.targets.len();
         let target = &mut self.targets[index];
-        let (template, prefix) = match &self.producer_config.source {
+        let (template, prefix) = match &self.config.source {
             Source::BatchPool(pool) => pool.take(&mut self.cursor, records),
             Source::Verifiable { spec, .. } => {
-                let carry_over = &mut self.carry_over;
-                let rng = &mut self.rng;
-                let next = |index, available| {
-                    if index == records {
-                        return None;
-                    }
-                    let drawn = carry_over.take().unwrap_or_else(|| (spec.keys.sample(rng), spec.sizes.sample(rng)));
-                    if drawn.0.as_ref().map_or(0, Vec::len) + drawn.1 > available {
-                        *carry_over = Some(drawn);
-                        return None;
-                    }
-                    Some((drawn.0, verify::write(self.name, target.sent + index, drawn.1)))
-                };
-                let template = BatchTemplate::build(spec.compression, spec.batch_bytes, u64::MAX, next);
+                let template = self.generator.batch(spec, target.sent, records);
                 let prefix = template.whole();
                 (Arc::new(template), prefix)
             }
@@ -266,23 +282,25 @@ impl Producer {
             Some(schedule) => schedule.take(prefix.records),
             None => Due::now(now, prefix.records),
         };
+
         // Sequence numbers wrap to 0 after i32::MAX.
         let sequence = (target.sent & i32::MAX as u64) as i32;
         let timestamp = context.clock.wall_ms(now);
-        let stamp = match self.identity {
-            Some((id, epoch)) => HeaderFields { timestamp, producer: (id, epoch, sequence) },
+        let fields = match self.identity {
+            Some((id, epoch)) => HeaderFields { timestamp, producer: ProducerSequence { id, epoch, sequence } },
             None => HeaderFields::plain(timestamp),
         };
-        target.sent += prefix.records;
         let correlation_id = (self.batches & i32::MAX as usize) as i32;
-        let header = template.header(&prefix, &stamp);
-        patch(&mut self.head, correlation_id, target.partition, &header, template.payload(&prefix).len());
+        let header = template.header(&prefix, &fields);
+        patch(&mut self.headers, correlation_id, target.partition, &header, template.payload(&prefix).len());
+
+        target.sent += prefix.records;
         let batch = ProducedBatch {
             partition: target.partition,
             base_offset: -1,
             due,
             bytes: prefix.bytes,
-            producer: self.name,
+            producer: self.generator.tag,
             end: target.sent,
         };
         self.in_flight.push_back(InFlightRequest { correlation_id, batch, sent_at: now });
@@ -295,16 +313,17 @@ impl Producer {
     fn write(&mut self, context: &mut Context) -> Result<bool> {
         let Some(writing) = &mut self.writing else { return Ok(true) };
         let payload = writing.template.payload(&writing.prefix);
-        while writing.written < self.head.len() + payload.len() {
-            let head = self.head.get(writing.written..).unwrap_or(&[]);
-            let payload = &payload[writing.written.saturating_sub(self.head.len())..];
-            match self.socket.write(&[IoSlice::new(head), IoSlice::new(payload)])? {
+        while writing.written < self.headers.len() + payload.len() {
+            let headers = self.headers.get(writing.written..).unwrap_or(&[]);
+            let payload = &payload[writing.written.saturating_sub(self.headers.len())..];
+            match self.socket.write(&[IoSlice::new(headers), IoSlice::new(payload)])? {
                 0 => return Ok(false),
                 count => writing.written += count,
             }
         }
+
         self.writing = None;
-        if self.producer_config.acks == 0 {
+        if self.config.acks == 0 {
             let request = self.in_flight.pop_front().expect("request is in flight");
             self.served += request.batch.due.count;
             context.sent(&request.batch);
@@ -319,11 +338,11 @@ impl Producer {
         let in_flight = &mut self.in_flight;
         let served = &mut self.served;
         let result = self.socket.read(&mut scratch, |bytes| {
-            let mut taken = ReadProgress { needed: 4, ..ReadProgress::default() };
-            while let Some(length) = bytes[taken.consumed..].first_chunk() {
+            let mut progress = ReadProgress { needed: 4, ..ReadProgress::default() };
+            while let Some(length) = bytes[progress.consumed..].first_chunk() {
                 let length = u32::from_be_bytes(*length) as usize;
-                let Some(frame) = bytes[taken.consumed + 4..].get(..length) else {
-                    taken.needed = 4 + length;
+                let Some(frame) = bytes[progress.consumed + 4..].get(..length) else {
+                    progress.needed = 4 + length;
                     break;
                 };
                 let request =
@@ -331,15 +350,17 @@ impl Producer {
                 let base_offset = decode_response(frame, &request)?;
                 context.acknowledged(ProducedBatch { base_offset, ..request.batch });
                 *served += request.batch.due.count;
-                taken.consumed += 4 + length;
+                progress.consumed += 4 + length;
             }
-            Ok(taken)
+            Ok(progress)
         });
         context.scratch = scratch;
+
         if self.served > served_before {
             let now = context.last_progress_at;
-            let gap = now - self.acknowledged_at.replace(now).unwrap_or(now);
-            context.stats.longest_gap = context.stats.longest_gap.max(gap);
+            if let Some(previous) = self.acknowledged_at.replace(now) {
+                context.stats.longest_gap = context.stats.longest_gap.max(now - previous);
+            }
         }
         result
     }
@@ -348,54 +369,55 @@ impl Producer {
     /// lower bound of their latency.
     pub fn abandon(&mut self, context: &mut Context) -> u64 {
         let now = context.clock.now();
-        let mut waiting: Vec<(i32, Due)> =
-            self.in_flight.drain(..).map(|request| (request.batch.partition, request.batch.due)).collect();
+        let name = if self.config.acks == 0 { SEND } else { ACK };
+
+        let mut abandoned = 0;
+        for InFlightRequest { batch, .. } in self.in_flight.drain(..) {
+            context.record_abandoned(name, batch.partition, batch.due, now);
+            abandoned += batch.due.count;
+        }
+
         let unsent = self.waiting(now.min(context.window.ends));
         if unsent > 0
             && let Some(schedule) = &mut self.schedule
         {
             let next = self.targets[self.batches % self.targets.len()].partition;
-            waiting.push((next, schedule.take(unsent)));
+            context.record_abandoned(name, next, schedule.take(unsent), now);
         }
-        let name = if self.producer_config.acks == 0 { SEND } else { ACK };
-        waiting.iter().for_each(|(partition, due)| context.record_abandoned(name, *partition, *due, now));
-        waiting.iter().map(|(_, due)| due.count).sum()
+        abandoned + unsent
     }
 }
 
 /// Encodes a request without records, followed by space for the batch header.
-fn request_header(producer_config: &ProducerConfig) -> Vec<u8> {
+fn request_header(config: &ProducerConfig) -> Vec<u8> {
     let data = [PartitionProduceData { index: 0, records: Some(&[]) }];
-    let topics =
-        [TopicProduceData { name: &producer_config.topic, partition_data: (&data).into(), ..Default::default() }];
+    let topics = [TopicProduceData { name: &config.topic, partition_data: (&data).into(), ..Default::default() }];
     let request = ProduceRequest {
         transactional_id: None,
-        acks: producer_config.acks,
+        acks: config.acks,
         timeout_ms: REPLICAS_TIMEOUT_MS,
         topic_data: (&topics).into(),
     };
-    let header = RequestHeader {
-        request_api_key: ApiKey::Produce.key(),
-        request_api_version: PRODUCE_VERSION,
-        correlation_id: 0,
-        client_id: Some(CLIENT_ID),
-    };
-    let frame = encode_request(&header, &request).expect("request is valid for PRODUCE_VERSION");
-    let mut head = frame.concat();
-    head.resize(head.len() + HEADER_LEN, 0);
-    head
+
+    let mut headers = frame(PRODUCE_VERSION, &request).expect("request is valid for PRODUCE_VERSION");
+    headers.resize(headers.len() + HEADER_LEN, 0);
+    headers
 }
 
 /// Overwrites the fields that vary between requests.
-fn patch(head: &mut [u8], correlation_id: i32, partition: i32, batch: &[u8; HEADER_LEN], payload_len: usize) {
-    let length = i32::try_from(head.len() - 4 + payload_len).expect("a request is below 2 GiB");
+fn patch(headers: &mut [u8], correlation_id: i32, partition: i32, batch: &[u8; HEADER_LEN], payload_len: usize) {
+    let length = i32::try_from(headers.len() - 4 + payload_len).expect("a request is below 2 GiB");
     let records = (HEADER_LEN + payload_len) as i32;
-    let split = head.len() - HEADER_LEN;
-    head[..4].copy_from_slice(&length.to_be_bytes());
-    head[8..12].copy_from_slice(&correlation_id.to_be_bytes());
-    head[split - 8..split - 4].copy_from_slice(&partition.to_be_bytes());
-    head[split - 4..split].copy_from_slice(&records.to_be_bytes());
-    head[split..].copy_from_slice(batch);
+    let batch_start = headers.len() - HEADER_LEN;
+
+    // The API key and version lie between the frame length and the correlation id.
+    headers[..4].copy_from_slice(&length.to_be_bytes());
+    headers[8..12].copy_from_slice(&correlation_id.to_be_bytes());
+
+    // The request ends with its only partition: index, length of the records, batch.
+    headers[batch_start - 8..batch_start - 4].copy_from_slice(&partition.to_be_bytes());
+    headers[batch_start - 4..batch_start].copy_from_slice(&records.to_be_bytes());
+    headers[batch_start..].copy_from_slice(batch);
 }
 
 /// Decodes a Produce response and returns the base offset.
@@ -405,6 +427,7 @@ fn decode_response(frame: &[u8], request: &InFlightRequest) -> Result<i64> {
     if header.correlation_id != request.correlation_id {
         return Err(Error::Protocol("correlation id mismatch".to_owned()));
     }
+
     let response = ProduceResponse::decode(&mut decoder, PRODUCE_VERSION).map_err(Error::protocol)?;
     let partition = response.responses.iter().flat_map(|topic| topic.partition_responses.iter()).next();
     match partition {
@@ -419,8 +442,10 @@ fn decode_response(frame: &[u8], request: &InFlightRequest) -> Result<i64> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_client::wire::header::RequestHeader;
     use corelog_client::wire::record_batch::{ProduceRules, validate};
 
+    use super::super::CLIENT_ID;
     use super::super::distribution::{Keys, Sizes};
     use super::*;
 
@@ -433,20 +458,23 @@ mod tests {
             batch_bytes: 5000,
         };
         let pool = BatchPool::new(&spec, true);
-        let producer_config = ProducerConfig {
+        let config = ProducerConfig {
             topic: "orders".into(),
             acks: -1,
             in_flight_max: 5,
             source: Source::BatchPool(pool.clone()),
         };
-        let mut head = request_header(&producer_config);
+        let mut headers = request_header(&config);
         let mut cursor = PoolCursor::new(0, 1);
         for (correlation_id, partition, records) in [(1, 0, 1), (i32::MAX, 70_000, 40)] {
             let (template, prefix) = pool.take(&mut cursor, records);
             let payload = template.payload(&prefix);
-            let header = template.header(&prefix, &HeaderFields { timestamp: 9, producer: (5, 0, 3) });
-            patch(&mut head, correlation_id, partition, &header, payload.len());
-            let frame = [&head[..], payload].concat();
+            let header = template.header(
+                &prefix,
+                &HeaderFields { timestamp: 9, producer: ProducerSequence { id: 5, epoch: 0, sequence: 3 } },
+            );
+            patch(&mut headers, correlation_id, partition, &header, payload.len());
+            let frame = [&headers[..], payload].concat();
             assert_eq!(u32::from_be_bytes(*frame.first_chunk().unwrap()) as usize, frame.len() - 4);
             let mut decoder = Decoder::new(&frame[4..]);
             let read = RequestHeader::decode(&mut decoder).unwrap();

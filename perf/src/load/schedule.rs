@@ -34,7 +34,12 @@ impl Schedule {
     pub fn waiting(&self, now: u64) -> u64 {
         let Some(elapsed) = now.checked_sub(self.begins) else { return 0 };
         let last = (u128::from(elapsed) * u128::from(self.rate) / u128::from(SECOND)) as u64;
-        last.checked_sub(self.client).map_or(0, |last| last / self.clients + 1).saturating_sub(self.taken)
+        if last < self.client {
+            return 0;
+        }
+
+        let due = (last - self.client) / self.clients + 1;
+        due.saturating_sub(self.taken)
     }
 
     /// Time at which the next batch has `full` records or its linger expires.

@@ -14,6 +14,7 @@ use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::frame::encode_response;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
+use super::epoll::wait_for_events;
 use super::producer::PRODUCE_VERSION;
 use super::socket::{ReadProgress, SCRATCH_BYTES, Socket};
 use crate::{Error, Result};
@@ -23,6 +24,9 @@ const REQUEST_START: usize = 12;
 
 /// Poll interval of the stop flag.
 const WAIT_MS: u8 = 100;
+
+/// The epoll token of the listener. That of a connection is its index.
+const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// A running null broker; stops on drop.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ impl Sink {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
+
         let stop = Arc::new(AtomicBool::new(false));
         let thread_stop = stop.clone();
         let thread = std::thread::spawn(move || serve(&listener, &thread_stop));
@@ -59,19 +64,16 @@ impl Drop for Sink {
 
 fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
     let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-    epoll.add(listener, EpollEvent::new(EpollFlags::EPOLLIN, u64::MAX))?;
+    epoll.add(listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN))?;
+
     let mut sockets: Vec<Option<Socket>> = Vec::new();
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); 64];
     let mut response = response()?;
     while !stop.load(Ordering::Relaxed) {
-        let count = match epoll.wait(&mut events, EpollTimeout::from(WAIT_MS)) {
-            Ok(count) => count,
-            Err(nix::errno::Errno::EINTR) => 0,
-            Err(error) => return Err(error.into()),
-        };
+        let count = wait_for_events(&epoll, &mut events, EpollTimeout::from(WAIT_MS))?;
         for event in &events[..count] {
-            if event.data() == u64::MAX {
+            if event.data() == LISTENER_TOKEN {
                 while let Ok((stream, address)) = listener.accept() {
                     let socket = Socket::new(Stream::new(stream, None), address)?;
                     epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, sockets.len() as u64))?;
@@ -79,6 +81,7 @@ fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
                 }
                 continue;
             }
+
             let slot = &mut sockets[event.data() as usize];
             if let Some(socket) = slot
                 && acknowledge(socket, &mut scratch, &mut response).is_err()
@@ -97,11 +100,14 @@ fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, response: &mut [u8]) 
         let mut at = 0;
         while let Some(start) = bytes[at..].first_chunk::<REQUEST_START>() {
             let length = u32::from_be_bytes([start[0], start[1], start[2], start[3]]) as usize;
-            let rest = (4 + length)
-                .checked_sub(REQUEST_START)
-                .ok_or_else(|| Error::Protocol("truncated request header".to_owned()))?;
+            let Some(rest) = (4 + length).checked_sub(REQUEST_START) else {
+                return Err(Error::protocol("truncated request header"));
+            };
+
+            // Only the correlation id differs between responses.
             response[4..8].copy_from_slice(&start[8..12]);
             responses.extend_from_slice(response);
+
             at += REQUEST_START;
             if rest > bytes.len() - at {
                 return Ok(ReadProgress { consumed: at, skip: rest, needed: REQUEST_START });
@@ -110,6 +116,7 @@ fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, response: &mut [u8]) 
         }
         Ok(ReadProgress { consumed: at, skip: 0, needed: REQUEST_START })
     })?;
+
     let mut written = 0;
     while written < responses.len() {
         written += socket.write(&[IoSlice::new(&responses[written..])])?;

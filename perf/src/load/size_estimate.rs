@@ -35,8 +35,8 @@ struct Sum {
 impl SizeEstimator {
     /// Adds a decoded batch whose keys and values total `bytes`.
     pub fn add_sample(&mut self, header: &[u8], span: &BatchSpan, bytes: u64) {
-        let (is_compressed, records, size) = parts(header, span);
-        let sum = if is_compressed { self.compressed.entry(magnitude(size)).or_default() } else { &mut self.plain };
+        let BatchShape { is_compressed, records, size } = BatchShape::read(header, span);
+        let sum = if is_compressed { self.compressed.entry(size_class(size)).or_default() } else { &mut self.plain };
         sum.records += records;
         sum.bytes += bytes;
         sum.size += size;
@@ -44,10 +44,11 @@ impl SizeEstimator {
 
     /// Estimates the key and value bytes of a batch from its header.
     pub fn estimate(&self, header: &[u8], span: &BatchSpan) -> u64 {
-        let (is_compressed, records, size) = parts(header, span);
+        let BatchShape { is_compressed, records, size } = BatchShape::read(header, span);
         let bytes = if is_compressed {
-            let alike = self.compressed.iter().min_by_key(|(known, _)| known.abs_diff(magnitude(size)));
-            alike.map_or(size as f64, |(_, sum)| size as f64 * sum.bytes as f64 / sum.size.max(1) as f64)
+            let nearest = self.compressed.iter().min_by_key(|(class, _)| class.abs_diff(size_class(size)));
+            let Some((_, sum)) = nearest else { return size };
+            size as f64 * sum.bytes as f64 / sum.size.max(1) as f64
         } else {
             let framing = self.plain.size.saturating_sub(self.plain.bytes) as f64 / self.plain.records.max(1) as f64;
             size as f64 - framing * records as f64
@@ -56,18 +57,31 @@ impl SizeEstimator {
     }
 }
 
-fn magnitude(size: u64) -> u32 {
+fn size_class(size: u64) -> u32 {
     size.max(1).ilog2()
 }
 
-/// Returns whether the batch is compressed, its record count and its encoded size.
-fn parts(header: &[u8], span: &BatchSpan) -> (bool, u64, u64) {
-    let attributes = Attributes(i16::from_be_bytes([header[ATTRIBUTES_AT], header[ATTRIBUTES_AT + 1]]));
-    let records = u64::try_from(span.record_count).unwrap_or(0);
-    let size = span.size.saturating_sub(HEADER_LEN) as u64;
-    let is_compressed = attributes.compression() != Some(Compression::None);
-    let numbers: u64 = VARINT_THRESHOLDS.iter().map(|from| records.saturating_sub(*from)).sum();
-    (is_compressed, records, if is_compressed { size } else { size.saturating_sub(numbers) })
+struct BatchShape {
+    is_compressed: bool,
+    records: u64,
+    /// As in [`Sum`].
+    size: u64,
+}
+
+impl BatchShape {
+    fn read(header: &[u8], span: &BatchSpan) -> Self {
+        let attributes = Attributes(i16::from_be_bytes([header[ATTRIBUTES_AT], header[ATTRIBUTES_AT + 1]]));
+        let is_compressed = attributes.compression() != Some(Compression::None);
+        let records = u64::try_from(span.record_count).unwrap_or(0);
+
+        let mut size = span.size.saturating_sub(HEADER_LEN) as u64;
+        if !is_compressed {
+            // Without the offset deltas, the framing of a record does not depend on the length of its batch.
+            let offset_delta_bytes = VARINT_THRESHOLDS.iter().map(|from| records.saturating_sub(*from)).sum();
+            size = size.saturating_sub(offset_delta_bytes);
+        }
+        Self { is_compressed, records, size }
+    }
 }
 
 #[cfg(test)]

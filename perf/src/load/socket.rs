@@ -41,7 +41,7 @@ pub struct Socket {
     /// Remote address.
     address: SocketAddr,
     /// Unparsed bytes from the previous read.
-    rest: Vec<u8>,
+    unparsed: Vec<u8>,
     skip: usize,
     /// The flags with which skipped bytes are received.
     skip_flags: MsgFlags,
@@ -57,13 +57,15 @@ impl Socket {
 
     /// Wraps an established connection whose remote end is `address`.
     pub fn new(stream: Stream, address: SocketAddr) -> Result<Self> {
-        let ready = stream.socket().set_nodelay(true).and_then(|()| stream.socket().set_nonblocking(true));
-        ready.map_err(|source| Error::Connection { address, source })?;
+        let failed = |source| Error::Connection { address, source };
+        stream.socket().set_nodelay(true).map_err(failed)?;
+        stream.socket().set_nonblocking(true).map_err(failed)?;
+
         Ok(Self {
             stream,
             session: Session::default(),
             address,
-            rest: Vec::new(),
+            unparsed: Vec::new(),
             skip: 0,
             skip_flags: MsgFlags::MSG_TRUNC,
             needed: 1,
@@ -80,10 +82,10 @@ impl Socket {
     pub fn prepare(&mut self, is_idle: bool) -> Result<bool> {
         let is_expiring = self.session.is_expiring();
         if is_expiring && is_idle {
-            let renewed = (self.stream.socket().set_nonblocking(false))
-                .and_then(|()| self.session.authenticate(&mut self.stream))
-                .and_then(|()| self.stream.socket().set_nonblocking(true));
-            renewed.map_err(|source| Error::Connection { address: self.address, source })?;
+            let failed = |source| Error::Connection { address: self.address, source };
+            self.stream.socket().set_nonblocking(false).map_err(failed)?;
+            self.session.authenticate(&mut self.stream).map_err(failed)?;
+            self.stream.socket().set_nonblocking(true).map_err(failed)?;
         }
         Ok(is_idle || !is_expiring)
     }
@@ -105,44 +107,50 @@ impl Socket {
         }
     }
 
-    /// Reads available bytes and passes them to `take`, preceded by those it left unparsed. Fails if the connection
-    /// closes or `take` fails.
-    pub fn read(&mut self, scratch: &mut Vec<u8>, mut take: impl FnMut(&[u8]) -> Result<ReadProgress>) -> Result<()> {
+    /// Reads available bytes and passes them to `parse`, preceded by those it left unparsed. Fails if the connection
+    /// closes or `parse` fails.
+    pub fn read(&mut self, scratch: &mut Vec<u8>, mut parse: impl FnMut(&[u8]) -> Result<ReadProgress>) -> Result<()> {
         // Decrypted input does not make the socket readable, so it is never left behind.
         for reads in 0.. {
             if reads >= READS_MAX && !self.stream.has_buffered_input() {
                 break;
             }
+
             if self.skip > 0 {
-                let most = self.skip.min(scratch.len());
-                let dropped = self.receive(&mut scratch[..most], self.skip_flags)?;
+                let wanted = self.skip.min(scratch.len());
+                let dropped = self.receive(&mut scratch[..wanted], self.skip_flags)?;
                 self.skip -= dropped;
-                if dropped < most {
+                if dropped < wanted {
                     return Ok(());
                 }
                 continue;
             }
-            let kept = self.rest.len();
+
+            let kept = self.unparsed.len();
             if scratch.len() < self.needed.max(kept) + SCRATCH_BYTES / 2 {
                 scratch.resize(self.needed.max(kept) + SCRATCH_BYTES, 0);
             }
-            scratch[..kept].copy_from_slice(&self.rest);
+            scratch[..kept].copy_from_slice(&self.unparsed);
+
             let capacity = scratch.len() - kept;
             let count = self.receive(&mut scratch[kept..], MsgFlags::empty())?;
             if count == 0 {
                 return Ok(());
             }
+
             let bytes = &scratch[..kept + count];
             if bytes.len() < self.needed {
-                self.rest.extend_from_slice(&bytes[kept..]);
+                self.unparsed.extend_from_slice(&bytes[kept..]);
             } else {
-                let progress = take(bytes)?;
+                let progress = parse(bytes)?;
                 let skipped = (bytes.len() - progress.consumed).min(progress.skip);
-                self.rest.clear();
-                self.rest.extend_from_slice(&bytes[progress.consumed + skipped..]);
+                self.unparsed.clear();
+                self.unparsed.extend_from_slice(&bytes[progress.consumed + skipped..]);
                 self.skip = progress.skip - skipped;
                 self.needed = progress.needed;
             }
+
+            // A short read has emptied the socket, so another system call would be wasted.
             if count < capacity && self.skip == 0 {
                 return Ok(());
             }
@@ -153,9 +161,10 @@ impl Socket {
     /// Returns 0 if the read would block.
     fn receive(&mut self, buffer: &mut [u8], flags: MsgFlags) -> Result<usize> {
         loop {
-            let received = match self.stream.is_encrypted() {
-                true => self.stream.read(buffer),
-                false => recv(self.stream.socket().as_raw_fd(), buffer, flags).map_err(Into::into),
+            let received = if self.stream.is_encrypted() {
+                self.stream.read(buffer)
+            } else {
+                recv(self.stream.socket().as_raw_fd(), buffer, flags).map_err(Into::into)
             };
             match received {
                 Ok(0) => return Err(Error::Closed(self.address)),

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use corelog_client::security::Stream;
 use corelog_client::wire::api::api_versions::ApiVersionsRequest;
 use hdrhistogram::Histogram;
-use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 
 use super::endpoint::Endpoint;
+use super::epoll::wait_for_events;
 use super::interval_stats::histogram;
 use super::pipeline::frame;
 use crate::{Error, Result};
@@ -40,40 +40,58 @@ impl Attempt {
 pub fn run(brokers: &[Endpoint], size: usize, stop: &AtomicBool) -> Result<Histogram<u64>> {
     let request = frame(0, &ApiVersionsRequest::default())?;
     let mut times = histogram();
-    let mut events = [EpollEvent::empty(); 256];
     while !stop.load(Ordering::Relaxed) {
+        Wave::connect(brokers, size)?.complete(&request, stop, &mut times)?;
+    }
+    Ok(times)
+}
+
+struct Wave {
+    epoll: Epoll,
+    /// By epoll token. `None` once the response has arrived.
+    attempts: Vec<Option<Attempt>>,
+}
+
+impl Wave {
+    /// Opens the TCP connections, but starts no handshake yet.
+    fn connect(brokers: &[Endpoint], size: usize) -> Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET;
+
         let mut attempts = Vec::with_capacity(size);
-        for (index, broker) in brokers.iter().cycle().take(size).enumerate() {
+        for broker in brokers.iter().cycle().take(size) {
             let stream = broker.open(TIMEOUT)?;
             stream.socket().set_nonblocking(true).map_err(Error::other)?;
-            let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET;
-            epoll.add(stream.socket(), EpollEvent::new(flags, index as u64))?;
+            epoll.add(stream.socket(), EpollEvent::new(flags, attempts.len() as u64))?;
             attempts.push(Some(Attempt { stream, written: 0 }));
         }
+        Ok(Self { epoll, attempts })
+    }
+
+    fn complete(mut self, request: &[u8], stop: &AtomicBool, times: &mut Histogram<u64>) -> Result<()> {
+        let mut events = [EpollEvent::empty(); 256];
+        let mut remaining = self.attempts.len();
         let started = Instant::now();
-        let mut remaining = size;
         while remaining > 0 && !stop.load(Ordering::Relaxed) {
             if started.elapsed() > TIMEOUT {
                 return Err(Error::Timeout(format!("no response on {remaining} new connections")));
             }
-            let count =
-                epoll.wait(&mut events, POLL_INTERVAL_MS).or_else(|it| (it == Errno::EINTR).then_some(0).ok_or(it))?;
+
+            let count = wait_for_events(&self.epoll, &mut events, POLL_INTERVAL_MS.into())?;
             for event in &events[..count] {
-                let slot = &mut attempts[event.data() as usize];
-                match slot.as_mut().map(|attempt| attempt.advance(&request)) {
-                    Some(Ok(())) => {
+                let slot = &mut self.attempts[event.data() as usize];
+                let Some(attempt) = slot else { continue };
+                match attempt.advance(request) {
+                    Ok(()) => {
                         times.saturating_record(started.elapsed().as_nanos() as u64);
                         *slot = None;
                         remaining -= 1;
                     }
-                    Some(Err(error)) if error.kind() != ErrorKind::WouldBlock => {
-                        return Err(Error::context("a connection of the storm failed", error));
-                    }
-                    Some(Err(_)) | None => {}
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    Err(error) => return Err(Error::context("a connection of the storm failed", error)),
                 }
             }
         }
+        Ok(())
     }
-    Ok(times)
 }

@@ -4,30 +4,30 @@
 //! derived from both and the size. Tags start at a random number, so a topic may hold records of several runs.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::Result;
+use crate::machine::unix_time;
 
 /// Smallest value that fits the tag and sequence number.
 pub const VERIFIABLE_BYTES_MIN: usize = 12;
 
 /// Picks a run's first producer tag. Two runs of 1000 producers collide with probability 1 in 2 million.
 pub fn first_producer() -> u32 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    (SplitMix64::seed_from_u64(since.as_nanos() as u64 ^ u64::from(std::process::id()).rotate_left(32)).next_u64()
-        >> 32) as u32
+    let seed = unix_time().as_nanos() as u64 ^ u64::from(std::process::id()).rotate_left(32);
+    (SplitMix64::seed_from_u64(seed).next_u64() >> 32) as u32
 }
 
 /// Builds a record value of `size` bytes.
-pub fn write(producer: u32, number: u64, size: usize) -> Vec<u8> {
+pub fn write(producer: u32, sequence: u64, size: usize) -> Vec<u8> {
     assert!(size >= VERIFIABLE_BYTES_MIN, "record too small");
     let mut value = Vec::with_capacity(size + 8);
     value.extend_from_slice(&producer.to_be_bytes());
-    value.extend_from_slice(&number.to_be_bytes());
-    let mut padding = padding(producer, number, size);
+    value.extend_from_slice(&sequence.to_be_bytes());
+
+    let mut padding = padding(producer, sequence, size);
     while value.len() < size {
         value.extend_from_slice(&padding.next_u64().to_le_bytes());
     }
@@ -35,9 +35,9 @@ pub fn write(producer: u32, number: u64, size: usize) -> Vec<u8> {
     value
 }
 
-fn padding(producer: u32, number: u64, size: usize) -> SplitMix64 {
+fn padding(producer: u32, sequence: u64, size: usize) -> SplitMix64 {
     let of_producer = SplitMix64::seed_from_u64(u64::from(producer) << 32 | size as u64).next_u64();
-    SplitMix64::seed_from_u64(of_producer ^ number)
+    SplitMix64::seed_from_u64(of_producer ^ sequence)
 }
 
 /// Verification failure.
@@ -47,18 +47,18 @@ pub enum VerifyError {
     #[error("corrupt record")]
     Corrupt,
     /// Gap in the sequence numbers.
-    #[error("{count} records are missing starting at sequence {number}")]
+    #[error("{count} records are missing starting at sequence {sequence}")]
     Lost {
         /// First missing sequence number.
-        number: u64,
+        sequence: u64,
         /// Size of the gap.
         count: u64,
     },
     /// The sequence number was already seen.
-    #[error("record {number} is duplicated or out of order")]
+    #[error("record {sequence} is duplicated or out of order")]
     Duplicate {
         /// Repeated sequence number.
-        number: u64,
+        sequence: u64,
     },
 }
 
@@ -83,29 +83,29 @@ impl Verifier {
 
     /// Verifies the partition's next value.
     pub fn verify(&mut self, value: &[u8]) -> Result<(), VerifyError> {
-        let (Some(producer), Some(number)) = (value.first_chunk(), value.get(4..).and_then(|rest| rest.first_chunk()))
-        else {
-            return Err(VerifyError::Corrupt);
-        };
+        let (producer, rest) = value.split_first_chunk().ok_or(VerifyError::Corrupt)?;
+        let (sequence, rest) = rest.split_first_chunk().ok_or(VerifyError::Corrupt)?;
         let producer = u32::from_be_bytes(*producer);
-        let number = u64::from_be_bytes(*number);
-        let mut padding = padding(producer, number, value.len());
-        let is_whole =
-            value[VERIFIABLE_BYTES_MIN..].chunks(8).all(|part| *part == padding.next_u64().to_le_bytes()[..part.len()]);
-        if !is_whole {
-            return Err(VerifyError::Corrupt);
-        }
-        self.seen += 1;
-        let first = if self.from_anywhere { number } else { 0 };
-        let next = self.next.entry(producer).or_insert(first);
-        match number {
-            _ if number < *next => Err(VerifyError::Duplicate { number }),
-            _ if number > *next => Err(VerifyError::Lost { number: *next, count: number - *next }),
-            _ => {
-                *next += 1;
-                Ok(())
+        let sequence = u64::from_be_bytes(*sequence);
+
+        let mut padding = padding(producer, sequence, value.len());
+        for chunk in rest.chunks(8) {
+            if *chunk != padding.next_u64().to_le_bytes()[..chunk.len()] {
+                return Err(VerifyError::Corrupt);
             }
         }
+        self.seen += 1;
+
+        let first = if self.from_anywhere { sequence } else { 0 };
+        let next = self.next.entry(producer).or_insert(first);
+        if sequence < *next {
+            return Err(VerifyError::Duplicate { sequence });
+        }
+        if sequence > *next {
+            return Err(VerifyError::Lost { sequence: *next, count: sequence - *next });
+        }
+        *next += 1;
+        Ok(())
     }
 
     /// Resets the expected sequence numbers before a range is reread.
@@ -124,7 +124,7 @@ impl Verifier {
         for (producer, end) in &self.acknowledged {
             let next = self.next.get(producer).copied().unwrap_or(0);
             if next < *end {
-                return Err(VerifyError::Lost { number: next, count: end - next });
+                return Err(VerifyError::Lost { sequence: next, count: end - next });
             }
         }
         Ok(())
@@ -137,7 +137,8 @@ mod tests {
 
     fn check(records: &[(u32, u64)], size: usize) -> (Verifier, Result<(), VerifyError>) {
         let mut check = Verifier::default();
-        let result = records.iter().try_for_each(|(producer, number)| check.verify(&write(*producer, *number, size)));
+        let result =
+            records.iter().try_for_each(|(producer, sequence)| check.verify(&write(*producer, *sequence, size)));
         (check, result)
     }
 
@@ -154,13 +155,13 @@ mod tests {
 
     #[test]
     fn detects_loss_duplication_and_reordering() {
-        assert_eq!(check(&[(1, 0), (1, 3)], 50).1, Err(VerifyError::Lost { number: 1, count: 2 }));
-        assert_eq!(check(&[(1, 1)], 50).1, Err(VerifyError::Lost { number: 0, count: 1 }));
-        assert_eq!(check(&[(1, 0), (1, 1), (1, 1)], 50).1, Err(VerifyError::Duplicate { number: 1 }));
-        assert_eq!(check(&[(1, 0), (1, 1), (1, 0)], 50).1, Err(VerifyError::Duplicate { number: 0 }));
+        assert_eq!(check(&[(1, 0), (1, 3)], 50).1, Err(VerifyError::Lost { sequence: 1, count: 2 }));
+        assert_eq!(check(&[(1, 1)], 50).1, Err(VerifyError::Lost { sequence: 0, count: 1 }));
+        assert_eq!(check(&[(1, 0), (1, 1), (1, 1)], 50).1, Err(VerifyError::Duplicate { sequence: 1 }));
+        assert_eq!(check(&[(1, 0), (1, 1), (1, 0)], 50).1, Err(VerifyError::Duplicate { sequence: 0 }));
         let (mut check, _) = check(&[(1, 0)], 50);
         check.acknowledged(1, 2);
-        assert_eq!(check.finish(), Err(VerifyError::Lost { number: 1, count: 1 }), "loss at the log end");
+        assert_eq!(check.finish(), Err(VerifyError::Lost { sequence: 1, count: 1 }), "loss at the log end");
     }
 
     #[test]

@@ -17,6 +17,7 @@ use nix::time::ClockId;
 use super::consumer::Consumer;
 use super::context::Context;
 use super::drain::{Outstanding, check_timeout};
+use super::epoll::wait_for_events;
 use super::interval_stats::{IntervalStats, LATE};
 use super::producer::Producer;
 use super::schedule::SECOND;
@@ -131,7 +132,7 @@ pub struct Worker {
     clients: Vec<Client>,
     states: Vec<ClientState>,
     epoll: Epoll,
-    wakes: BinaryHeap<Reverse<(u64, usize)>>,
+    timers: BinaryHeap<Reverse<(u64, usize)>>,
     reports: Sender<IntervalReport>,
     until_records: Option<u64>,
     interval: i64,
@@ -148,25 +149,39 @@ impl Worker {
         reports: Sender<IntervalReport>,
     ) -> Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        for (number, client) in clients.iter().enumerate() {
-            epoll.add(client.socket(), EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
+        for (index, client) in clients.iter().enumerate() {
+            epoll.add(client.socket(), EpollEvent::new(EpollFlags::EPOLLIN, index as u64))?;
         }
+
         let interval = context.window.interval_of(0);
         let states = vec![ClientState::default(); clients.len()];
-        Ok(Self { context, clients, states, epoll, wakes: BinaryHeap::new(), reports, until_records, interval, cpu: 0 })
+        Ok(Self {
+            context,
+            clients,
+            states,
+            epoll,
+            timers: BinaryHeap::new(),
+            reports,
+            until_records,
+            interval,
+            cpu: 0,
+        })
     }
 
     /// Runs until the clients finish, time runs out or `stop` is set. Statistics are reported even if a client fails.
     pub fn work(mut self, stop: &AtomicBool) -> Result<()> {
         self.cpu = cpu_time();
         let result = self.run_loop(stop);
-        let missing = self.finish();
+        let verified = self.finish();
         // Missing records are expected after a failure or an interrupt.
-        if stop.load(Ordering::Relaxed) { result } else { result.and(missing) }
+        if stop.load(Ordering::Relaxed) { result } else { result.and(verified) }
     }
 
     fn run_loop(&mut self, stop: &AtomicBool) -> Result<()> {
-        (0..self.clients.len()).try_for_each(|number| self.send(number))?;
+        for index in 0..self.clients.len() {
+            self.send(index)?;
+        }
+
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         while !stop.load(Ordering::Relaxed) {
             let now = self.context.clock.now();
@@ -176,22 +191,30 @@ impl Worker {
             if self.is_over(now)? {
                 break;
             }
-            while let Some(Reverse((at, number))) = self.wakes.peek().copied()
-                && at <= now
-            {
-                self.wakes.pop();
-                if self.states[number].wakes_at == at {
-                    self.states[number].wakes_at = 0;
-                    self.send(number)?;
-                }
-            }
+
+            self.fire_timers(now)?;
             let count = self.wait(&mut events)?;
             for event in &events[..count] {
-                let number = event.data() as usize;
+                let index = event.data() as usize;
                 if event.events().intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLERR | EpollFlags::EPOLLHUP) {
-                    self.clients[number].receive(&mut self.context)?;
+                    self.clients[index].receive(&mut self.context)?;
                 }
-                self.send(number)?;
+                self.send(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn fire_timers(&mut self, now: u64) -> Result<()> {
+        while let Some(Reverse((at, index))) = self.timers.peek().copied()
+            && at <= now
+        {
+            self.timers.pop();
+
+            // A timer that an earlier one has replaced stays in the heap.
+            if self.states[index].wakes_at == at {
+                self.states[index].wakes_at = 0;
+                self.send(index)?;
             }
         }
         Ok(())
@@ -203,8 +226,10 @@ impl Worker {
         if now < ends {
             return Ok(self.clients.iter().all(Client::is_done));
         }
+
         let oldest_request_at = self.oldest_request_at();
         check_timeout(oldest_request_at, now)?;
+
         let producers = || {
             self.clients.iter().filter_map(|client| match client {
                 Client::Producer(producer) => Some(producer),
@@ -227,20 +252,21 @@ impl Worker {
         self.clients.iter().filter_map(Client::oldest_request_at).min()
     }
 
-    fn send(&mut self, number: usize) -> Result<()> {
-        let client = &mut self.clients[number];
-        let state = &mut self.states[number];
+    fn send(&mut self, index: usize) -> Result<()> {
+        let client = &mut self.clients[index];
+        let state = &mut self.states[index];
         if let Some(at) = client.send(&mut self.context)?
             && (state.wakes_at == 0 || at < state.wakes_at)
         {
             state.wakes_at = at.max(1);
-            self.wakes.push(Reverse((state.wakes_at, number)));
+            self.timers.push(Reverse((state.wakes_at, index)));
         }
+
         if client.is_blocked() != state.wants_writable {
             state.wants_writable = !state.wants_writable;
             let mut flags = EpollFlags::EPOLLIN;
             flags.set(EpollFlags::EPOLLOUT, state.wants_writable);
-            self.epoll.modify(client.socket(), &mut EpollEvent::new(flags, number as u64))?;
+            self.epoll.modify(client.socket(), &mut EpollEvent::new(flags, index as u64))?;
         }
         Ok(())
     }
@@ -248,21 +274,19 @@ impl Worker {
     /// Waits for events or the next timer. Uses ppoll because epoll's millisecond timeout is too coarse.
     fn wait(&self, events: &mut [EpollEvent]) -> Result<usize> {
         let now = self.context.clock.now();
-        let next = self.wakes.peek().map_or(u64::MAX, |Reverse((at, _))| *at);
-        let next = next.min(self.context.window.end_of(self.interval)).saturating_sub(now).min(WAIT_MAX);
-        if next > 0 {
+        let next_timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, _))| *at);
+        let deadline = next_timer.min(self.context.window.end_of(self.interval));
+        let timeout = deadline.saturating_sub(now).min(WAIT_MAX);
+
+        if timeout > 0 {
             let mut fds = [PollFd::new(self.epoll.0.as_fd(), PollFlags::POLLIN)];
-            match ppoll(&mut fds, Some(TimeSpec::new(0, next as i64)), None) {
+            match ppoll(&mut fds, Some(TimeSpec::new(0, timeout as i64)), None) {
                 Ok(0) | Err(nix::errno::Errno::EINTR) => return Ok(0),
                 Ok(_) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        match self.epoll.wait(events, EpollTimeout::ZERO) {
-            Ok(count) => Ok(count),
-            Err(nix::errno::Errno::EINTR) => Ok(0),
-            Err(error) => Err(error.into()),
-        }
+        Ok(wait_for_events(&self.epoll, events, EpollTimeout::ZERO)?)
     }
 
     /// Reports the statistics if a new interval has started.
@@ -271,6 +295,7 @@ impl Worker {
         if interval == self.interval {
             return Ok(());
         }
+
         if self.interval < 0 {
             for (client, state) in self.clients.iter().zip(&mut self.states) {
                 state.unmeasured = client.served();
@@ -280,16 +305,20 @@ impl Worker {
             interval = LATE;
         }
 
-        let cpu = cpu_time();
-        self.context.stats.count(GENERATOR_CPU, cpu - std::mem::replace(&mut self.cpu, cpu));
-        let stats = std::mem::take(&mut self.context.stats);
-        // The receiver is gone if the run was aborted.
-        let _ = self.reports.send(IntervalReport {
-            interval: std::mem::replace(&mut self.interval, interval),
-            stats,
-            served: Vec::new(),
-        });
+        self.send_report(Vec::new());
+        self.interval = interval;
         check_timeout(self.oldest_request_at(), now)
+    }
+
+    /// Sends and resets the statistics of the current interval.
+    fn send_report(&mut self, served: Vec<ClientTotal>) {
+        let mut stats = std::mem::take(&mut self.context.stats);
+        let cpu = cpu_time();
+        stats.count(GENERATOR_CPU, cpu - self.cpu);
+        self.cpu = cpu;
+
+        // The receiver is gone if the run was aborted.
+        let _ = self.reports.send(IntervalReport { interval: self.interval, stats, served });
     }
 
     fn has_enough_records(&self) -> bool {
@@ -305,16 +334,14 @@ impl Worker {
                 self.context.stats.count(OVERDUE, overdue);
             }
         }
-        let missing = self.context.abandon();
-        self.context.stats.count(GENERATOR_CPU, cpu_time() - self.cpu);
-        let stats = std::mem::take(&mut self.context.stats);
+        let verified = self.context.abandon();
+
         let total = |client: &Client| ClientTotal {
             is_producer: matches!(client, Client::Producer(_)),
             records: client.served(),
         };
-        let served = self.clients.iter().map(total);
-        let _ = self.reports.send(IntervalReport { interval: self.interval, stats, served: served.collect() });
-        missing
+        self.send_report(self.clients.iter().map(total).collect());
+        verified
     }
 }
 

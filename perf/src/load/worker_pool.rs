@@ -17,7 +17,7 @@ use super::interval_stats::{IntervalStats, LATE, Window};
 use super::schedule::SECOND;
 use super::verify::Verifier;
 use super::worker::{Client, ClientTotal, GENERATOR_CPU, IntervalReport, OVERDUE, Worker};
-use crate::cost::{Sample, steal_seconds};
+use crate::cost::{CostMeter, steal_seconds};
 use crate::histogram::IntervalLog;
 use crate::outcome::{Cost, Interval};
 use crate::{Error, Result};
@@ -50,6 +50,24 @@ pub struct RunConfig {
     pub broker_pid: Option<u32>,
     /// Path of the `.hlog` interval log.
     pub log: Option<PathBuf>,
+}
+
+impl RunConfig {
+    fn window(&self) -> Window {
+        // The limit keeps sums of times from overflowing.
+        let nanoseconds = |duration: Duration| duration.as_nanos().min(u128::from(u64::MAX / 4)) as u64;
+        let begins = nanoseconds(self.warm_up);
+        Window { begins, ends: begins + nanoseconds(self.duration), interval: nanoseconds(self.interval).max(1) }
+    }
+
+    fn create_log(&self) -> Result<Option<IntervalLog<BufWriter<File>>>> {
+        let Some(path) = &self.log else { return Ok(None) };
+        let failed = |error| Error::context(format!("cannot write to {}", path.display()), error);
+
+        let file = BufWriter::new(File::create(path).map_err(failed)?);
+        let log = IntervalLog::begin(file, SystemTime::now() + self.warm_up).map_err(failed)?;
+        Ok(Some(log))
+    }
 }
 
 /// Progress update, emitted once per interval.
@@ -119,54 +137,47 @@ pub fn run_threads<Work>(
 where
     Work: FnOnce(&AtomicBool) -> Result<()> + Send,
 {
-    let nanoseconds = |duration: Duration| duration.as_nanos().min(u128::from(u64::MAX / 4)) as u64;
-    let begins = nanoseconds(timing.warm_up);
-    let window =
-        Window { begins, ends: begins + nanoseconds(timing.duration), interval: nanoseconds(timing.interval).max(1) };
+    let window = timing.window();
     let (sender, reports) = channel();
     let clock = Clock::start();
     let workers = threads(clock, window, &sender)?;
+    // The channel must disconnect when the last worker exits.
     drop(sender);
-    let abort = AtomicBool::new(false);
-    let log = timing.log.as_ref().map(|path| {
-        let created = File::create(path)
-            .and_then(|file| IntervalLog::begin(BufWriter::new(file), SystemTime::now() + timing.warm_up));
-        created.map_err(|error| Error::context(format!("cannot write to {}", path.display()), error))
-    });
-    let log = log.transpose()?;
+
     let measured = Measurement { threads: workers.len(), ..Measurement::default() };
-    let mut aggregator = Aggregator { window, open: BTreeMap::new(), measured, log };
+    let mut aggregator = Aggregator { window, open: BTreeMap::new(), measured, log: timing.create_log()? };
+    let abort = &AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let threads: Vec<_> = workers
-            .into_iter()
-            .enumerate()
-            .map(|(number, work)| {
-                let core = timing.cores.get(number).copied();
-                let abort = &abort;
-                scope.spawn(move || {
-                    let result = pin(core).and_then(|()| work(abort));
-                    if result.is_err() {
-                        abort.store(true, Ordering::Relaxed);
-                    }
-                    result
-                })
-            })
-            .collect();
-        let collected = aggregator.collect(&reports, &clock, timing.broker_pid, stop, &abort, progress);
+        let mut threads = Vec::new();
+        for (index, work) in workers.into_iter().enumerate() {
+            let core = timing.cores.get(index).copied();
+            threads.push(scope.spawn(move || {
+                let result = pin(core).and_then(|()| work(abort));
+                if result.is_err() {
+                    abort.store(true, Ordering::Relaxed);
+                }
+                result
+            }));
+        }
+
+        let collected = aggregator.collect(&reports, &clock, timing.broker_pid, stop, abort, progress);
         abort.store(true, Ordering::Relaxed);
-        let results = threads.into_iter().map(|thread| thread.join().expect("worker panicked"));
-        let failed = results.filter_map(Result::err).next().map(|error| error.to_string());
-        aggregator.measured.interrupted = failed.or(aggregator.measured.interrupted.take());
+        for thread in threads {
+            if let Err(error) = thread.join().expect("worker panicked") {
+                aggregator.measured.interrupted = Some(error.to_string());
+                break;
+            }
+        }
         collected
     })?;
-    let mut measured = aggregator.measured;
-    match measured.interrupted.take() {
-        Some(reason) if measured.seconds == 0.0 => Err(Error::Aborted(reason)),
-        reason => {
-            measured.interrupted = reason;
-            Ok(measured)
-        }
+
+    let measured = aggregator.measured;
+    if measured.seconds == 0.0
+        && let Some(reason) = measured.interrupted
+    {
+        return Err(Error::Aborted(reason));
     }
+    Ok(measured)
 }
 
 /// Pins the calling thread to `core`, if given, and minimizes its timer slack.
@@ -181,6 +192,12 @@ pub fn pin(core: Option<usize>) -> Result<()> {
     }
 }
 
+/// Resource counters at the start of the measurement window.
+struct StartUsage {
+    meter: CostMeter,
+    steal: f64,
+}
+
 /// Merges the workers' interval reports.
 struct Aggregator {
     window: Window,
@@ -191,33 +208,31 @@ struct Aggregator {
 }
 
 impl Aggregator {
+    /// Receives reports until all workers have exited, and samples resource usage at both ends of the window.
     fn collect(
         &mut self,
         reports: &Receiver<IntervalReport>,
         clock: &Clock,
-        broker: Option<u32>,
+        broker_pid: Option<u32>,
         stop: &AtomicBool,
         abort: &AtomicBool,
         progress: &mut dyn FnMut(&Progress),
     ) -> Result<()> {
-        let mut before = if self.window.begins == 0 { broker.map(Sample::take).transpose()? } else { None };
-        let mut steal_before = None;
+        let mut start_usage = None;
         let mut ended_at = None;
         loop {
             let now = clock.now();
-            if now >= self.window.begins && steal_before.is_none() {
-                steal_before = Some(steal_seconds());
-            }
-            if now >= self.window.begins && before.is_none() && broker.is_some() && ended_at.is_none() {
-                before = broker.map(Sample::take).transpose()?;
+            if now >= self.window.begins && start_usage.is_none() {
+                start_usage = Some(StartUsage { meter: CostMeter::start(broker_pid)?, steal: steal_seconds() });
             }
             if now >= self.window.ends && ended_at.is_none() {
                 ended_at = Some(self.window.ends);
-                self.close_costs(broker, before.as_ref(), steal_before);
+                self.record_usage(start_usage.as_ref());
             }
             if stop.load(Ordering::Relaxed) && !abort.swap(true, Ordering::Relaxed) {
                 self.measured.interrupted = Some(Error::Interrupted.to_string());
             }
+
             let next = [self.window.begins, self.window.ends].into_iter().find(|at| *at > now).unwrap_or(u64::MAX);
             match reports.recv_timeout(Duration::from_nanos((next - now).min(SECOND / 10))) {
                 Ok(report) => self.add_report(report, progress),
@@ -225,12 +240,14 @@ impl Aggregator {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+
         let now = clock.now();
         if ended_at.is_none() {
-            self.close_costs(broker, before.as_ref(), steal_before);
+            self.record_usage(start_usage.as_ref());
         }
         let end = ended_at.unwrap_or(now);
         self.measured.seconds = end.saturating_sub(self.window.begins) as f64 / SECOND as f64;
+
         for (interval, (_, stats)) in std::mem::take(&mut self.open) {
             self.close(interval, &stats, if interval == LATE { now } else { end }, progress);
         }
@@ -238,10 +255,10 @@ impl Aggregator {
     }
 
     /// Takes the final resource sample. If the broker has exited, the clients report that error.
-    fn close_costs(&mut self, broker: Option<u32>, before: Option<&Sample>, steal_before: Option<f64>) {
-        self.measured.steal = steal_before.map_or(0.0, |before| steal_seconds() - before);
-        let after = broker.and_then(|pid| Sample::take(pid).ok());
-        self.measured.cost = before.zip(after).map(|(before, after)| before.until(&after));
+    fn record_usage(&mut self, start: Option<&StartUsage>) {
+        let Some(start) = start else { return };
+        self.measured.steal = steal_seconds() - start.steal;
+        self.measured.cost = start.meter.read().unwrap_or(None);
     }
 
     fn add_report(&mut self, report: IntervalReport, progress: &mut dyn FnMut(&Progress)) {
@@ -249,6 +266,7 @@ impl Aggregator {
         *count += 1;
         stats.add(&report.stats);
         self.measured.served.extend(report.served);
+
         if *count == self.measured.threads && report.interval != LATE {
             let stats = std::mem::take(stats);
             self.open.remove(&report.interval);
@@ -266,11 +284,12 @@ impl Aggregator {
                 longest_gap: stats.longest_gap,
                 ..IntervalStats::default()
             };
-            late.count(OVERDUE, stats.counts.get(OVERDUE).copied().unwrap_or(0));
+            late.count(OVERDUE, stats.counter(OVERDUE));
             self.write_log(&late, self.window.ends.min(end), end);
             self.measured.stats.add(&late);
             return;
         }
+
         let begin = if interval == i64::MIN { 0 } else { self.window.end_of(interval - 1) };
         let latencies = stats.times.iter().map(|(name, times)| {
             let at = |quantile| times.value_at_quantile(quantile);
@@ -287,6 +306,7 @@ impl Aggregator {
             },
         };
         progress(&update);
+
         if interval >= 0 {
             self.write_log(stats, begin, end);
             self.measured.stats.add(stats);
@@ -299,8 +319,9 @@ impl Aggregator {
         let since = Duration::from_nanos(begin.saturating_sub(self.window.begins));
         let length = Duration::from_nanos(end.saturating_sub(begin));
         for (name, times) in &stats.times {
-            let log = self.log.as_mut().map_or(Ok(()), |log| log.interval(name, since, length, times));
-            if let Err(error) = log {
+            if let Some(log) = &mut self.log
+                && let Err(error) = log.interval(name, since, length, times)
+            {
                 self.log = None;
                 self.measured.interrupted = Some(Error::context("cannot write the latency log", error).to_string());
             }
@@ -311,7 +332,7 @@ impl Aggregator {
 impl Measurement {
     /// Mean CPU utilization of the workers. Near 1, the load generator is the bottleneck.
     pub fn generator_utilization(&self) -> f64 {
-        let cpu = self.stats.counts.get(GENERATOR_CPU).copied().unwrap_or(0);
+        let cpu = self.stats.counter(GENERATOR_CPU);
         cpu as f64 / SECOND as f64 / (self.seconds.max(1e-9) * self.threads.max(1) as f64)
     }
 }

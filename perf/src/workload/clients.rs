@@ -42,27 +42,36 @@ fn assign(leaders: &[Endpoint], threads: usize, clients: usize) -> Vec<Assignmen
     for (partition, leader) in leaders.iter().enumerate() {
         groups.entry((partition % threads, leader.clone())).or_default().push(partition as i32);
     }
-    let count = groups.len();
-    let clients = clients.max(count);
-    let mut assignments = Vec::with_capacity(clients);
-    let mut clients_of = vec![1; count];
     let sizes: Vec<usize> = groups.values().map(Vec::len).collect();
-    for _ in count..clients {
-        let most =
-            |one: &usize, other: &usize| (sizes[*one] * clients_of[*other]).cmp(&(sizes[*other] * clients_of[*one]));
-        let group = (0..count).rev().max_by(most).expect("a topic has partitions");
-        clients_of[group] += 1;
-    }
-    for (((thread, leader), partitions), group_clients) in groups.into_iter().zip(clients_of) {
+
+    let mut assignments = Vec::new();
+    for (((thread, leader), partitions), group_clients) in groups.into_iter().zip(apportion(clients, &sizes)) {
         for client in 0..group_clients {
-            let assigned: Vec<i32> = match partitions.len() >= group_clients {
-                true => partitions.iter().copied().skip(client).step_by(group_clients).collect(),
-                false => vec![partitions[client % partitions.len()]],
+            let assigned = if partitions.len() >= group_clients {
+                partitions.iter().copied().skip(client).step_by(group_clients).collect()
+            } else {
+                vec![partitions[client % partitions.len()]]
             };
             assignments.push(Assignment { thread, leader: leader.clone(), partitions: assigned });
         }
     }
     assignments
+}
+
+/// Returns the number of clients for each group, given the groups' partition counts.
+fn apportion(clients: usize, sizes: &[usize]) -> Vec<usize> {
+    let mut shares = vec![1; sizes.len()];
+    for _ in sizes.len()..clients {
+        let mut busiest = 0;
+        for group in 1..sizes.len() {
+            // Compares the partitions per client without rounding.
+            if sizes[group] * shares[busiest] > sizes[busiest] * shares[group] {
+                busiest = group;
+            }
+        }
+        shares[busiest] += 1;
+    }
+    shares
 }
 
 /// Creates an empty spec per worker, with at most one worker per partition.
@@ -88,13 +97,15 @@ pub fn add_producers(
         let socket = sockets.take(&assignment.leader)?;
         let mut producer = Producer::new(
             socket,
-            (client as u32, clients as u32),
+            client as u32,
+            clients as u32,
             producer_config.clone(),
             &assignment.partitions,
             schedule,
         );
+
         if options.idempotent {
-            let (id, epoch) = identity(driver)?;
+            let (id, epoch) = init_producer_id(driver)?;
             producer = producer.with_producer_id(id, epoch);
         }
         if let Some(records) = records {
@@ -106,7 +117,7 @@ pub fn add_producers(
 }
 
 /// Obtains a producer id and epoch with InitProducerId.
-fn identity(driver: &mut Driver) -> Result<(i64, i16)> {
+fn init_producer_id(driver: &mut Driver) -> Result<(i64, i16)> {
     let request = |header: &RequestHeader<'_>| {
         let request = InitProducerIdRequest {
             transactional_id: None,
@@ -116,6 +127,7 @@ fn identity(driver: &mut Driver) -> Result<(i64, i16)> {
         };
         encode_request(header, &request)
     };
+
     let found = wait_until(driver, |driver| {
         let response = call(driver, Call::new(ApiKey::InitProducerId, request))?;
         let response: InitProducerIdResponse = response.decode().map_err(Error::protocol)?;
@@ -146,41 +158,50 @@ pub struct ConsumerSpec<'a> {
     pub is_catch_up: bool,
 }
 
+impl<'a> ConsumerSpec<'a> {
+    /// Consumers that follow the log from `end` on, without verification.
+    pub fn tail(clients: usize, end: &'a Offsets) -> Self {
+        Self { clients, mode: ReadMode::Tail, from: end, end, is_verified: false, is_catch_up: false }
+    }
+}
+
 /// Connects consumers and adds them to the workers; at most one per partition when verifying.
 pub fn add_consumers(
     workers: &mut [WorkerSpec],
     topic: &Topic,
     sockets: &mut SocketPool,
     consumer_config: &Arc<ConsumerConfig>,
-    reader: &ConsumerSpec<'_>,
+    spec: &ConsumerSpec<'_>,
 ) -> Result<()> {
-    let clients = if reader.is_verified { reader.clients.min(topic.leaders.len()) } else { reader.clients };
+    let clients = if spec.is_verified { spec.clients.min(topic.leaders.len()) } else { spec.clients };
     for assignment in assign(&topic.leaders, workers.len(), clients) {
-        let spec = &mut workers[assignment.thread];
-        let offset = |offsets: &Offsets, partition| offsets.get(partition).copied().unwrap_or(0);
-        let cursors = assignment.partitions.iter().map(|partition| {
-            let from = offset(reader.from, partition);
-            FetchCursor { partition: *partition, next: from, from, end: offset(reader.end, partition) }
-        });
-        let cursors: Vec<_> = cursors.collect();
-        let is_tail = reader.mode == ReadMode::Tail;
+        let worker = &mut workers[assignment.thread];
+        let mut cursors = Vec::new();
+        let is_tail = spec.mode == ReadMode::Tail;
         for partition in assignment.partitions {
+            let from = spec.from.get(&partition).copied().unwrap_or(0);
+            let end = spec.end.get(&partition).copied().unwrap_or(0);
+            cursors.push(FetchCursor { partition, next: from, from, end });
+
             if is_tail {
-                spec.trackers.entry(partition).or_default().add_reader();
+                worker.trackers.entry(partition).or_default().add_reader();
             }
-            if reader.is_verified {
-                spec.verifiers.insert(partition, if is_tail { Verifier::default() } else { Verifier::from_anywhere() });
+            if spec.is_verified {
+                worker
+                    .verifiers
+                    .insert(partition, if is_tail { Verifier::default() } else { Verifier::from_anywhere() });
             }
         }
+
         let socket = sockets.take(&assignment.leader)?;
-        let mut consumer = Consumer::new(socket, consumer_config.clone(), reader.mode, cursors);
-        if reader.is_verified {
+        let mut consumer = Consumer::new(socket, consumer_config.clone(), spec.mode, cursors);
+        if spec.is_verified {
             consumer = consumer.with_verification();
         }
-        if reader.is_catch_up {
+        if spec.is_catch_up {
             consumer = consumer.catch_up();
         }
-        spec.clients.push(Client::Consumer(consumer));
+        worker.clients.push(Client::Consumer(consumer));
     }
     Ok(())
 }

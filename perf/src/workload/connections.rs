@@ -11,9 +11,12 @@ use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
 use super::options::{
     CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions,
 };
+use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::load::consumer::ReadMode;
+use crate::load::connect_latency::SocketPool;
 use crate::load::distribution::{Keys, Sizes};
+use crate::load::worker::ClientTotal;
+use crate::load::worker_pool::{Measurement, RunConfig, WorkerSpec};
 use crate::load::{connect_latency, storm};
 use crate::outcome::Outcome;
 use crate::{Error, Result};
@@ -51,15 +54,15 @@ impl Connections {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         let timing = self.count.timing(&self.run)?;
-        let active = self
-            .connections
-            .checked_sub(self.idle)
-            .ok_or_else(|| Error::Options("--idle exceeds --connections".to_owned()))?;
+        let Some(active) = self.connections.checked_sub(self.idle) else {
+            return Err(Error::Options("--idle exceeds --connections".to_owned()));
+        };
         if active == 1 {
             return Err(Error::Options(
                 "--connections minus --idle must be 0 or at least 2 (a producer and a consumer)".to_owned(),
             ));
         }
+
         with_topic(bench, &self.topic, |bench, topic| {
             let before = self.run.resident()?;
             let start_time = Instant::now();
@@ -68,40 +71,14 @@ impl Connections {
             let seconds = start_time.elapsed().as_secs_f64();
             std::thread::sleep(SETTLE_DELAY);
             let idle = self.run.resident()?;
-            let mut workers = worker_specs(topic, self.run.threads());
-            if active > 0 {
-                let sending = self.sending(active / 2);
-                let producer_config = sending.producer_config(&topic.name, &self.records())?;
-                let (_, end) = topic.range(&mut bench.driver)?;
-                let clients = (active - active / 2) as usize;
-                let reader = ConsumerSpec {
-                    clients,
-                    mode: ReadMode::Tail,
-                    from: &end,
-                    end: &end,
-                    is_verified: false,
-                    is_catch_up: false,
-                };
-                let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));
-                add_consumers(&mut workers, topic, &mut sockets, &consumer_config, &reader)?;
-                add_producers(&mut workers, &mut bench.driver, topic, &mut sockets, &sending, &producer_config, None)?;
-            }
-            let is_done = &AtomicBool::new(false);
-            let storm_start = Instant::now();
-            let (measured, storm) = std::thread::scope(|scope| {
-                let storm =
-                    self.storm.map(|size| scope.spawn(move || storm::run(&topic.leaders, size as usize, is_done)));
-                let measured = bench.measure(workers, &timing);
-                is_done.store(true, Ordering::Relaxed);
-                (measured, storm.map(|thread| thread.join().expect("the storm does not panic")))
-            });
-            let mut measured = measured?;
-            let storm = storm.transpose()?;
-            let storm_rate = storm.as_ref().map(|times| times.len() as f64 / storm_start.elapsed().as_secs_f64());
-            measured.stats.times.extend(storm.map(|times| ("storm connect", times)));
+
+            // The connections that no client takes stay open in `sockets`.
+            let workers = self.workers(bench, topic, &mut sockets, active)?;
+            let (mut measured, storm_rate) = self.measure(bench, topic, workers, &timing)?;
             let under_load = measured.cost.map(|cost| cost.resident as f64);
             measured.stats.times.insert("connect", times);
             let served = std::mem::take(&mut measured.served);
+
             let recorded = RecordedOptions::default()
                 .with("connections", self.connections)
                 .with("idle", self.idle)
@@ -110,30 +87,69 @@ impl Connections {
                 .with("record-size", &self.record_size)
                 .with("partitions", topic.leaders.len());
             let mut outcome = outcome("connections", &self.run, recorded, measured);
-            let mut add = |name: &str, value: f64| outcome.metrics.insert(name.to_owned(), value);
-            add("connections opened/s", f64::from(self.connections) / seconds);
+
+            outcome.set_metric("connections opened/s", f64::from(self.connections) / seconds);
             if let Some(rate) = storm_rate {
-                add("storm connections/s", rate);
+                outcome.set_metric("storm connections/s", rate);
             }
             for (name, now) in [("KB per idle connection", idle), ("KB per connection at the end", under_load)] {
                 if let (Some(before), Some(now)) = (before, now) {
-                    add(name, (now - before).max(0.0) / 1000.0 / f64::from(self.connections));
+                    outcome.set_metric(name, (now - before).max(0.0) / 1000.0 / f64::from(self.connections));
                 }
             }
-            for (name, is_producer) in [("acknowledged", true), ("received", false)] {
-                let records =
-                    served.iter().filter(|client| client.is_producer == is_producer).map(|client| client.records);
-                if let (Some(least), Some(most)) = (records.clone().min(), records.max()) {
-                    add(&format!("fewest records {name} by a client"), least as f64);
-                    add(&format!("most records {name} by a client"), most as f64);
-                }
-            }
+            add_fairness_metrics(&mut outcome, &served);
             Ok(outcome)
         })
     }
 
-    fn sending(&self, clients: u32) -> SendOptions {
-        SendOptions { clients, rate: self.rate, in_flight: 1, ..SendOptions::default() }
+    /// Turns `active` of the connections into producers and consumers.
+    fn workers(
+        &self,
+        bench: &mut Bench<'_>,
+        topic: &Topic,
+        sockets: &mut SocketPool,
+        active: u32,
+    ) -> Result<Vec<WorkerSpec>> {
+        let mut workers = worker_specs(topic, self.run.threads());
+        if active == 0 {
+            return Ok(workers);
+        }
+
+        let sending = SendOptions { clients: active / 2, rate: self.rate, in_flight: 1, ..SendOptions::default() };
+        let producer_config = sending.producer_config(&topic.name, &self.records())?;
+
+        let (_, end) = topic.range(&mut bench.driver)?;
+        let consumers = ConsumerSpec::tail((active - sending.clients) as usize, &end);
+        let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));
+
+        add_consumers(&mut workers, topic, sockets, &consumer_config, &consumers)?;
+        add_producers(&mut workers, &mut bench.driver, topic, sockets, &sending, &producer_config, None)?;
+        Ok(workers)
+    }
+
+    /// Runs the workers. With `--storm`, also returns the storm's connections per second.
+    fn measure(
+        &self,
+        bench: &mut Bench<'_>,
+        topic: &Topic,
+        workers: Vec<WorkerSpec>,
+        timing: &RunConfig,
+    ) -> Result<(Measurement, Option<f64>)> {
+        let Some(size) = self.storm else { return Ok((bench.measure(workers, timing)?, None)) };
+
+        let is_done = AtomicBool::new(false);
+        let start_time = Instant::now();
+        std::thread::scope(|scope| {
+            let storm = scope.spawn(|| storm::run(&topic.leaders, size as usize, &is_done));
+            let measured = bench.measure(workers, timing);
+            is_done.store(true, Ordering::Relaxed);
+
+            let mut measured = measured?;
+            let times = storm.join().expect("the storm does not panic")?;
+            let rate = times.len() as f64 / start_time.elapsed().as_secs_f64();
+            measured.stats.times.insert("storm connect", times);
+            Ok((measured, Some(rate)))
+        })
     }
 
     fn records(&self) -> RecordOptions {
@@ -144,6 +160,17 @@ impl Connections {
             batch_bytes: if self.rate.is_some() { 64 << 10 } else { 1 },
             compression: Compression::None,
             verify: false,
+        }
+    }
+}
+
+/// Adds the extremes of the clients' record counts, which show whether the broker starves some connections.
+fn add_fairness_metrics(outcome: &mut Outcome, clients: &[ClientTotal]) {
+    for (name, is_producer) in [("acknowledged", true), ("received", false)] {
+        let records = clients.iter().filter(|client| client.is_producer == is_producer).map(|client| client.records);
+        if let (Some(min), Some(max)) = (records.clone().min(), records.max()) {
+            outcome.set_metric(&format!("fewest records {name} by a client"), min as f64);
+            outcome.set_metric(&format!("most records {name} by a client"), max as f64);
         }
     }
 }

@@ -44,12 +44,15 @@ impl Consume {
             self.fill.fill(bench, topic, &self.records)?;
             let (mut begin, end) = topic.range(&mut bench.driver)?;
             if let Some(tail) = self.tail {
-                let each = tail.div_ceil(topic.leaders.len() as u64) as i64;
-                begin.iter_mut().for_each(|(partition, begin)| *begin = (end[partition] - each).max(*begin));
+                let per_partition = tail.div_ceil(topic.leaders.len() as u64) as i64;
+                for (partition, offset) in &mut begin {
+                    *offset = (end[partition] - per_partition).max(*offset);
+                }
             }
+
             let mut workers = worker_specs(topic, self.run.threads());
             let consumer_config = Arc::new(self.fetch.consumer_config(&topic.name));
-            let reader = ConsumerSpec {
+            let consumers = ConsumerSpec {
                 clients: self.consumers as usize,
                 mode: ReadMode::Repeat,
                 from: &begin,
@@ -57,8 +60,9 @@ impl Consume {
                 is_verified: self.records.verify,
                 is_catch_up: false,
             };
-            add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &reader)?;
+            add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &consumers)?;
             let measured = bench.measure(workers, &timing)?;
+
             let recorded = RecordedOptions::default()
                 .with("consumers", self.consumers)
                 .with("tail", self.tail.map_or("all".to_owned(), |tail| tail.to_string()))

@@ -13,9 +13,9 @@ use corelog_client::producer::Delivery;
 use corelog_client::wire::record_batch::NewRecord;
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
-use super::recovery::run_shell;
 use super::topic::Topic;
 use super::{Bench, GENERATOR_CPU_PERCENT, outcome, with_topic};
+use crate::child::spawn_shell;
 use crate::load::CLIENT_ID;
 use crate::load::context::{ACK, Clock};
 use crate::load::interval_stats::{IntervalStats, Window};
@@ -63,10 +63,11 @@ impl Failover {
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         self.run_with(bench, || {
             let Some(command) = &self.fault else { return Ok(()) };
-            match run_shell(command)?.wait().map_err(Error::other)? {
-                status if status.success() => Ok(()),
-                status => Err(Error::Process(format!("--fault command failed with {status}"))),
+            let status = spawn_shell(command)?.wait().map_err(Error::other)?;
+            if !status.success() {
+                return Err(Error::Process(format!("--fault command failed with {status}")));
             }
+            Ok(())
         })
     }
 
@@ -77,23 +78,21 @@ impl Failover {
         if fault_at >= timing.duration {
             return Err(Error::Options("--fault-at must be less than --duration".to_owned()));
         }
+
         with_topic(bench, &self.topic, |bench, topic| {
             let driver = connect(bench, topic)?;
             let is_fault_over = &AtomicBool::new(false);
             let is_run_over = AtomicBool::new(false);
             let (measured, fault_result) = std::thread::scope(|scope| {
                 let injector = scope.spawn(|| {
-                    let due = Instant::now() + timing.warm_up + fault_at;
-                    while Instant::now() < due {
-                        if is_run_over.load(Ordering::Relaxed) {
-                            return Ok(());
-                        }
-                        sleep(due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
+                    if !sleep_unless(timing.warm_up + fault_at, &is_run_over) {
+                        return Ok(());
                     }
                     let result = fault();
                     is_fault_over.store(self.until_recovered, Ordering::Relaxed);
                     result
                 });
+
                 let measured = run_threads(&timing, bench.stop, bench.progress, |clock, window, reports| {
                     let probe = Probe::new(driver, topic, self.rate, clock, window);
                     let reports = reports.clone();
@@ -103,6 +102,7 @@ impl Failover {
                 (measured, injector.join().expect("the fault thread panicked"))
             });
             fault_result?;
+
             let recorded = RecordedOptions::default()
                 .with("rate", self.rate)
                 .with("partitions", topic.leaders.len())
@@ -114,19 +114,35 @@ impl Failover {
     }
 }
 
+/// Sleeps for `time`. Returns false if it was cancelled first.
+fn sleep_unless(time: Duration, is_cancelled: &AtomicBool) -> bool {
+    let start_time = Instant::now();
+    while let Some(remaining) = time.checked_sub(start_time.elapsed()) {
+        if is_cancelled.load(Ordering::Relaxed) {
+            return false;
+        }
+        sleep(remaining.min(POLL_INTERVAL));
+    }
+    true
+}
+
 /// Connects a producer that does not linger and knows the topic's partitions.
 fn connect(bench: &Bench<'_>, topic: &Topic) -> Result<Driver> {
     let mut config = bench.client_config();
     CLIENT_ID.clone_into(&mut config.client_id);
     config.producer.linger = Duration::ZERO;
     config.producer.delivery_timeout = DELIVERY_TIMEOUT;
+
     let mut driver = Driver::new(config);
     driver.client_mut().0.track_topic(&topic.name);
     let known = driver.until(DELIVERY_TIMEOUT, |client| {
         client.refresh_metadata();
         client.metadata().partition_count(&topic.name).filter(|count| *count >= topic.leaders.len())
     });
-    known.map(|_| driver).ok_or_else(|| Error::Timeout(format!("no metadata for topic {}", topic.name)))
+    if known.is_none() {
+        return Err(Error::Timeout(format!("no metadata for topic {}", topic.name)));
+    }
+    Ok(driver)
 }
 
 /// Queues a record, and returns false if the buffer is full.
@@ -145,6 +161,7 @@ pub(crate) fn write_to_all(bench: &Bench<'_>, topic: &Topic, start: impl FnOnce(
     let mut driver = connect(bench, topic)?;
     let clock = Clock::start();
     start();
+
     let mut queued = 0;
     while queued < topic.leaders.len() || !driver.client().is_drained() {
         while queued < topic.leaders.len() && enqueue(&mut driver, topic, queued, clock.wall_ms(0), 0) {
@@ -154,7 +171,8 @@ pub(crate) fn write_to_all(bench: &Bench<'_>, topic: &Topic, start: impl FnOnce(
         while let Some(delivery) = driver.client_mut().0.take_delivery() {
             base_offset(&delivery)?;
         }
-        if bench.stop.load(Ordering::Relaxed) {
+
+        if bench.is_stopped() {
             return Err(Error::Interrupted);
         }
         if u128::from(clock.now()) > 2 * DELIVERY_TIMEOUT.as_nanos() {
@@ -178,6 +196,18 @@ struct Partition {
     /// Unacknowledged records. Later ones wait for them, so that an outage leaves a few large batches to catch up on.
     outstanding: u64,
     latest: Option<Acknowledged>,
+}
+
+impl Partition {
+    /// Whether a record that was due at or after `time` has been acknowledged.
+    fn has_recovered_since(&self, time: u64) -> bool {
+        self.latest.is_some_and(|latest| latest.due >= time)
+    }
+
+    /// Whether all records that are due before `ends` have been acknowledged.
+    fn is_done(&self, ends: u64) -> bool {
+        self.outstanding == 0 && self.schedule.due_at(0) >= ends
+    }
 }
 
 struct Probe<'a> {
@@ -209,12 +239,12 @@ impl<'a> Probe<'a> {
             let now = self.clock.now();
             if is_fault_over.load(Ordering::Relaxed) {
                 let since = *fault_over_at.get_or_insert(now);
-                if self.partitions.iter().all(|partition| partition.latest.is_some_and(|last| last.due >= since)) {
+                if self.partitions.iter().all(|partition| partition.has_recovered_since(since)) {
                     ends = ends.min(now + AFTER_RECOVERY);
                 }
             }
-            let is_done =
-                now >= ends && self.partitions.iter().all(|one| one.outstanding == 0 && one.schedule.due_at(0) >= ends);
+
+            let is_done = now >= ends && self.partitions.iter().all(|partition| partition.is_done(ends));
             let is_last = is_done || result.is_err() || abort.load(Ordering::Relaxed);
             if is_last || self.window.interval_of(now) != interval {
                 // The receiver is gone if the run was aborted.
@@ -247,6 +277,7 @@ impl<'a> Probe<'a> {
                 partition.outstanding += 1;
             }
         }
+
         self.driver.poll(wait);
         while let Some(delivery) = self.driver.client_mut().0.take_delivery() {
             self.record(&delivery)?;
@@ -260,6 +291,7 @@ impl<'a> Probe<'a> {
         let records = delivery.tokens.len() as u64;
         let due = delivery.tokens.last().copied().unwrap_or(now);
         let latest = Acknowledged { at: now, due, next_offset: offset.saturating_add_unsigned(records) };
+
         let partition = &mut self.partitions[delivery.partition as usize];
         partition.outstanding -= records;
         if let Some(previous) = partition.latest.replace(latest) {
@@ -270,11 +302,17 @@ impl<'a> Probe<'a> {
                     delivery.partition
                 )));
             }
-            self.stats.longest_gap = self.stats.longest_gap.max(now - previous.at.max(self.window.begins).min(now));
+
+            // The part of a gap that lies in the warm-up does not count.
+            let gap = now.saturating_sub(previous.at.max(self.window.begins));
+            self.stats.longest_gap = self.stats.longest_gap.max(gap);
         }
+
         self.stats.input.records += records;
         self.stats.input.bytes += records * VALUE.len() as u64;
-        delivery.tokens.iter().for_each(|due| self.stats.time(&self.window, ACK, Due::now(*due, 1), now));
+        for due in &delivery.tokens {
+            self.stats.time(&self.window, ACK, Due::now(*due, 1), now);
+        }
         Ok(())
     }
 }

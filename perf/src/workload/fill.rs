@@ -39,6 +39,7 @@ impl FillOptions {
     pub(crate) fn append(&self, bench: &mut Bench<'_>, topic: &Topic, records: &RecordOptions) -> Result<()> {
         let bytes = self.fill * records.record_size.mean() as u64;
         topic.check_disk_space(&mut bench.driver, bytes)?;
+
         let sending = SendOptions::default();
         let producer_config = sending.producer_config(&topic.name, records)?;
         write(bench, topic, &sending, producer_config, self.fill)
@@ -69,27 +70,30 @@ pub fn write(
 /// Verifies the records from `begin` to `end` and returns their count. Fails if any is missing or corrupt.
 pub fn read_back(bench: &mut Bench<'_>, topic: &Topic, begin: &Offsets, end: &Offsets) -> Result<u64> {
     let topic = topic.refresh_leaders(&mut bench.driver)?;
-    let mut shorter = None;
-    // A new leader's high watermark may lag until its followers have fetched.
-    let is_whole = wait_until(&mut bench.driver, |driver| {
-        let (_, now) = topic.range(driver)?;
-        shorter = end.iter().find(|(partition, end)| now[*partition] < **end).map(|(partition, _)| *partition);
-        Ok(shorter.is_none().then_some(()))
-    })?;
-    if let (None, Some(partition)) = (is_whole, shorter) {
-        return Err(Error::Verification(format!(
-            "acknowledged records are lost: partition {partition} ends before offset {}",
-            end[&partition]
-        )));
-    }
+    wait_for_end_offsets(bench, &topic, end)?;
+
     let mut workers = worker_specs(&topic, 1);
     let clients = topic.leaders.len();
-    let reader =
+    let consumers =
         ConsumerSpec { clients, mode: ReadMode::Once, from: begin, end, is_verified: true, is_catch_up: false };
     let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));
-    add_consumers(&mut workers, &topic, &mut SocketPool::default(), &consumer_config, &reader)?;
+    add_consumers(&mut workers, &topic, &mut SocketPool::default(), &consumer_config, &consumers)?;
     work_until_done(bench, workers).map_err(|error| Error::context("read-back failed", error))?;
+
     Ok(end.iter().map(|(partition, end)| (end - begin[partition]).max(0) as u64).sum())
+}
+
+/// Fails unless every partition reaches `end`. A new leader's high watermark may lag until its followers have fetched.
+fn wait_for_end_offsets(bench: &mut Bench<'_>, topic: &Topic, end: &Offsets) -> Result<()> {
+    let mut lagging = None;
+    wait_until(&mut bench.driver, |driver| {
+        let (_, current) = topic.range(driver)?;
+        lagging = end.iter().find(|(partition, end)| current[*partition] < **end);
+        Ok(lagging.is_none().then_some(()))
+    })?;
+
+    let Some((partition, end)) = lagging else { return Ok(()) };
+    Err(Error::Verification(format!("acknowledged records are lost: partition {partition} ends before offset {end}")))
 }
 
 /// Runs clients with a finite amount of work to completion.
@@ -103,8 +107,12 @@ fn work_until_done(bench: &mut Bench<'_>, workers: Vec<WorkerSpec>) -> Result<()
         broker_pid: None,
         log: None,
     };
+
     let progress = &mut *bench.progress;
     let mut not_measured = |update: &Progress| progress(&Progress { is_measured: false, ..update.clone() });
     let measured = crate::load::worker_pool::run(workers, &timing, bench.stop, &mut not_measured)?;
-    measured.interrupted.map(Error::Aborted).map_or(Ok(()), Err)
+    match measured.interrupted {
+        Some(reason) => Err(Error::Aborted(reason)),
+        None => Ok(()),
+    }
 }

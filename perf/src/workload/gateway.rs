@@ -11,9 +11,8 @@ use serde_json::json;
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
-use crate::cost::Sample;
+use crate::load::context::ACK;
 use crate::load::interval_stats::histogram;
-use crate::load::worker_pool::Measurement;
 use crate::outcome::{Outcome, Traffic};
 use crate::{Error, Result};
 
@@ -55,7 +54,7 @@ struct Load<'a> {
 impl Gateway {
     /// Runs the workload. Fails unless every record is acknowledged.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let pid = self.run.process()?;
+        let pid = self.run.validate_untimed()?;
         let timing = self.run.timing()?;
         self.run.pin_thread()?;
 
@@ -64,17 +63,11 @@ impl Gateway {
             let agents: Vec<_> = (0..self.connections).map(|_| super::http_agent(TIMEOUT)).collect();
             load.run(&agents, timing.warm_up)?;
 
-            let before = pid.map(Sample::take).transpose()?;
-            let start = Instant::now();
-            let times = load.run(&agents, timing.duration)?;
-            let mut measured = Measurement { seconds: start.elapsed().as_secs_f64(), ..Measurement::default() };
-            measured.cost = before.zip(pid.map(Sample::take).transpose()?).map(|(before, after)| before.until(&after));
-            measured.interrupted = bench.stop.load(Ordering::Relaxed).then(|| Error::Interrupted.to_string());
-
-            let requests = times.len();
+            let mut measured = bench.measure_calls(ACK, pid, || load.run(&agents, timing.duration))?;
+            let requests = measured.stats.times[ACK].len();
             let records = requests * u64::from(self.records);
             measured.stats.input = Traffic { records, bytes: records * u64::from(self.value_bytes) };
-            measured.stats.times.insert("ack", times);
+
             let recorded = RecordedOptions::default()
                 .with("connections", self.connections)
                 .with("records", self.records)
@@ -84,10 +77,10 @@ impl Gateway {
 
             let mut outcome = outcome("gateway", &self.run, recorded, measured);
             outcome.metrics.clear();
-            outcome.metrics.insert("requests/s".to_owned(), requests as f64 / outcome.seconds);
+            outcome.set_metric("requests/s", requests as f64 / outcome.seconds);
             if let Some(cost) = outcome.cost.filter(|cost| cost.cpu_process > 0.0) {
-                outcome.metrics.insert("requests per CPU second".to_owned(), requests as f64 / cost.cpu_process);
-                outcome.metrics.insert("records per CPU second".to_owned(), records as f64 / cost.cpu_process);
+                outcome.set_metric("requests per CPU second", requests as f64 / cost.cpu_process);
+                outcome.set_metric("records per CPU second", records as f64 / cost.cpu_process);
             }
             Ok(outcome)
         })

@@ -33,12 +33,14 @@ impl Generator {
         if self.sending.idempotent || self.sending.acks == 0 {
             return Err(Error::Options("the generator workload does not support --idempotent or --acks 0".to_owned()));
         }
+
         let sink = Sink::start()?;
         let topic = Topic {
             name: "nothing".into(),
             leaders: vec![Endpoint::plaintext(sink.address); PARTITIONS],
             is_new: false,
         };
+
         let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
         let mut workers = worker_specs(&topic, self.run.threads());
         add_producers(
@@ -50,12 +52,14 @@ impl Generator {
             &producer_config,
             None,
         )?;
+
         let measured = bench.measure(workers, &timing)?;
-        let cpu = measured.stats.counts.get(GENERATOR_CPU).copied().unwrap_or(0) as f64 / 1e9;
+        let cpu = measured.stats.counter(GENERATOR_CPU) as f64 / 1e9;
         let records = measured.stats.input.records as f64;
+
         let recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
         let mut outcome = outcome("generator", &self.run, recorded, measured);
-        outcome.metrics.insert("records per generator CPU second".to_owned(), records / cpu.max(1e-9));
+        outcome.set_metric("records per generator CPU second", records / cpu.max(1e-9));
         Ok(outcome)
     }
 }

@@ -1,7 +1,6 @@
 //! Consumer group workload: rebalance time for the initial join and after replacing members.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::client::Client;
@@ -10,12 +9,9 @@ use corelog_client::group_member::{GroupConfig, GroupEvent, GroupProtocol};
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::cost::Sample;
+use crate::cost::CostMeter;
 use crate::load::client_set::{ClientIndex, ClientSet};
-use crate::load::interval_stats::Window;
-use crate::load::schedule::Due;
-use crate::load::worker_pool::{Measurement, Progress};
-use crate::outcome::{Interval, Outcome};
+use crate::outcome::Outcome;
 use crate::{Error, Result};
 
 /// Twice Kafka's default rebalance timeout.
@@ -75,48 +71,27 @@ struct Group<'a> {
 impl Groups {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let pid = self.run.process()?;
+        let pid = self.run.validate_untimed()?;
         self.run.pin_thread()?;
+
         let GroupTopic { topic, partitions, keep } = self.topic.clone();
         let options = TopicOptions { topic, partitions, keep, ..TopicOptions::default() };
         with_topic(bench, &options, |bench, topic| {
             let id = format!("{}-{}", topic.name, std::process::id());
             let mut group = Group { client_set: ClientSet::new()?, members: Vec::new(), topic, id };
-            let before = pid.map(Sample::take).transpose()?;
-            let start_time = group.client_set.now();
-            (0..self.members).for_each(|_| self.join(&mut group, bench));
-            group.await_stable(bench)?;
-            let first = group.client_set.now() - start_time;
-            let window = Window { begins: 0, ends: u64::MAX, interval: 1 };
-            let mut measured = Measurement::default();
-            for round in 0..self.rounds {
-                let since = group.client_set.now();
-                let replaced = self.replace.min(self.members) as usize;
-                let leaving: Vec<ClientIndex> = group.members.drain(..replaced).collect();
-                for index in &leaving {
-                    let now = group.client_set.now();
-                    group.client_set.client_mut(*index).leave_group(now, LEAVE_TIMEOUT);
-                }
-                leaving.iter().for_each(|_| self.join(&mut group, bench));
-                if let Err(error) = group.await_stable(bench) {
-                    if round == 0 {
-                        return Err(error);
-                    }
-                    measured.interrupted = Some(error.to_string());
-                    break;
-                }
-                let took = (group.client_set.now() - since).as_nanos() as u64;
-                measured.stats.time(&window, REBALANCE, Due::now(0, 1), took);
-                let until = (group.client_set.now() - start_time).as_secs_f64();
-                let latencies = [(REBALANCE.to_owned(), [took; 4])].into();
-                let interval = Interval { until, latencies, ..Interval::default() };
-                let seconds = took as f64 / 1e9;
-                (bench.progress)(&Progress { is_measured: true, seconds, interval: interval.clone() });
-                measured.timeline.push(interval);
+
+            let meter = CostMeter::start(pid)?;
+            let start_time = Instant::now();
+            for _ in 0..self.members {
+                self.join(&mut group, bench);
             }
-            measured.seconds = (group.client_set.now() - start_time).as_secs_f64();
-            let after = pid.and_then(|pid| Sample::take(pid).ok());
-            measured.cost = before.zip(after).map(|(before, after)| before.until(&after));
+            group.await_stable(bench)?;
+            let initial_join = start_time.elapsed();
+
+            let mut round = |bench: &Bench<'_>| self.replace_members(&mut group, bench);
+            let mut measured = bench.measure_rounds(REBALANCE, self.rounds, start_time, &mut round)?;
+            measured.cost = meter.read().unwrap_or(None);
+
             let recorded = RecordedOptions::default()
                 .with("members", self.members)
                 .with("protocol", &self.protocol)
@@ -124,17 +99,37 @@ impl Groups {
                 .with("heartbeat", self.heartbeat)
                 .with("partitions", topic.leaders.len());
             let mut outcome = outcome("groups", &self.run, recorded, measured);
+
             outcome.metrics.clear();
-            outcome.metrics.insert("all members join at once, s".to_owned(), first.as_secs_f64());
-            outcome.metrics.extend(outcome.cost.map(|cost| ("CPU seconds, process".to_owned(), cost.cpu_process)));
+            outcome.set_metric("all members join at once, s", initial_join.as_secs_f64());
+            if let Some(cost) = outcome.cost {
+                outcome.set_metric("CPU seconds, process", cost.cpu_process);
+            }
             Ok(outcome)
         })
+    }
+
+    /// Replaces the oldest members, and returns the duration of the rebalance.
+    fn replace_members(&self, group: &mut Group<'_>, bench: &Bench<'_>) -> Result<Duration> {
+        let start_time = Instant::now();
+        let count = self.replace.min(self.members) as usize;
+        for index in group.members.drain(..count) {
+            let now = group.client_set.now();
+            group.client_set.client_mut(index).leave_group(now, LEAVE_TIMEOUT);
+        }
+        for _ in 0..count {
+            self.join(group, bench);
+        }
+
+        group.await_stable(bench)?;
+        Ok(start_time.elapsed())
     }
 
     fn join(&self, group: &mut Group<'_>, bench: &Bench<'_>) {
         let mut config = bench.client_config();
         config.client_id = format!("{}-{}", crate::load::CLIENT_ID, group.members.len());
         let index = group.client_set.add(config);
+
         let mut member = GroupConfig::new(&group.id, vec![group.topic.name.to_string()]);
         member.heartbeat_interval = Duration::from_millis(self.heartbeat);
         if self.protocol == "consumer" {
@@ -151,9 +146,10 @@ impl Group<'_> {
         let deadline = self.client_set.now() + REBALANCE_TIMEOUT;
         let mut polled = Vec::new();
         while self.client_set.now() < deadline {
-            if bench.stop.load(Ordering::Relaxed) {
+            if bench.is_stopped() {
                 return Err(Error::Interrupted);
             }
+
             polled.clear();
             self.client_set.poll(Duration::from_millis(5), &mut polled)?;
             for index in &polled {
@@ -163,16 +159,22 @@ impl Group<'_> {
                     }
                 }
             }
-            let members = || self.members.iter().map(|index| self.client_set.client(*index));
-            let partitions: usize = members().map(|member| member.group_partitions().count()).sum();
-            // With the consumer protocol, a member is also stable while it waits for the partitions of others.
-            let even = partitions / self.members.len()..=partitions.div_ceil(self.members.len());
-            let is_settled =
-                |member: &Client| member.is_group_stable() && even.contains(&member.group_partitions().count());
-            if partitions == self.topic.leaders.len() && members().all(is_settled) {
+
+            if self.is_stable() {
                 return Ok(());
             }
         }
         Err(Error::Timeout(format!("rebalance did not complete within {REBALANCE_TIMEOUT:?}")))
+    }
+
+    fn is_stable(&self) -> bool {
+        let members = || self.members.iter().map(|index| self.client_set.client(*index));
+        let partitions: usize = members().map(|member| member.group_partitions().count()).sum();
+
+        // With the consumer protocol, a member is also stable while it waits for the partitions of others.
+        let even = partitions / self.members.len()..=partitions.div_ceil(self.members.len());
+        let is_settled =
+            |member: &Client| member.is_group_stable() && even.contains(&member.group_partitions().count());
+        partitions == self.topic.leaders.len() && members().all(is_settled)
     }
 }

@@ -22,6 +22,13 @@ use crate::{Error, Result};
 /// Reporting interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Parses the options of a workload, so that the command-line defaults apply.
+pub(crate) fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
+    let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments).map_err(Error::other)?;
+    T::from_arg_matches(&matches).map_err(Error::other)
+}
+
 /// Topic selection and lifecycle options.
 #[derive(Clone, Debug, Args)]
 pub struct TopicOptions {
@@ -99,7 +106,7 @@ fn compression(text: &str) -> Result<Compression> {
 impl RecordOptions {
     /// Validates the options and converts them for the load generator.
     pub fn spec(&self) -> Result<BatchSpec> {
-        if self.verify && self.record_size.least() < VERIFIABLE_BYTES_MIN {
+        if self.verify && self.record_size.min() < VERIFIABLE_BYTES_MIN {
             return Err(Error::Options(format!("--verify needs records of at least {VERIFIABLE_BYTES_MIN} bytes")));
         }
         Ok(BatchSpec {
@@ -110,13 +117,13 @@ impl RecordOptions {
         })
     }
 
-    /// Builds the record source. See [`BatchPool::new`] for `is_whole`.
-    pub fn source(&self, is_whole: bool) -> Result<Source> {
+    /// Builds the record source. See [`BatchPool::new`] for `is_closed_loop`.
+    pub fn source(&self, is_closed_loop: bool) -> Result<Source> {
         let spec = self.spec()?;
-        Ok(match self.verify {
-            true => Source::Verifiable { spec: Arc::new(spec), first: first_producer() },
-            false => Source::BatchPool(BatchPool::new(&spec, is_whole)),
-        })
+        if self.verify {
+            return Ok(Source::Verifiable { spec: Arc::new(spec), first: first_producer() });
+        }
+        Ok(Source::BatchPool(BatchPool::new(&spec, is_closed_loop)))
     }
 }
 
@@ -168,6 +175,7 @@ impl SendOptions {
         if self.idempotent && (self.acks != -1 || self.in_flight > 5) {
             return Err(Error::Options("--idempotent needs --acks all and at most 5 requests in flight".to_owned()));
         }
+
         let source = records.source(self.rate.is_none())?;
         let in_flight_max = usize::from(self.in_flight);
         Ok(Arc::new(ProducerConfig { topic: topic.clone(), acks: self.acks, in_flight_max, source }))
@@ -236,8 +244,11 @@ impl CountOptions {
 
 /// Parses a number of seconds, or a duration with a unit such as `5m`.
 fn parse_seconds(text: &str) -> Result<f64, &'static str> {
-    let with_unit = || humantime::parse_duration(text).ok().map(|duration| duration.as_secs_f64());
-    text.parse().ok().or_else(with_unit).ok_or("expected seconds, or a duration such as 5m")
+    if let Ok(seconds) = text.parse() {
+        return Ok(seconds);
+    }
+    let duration = humantime::parse_duration(text).map_err(|_| "expected seconds, or a duration such as 5m")?;
+    Ok(duration.as_secs_f64())
 }
 
 /// Measurement and reporting options.
@@ -288,10 +299,16 @@ impl RunOptions {
             Duration::try_from_secs_f64(seconds)
                 .map_err(|_| Error::Options(format!("--{name}: invalid duration {seconds}")))
         };
-        if let Some(pid) = self.broker_pid.filter(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
+
+        if let Some(pid) = self.broker_pid
+            && !Path::new(&format!("/proc/{pid}")).exists()
+        {
             return Err(Error::Options(format!("--broker-pid: no process {pid}")));
         }
-        self.hlog.as_deref().map_or(Ok(()), check_writable)?;
+        if let Some(file) = &self.hlog {
+            check_writable(file)?;
+        }
+
         Ok(RunConfig {
             warm_up: seconds("warm-up", self.warm_up)?,
             duration: seconds("duration", self.duration)?.max(Duration::from_millis(1)),
@@ -304,7 +321,7 @@ impl RunOptions {
     }
 
     /// Validates the options for a workload without timed intervals, and returns the broker's pid.
-    pub fn process(&self) -> Result<Option<u32>> {
+    pub fn validate_untimed(&self) -> Result<Option<u32>> {
         if self.hlog.is_some() {
             return Err(Error::Options(
                 "--hlog is not supported by this workload; use --output to save its latencies".to_owned(),
@@ -325,8 +342,8 @@ impl RunOptions {
 
     /// Returns the broker's resident memory in bytes, or `None` without `--broker-pid`.
     pub fn resident(&self) -> Result<Option<f64>> {
-        let now = self.broker_pid.map(Sample::take).transpose()?;
-        Ok(now.map(|now| now.until(&now).resident as f64))
+        let Some(pid) = self.broker_pid else { return Ok(None) };
+        Ok(Some(Sample::take(pid)?.resident() as f64))
     }
 }
 

@@ -43,6 +43,7 @@ impl Partitions {
         if self.run.hlog.is_some() && self.steps.len() > 1 {
             return Err(Error::Options("--hlog requires a single value for --steps".to_owned()));
         }
+
         for step in &self.steps {
             let outcome = self.step(bench, *step)?;
             let is_last = outcome.interrupted.is_some();
@@ -61,30 +62,37 @@ impl Partitions {
             partitions: Some(partitions),
             ..self.topic.clone()
         };
+
         let before = self.run.resident()?;
         let start_time = Instant::now();
         with_topic(bench, &options, |bench, topic| {
             let created = start_time.elapsed().as_secs_f64();
             let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
             let Source::BatchPool(pool) = &producer_config.source else { unreachable!("--verify was rejected") };
+
             // Write one batch per partition to exclude first-write costs.
             let batch = pool.records_max();
-            let closed = SendOptions { rate: None, ..self.sending.clone() };
-            write(bench, topic, &closed, producer_config.clone(), batch * partitions as u64)?;
+            let closed_loop = SendOptions { rate: None, ..self.sending.clone() };
+            write(bench, topic, &closed_loop, producer_config.clone(), batch * partitions as u64)?;
             let filled = self.run.resident()?;
+
             let mut workers = worker_specs(topic, self.run.threads());
             let sockets = &mut SocketPool::default();
             add_producers(&mut workers, &mut bench.driver, topic, sockets, &self.sending, &producer_config, None)?;
             let measured = bench.measure(workers, &timing)?;
+
             let recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
             let mut outcome = outcome("partitions", &self.run, recorded.with("partitions", partitions), measured);
             outcome.name = format!("{}, {partitions}", outcome.name);
-            let mut add = |name: &str, value: f64| outcome.metrics.insert(name.to_owned(), value);
+
             if topic.is_new {
-                add("creation, s", created);
+                outcome.set_metric("creation, s", created);
             }
             if let (Some(before), Some(filled)) = (before, filled) {
-                add("KB per partition with a batch", (filled - before).max(0.0) / 1000.0 / f64::from(partitions));
+                outcome.set_metric(
+                    "KB per partition with a batch",
+                    (filled - before).max(0.0) / 1000.0 / f64::from(partitions),
+                );
             }
             Ok(outcome)
         })

@@ -9,9 +9,11 @@ use super::fill::FillOptions;
 use super::options::{
     CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions,
 };
+use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
 use crate::load::connect_latency::SocketPool;
 use crate::load::consumer::{CATCH_UP_BYTES, CATCH_UP_RECORDS, ReadMode};
+use crate::load::worker_pool::WorkerSpec;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -109,6 +111,7 @@ impl Common {
                 "matching consumed records needs acknowledged offsets; use --acks 1 or all".to_owned(),
             ));
         }
+
         with_topic(bench, &self.topic, |bench, topic| {
             let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
             if let Some((_, fill)) = readers.catch_up {
@@ -120,60 +123,64 @@ impl Common {
                 let bytes = rate as f64 * seconds * self.records.record_size.mean() as f64;
                 topic.check_disk_space(&mut bench.driver, bytes as u64)?;
             }
-            let (begin, end) = match readers.tail {
-                Some(_) => topic.range(&mut bench.driver)?,
-                None => Default::default(),
-            };
+
             let mut workers = worker_specs(topic, self.run.threads());
-            let mut recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
-            if let Some(reading) = readers.tail {
-                let consumer_config = Arc::new(reading.fetch.consumer_config(&topic.name));
-                let is_verified = self.records.verify;
-                let clients = reading.consumers as usize;
-                let tail = ConsumerSpec {
-                    clients,
-                    mode: ReadMode::Tail,
-                    from: &end,
-                    end: &end,
-                    is_verified,
-                    is_catch_up: false,
-                };
-                add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &tail)?;
-                recorded = recorded.with("consumers", clients);
-                if let Some((clients, _)) = readers.catch_up {
-                    let clients = clients as usize;
-                    let again = ConsumerSpec {
-                        clients,
-                        mode: ReadMode::Repeat,
-                        from: &begin,
-                        is_verified: false,
-                        is_catch_up: true,
-                        ..tail
-                    };
-                    add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &again)?;
-                    recorded = recorded.with("catch-up", clients);
-                }
-            }
-            add_producers(
-                &mut workers,
-                &mut bench.driver,
-                topic,
-                &mut SocketPool::default(),
-                &self.sending,
-                &producer_config,
-                None,
-            )?;
+            self.add_readers(&mut workers, bench, topic, readers)?;
+            let sockets = &mut SocketPool::default();
+            add_producers(&mut workers, &mut bench.driver, topic, sockets, &self.sending, &producer_config, None)?;
+
             let measured = bench.measure(workers, &timing)?;
-            let per_second =
-                |name: &str| measured.stats.counts.get(name).copied().unwrap_or(0) as f64 / measured.seconds;
+            let per_second = |name: &str| measured.stats.counter(name) as f64 / measured.seconds;
             let records = per_second(CATCH_UP_RECORDS);
             let bytes = per_second(CATCH_UP_BYTES);
-            let mut outcome = outcome(workload, &self.run, recorded.with("partitions", topic.leaders.len()), measured);
+
+            let mut outcome = outcome(workload, &self.run, self.recorded(topic, readers), measured);
             if readers.catch_up.is_some() {
-                outcome.metrics.insert("catch-up records/s".to_owned(), records);
-                outcome.metrics.insert("catch-up MB/s".to_owned(), bytes / 1e6);
+                outcome.set_metric("catch-up records/s", records);
+                outcome.set_metric("catch-up MB/s", bytes / 1e6);
             }
             Ok(outcome)
         })
+    }
+
+    fn add_readers(
+        &self,
+        workers: &mut [WorkerSpec],
+        bench: &mut Bench<'_>,
+        topic: &Topic,
+        readers: &Readers<'_>,
+    ) -> Result<()> {
+        let Some(options) = readers.tail else { return Ok(()) };
+        let (begin, end) = topic.range(&mut bench.driver)?;
+        let config = Arc::new(options.fetch.consumer_config(&topic.name));
+        let sockets = &mut SocketPool::default();
+
+        let mut tail = ConsumerSpec::tail(options.consumers as usize, &end);
+        tail.is_verified = self.records.verify;
+        add_consumers(workers, topic, sockets, &config, &tail)?;
+
+        if let Some((clients, _)) = readers.catch_up {
+            let catch_up = ConsumerSpec {
+                clients: clients as usize,
+                mode: ReadMode::Repeat,
+                from: &begin,
+                end: &end,
+                is_verified: false,
+                is_catch_up: true,
+            };
+            add_consumers(workers, topic, sockets, &config, &catch_up)?;
+        }
+        Ok(())
+    }
+
+    fn recorded(&self, topic: &Topic, readers: &Readers<'_>) -> RecordedOptions {
+        let mut recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
+        if let Some(tail) = readers.tail {
+            recorded = recorded.with("consumers", tail.consumers);
+        }
+        if let Some((clients, _)) = readers.catch_up {
+            recorded = recorded.with("catch-up", clients);
+        }
+        recorded.with("partitions", topic.leaders.len())
     }
 }

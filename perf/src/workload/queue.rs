@@ -19,9 +19,9 @@ use super::fill::FillOptions;
 use super::options::{RecordOptions, RecordedOptions, RunOptions, TopicOptions, setting};
 use super::topic::{Topic, call};
 use super::{Bench, outcome, with_topic};
-use crate::cost::Sample;
-use crate::load::worker_pool::Measurement;
-use crate::outcome::{Cost, Outcome, Traffic};
+use crate::cost::CostMeter;
+use crate::load::worker_pool::{Measurement, RunConfig};
+use crate::outcome::{Cost, Outcome};
 use crate::{Error, Result};
 
 /// The run fails if no record is acknowledged for this long.
@@ -68,7 +68,14 @@ struct Pass {
 struct PassSample {
     at: Instant,
     acknowledged: u64,
-    usage: Option<Sample>,
+    meter: CostMeter,
+}
+
+/// The measured part of a pass.
+struct PassResult {
+    seconds: f64,
+    records: u64,
+    cost: Option<Cost>,
 }
 
 impl Pass {
@@ -81,14 +88,12 @@ impl Pass {
 
     fn sample(&self, pid: Option<u32>) -> Result<PassSample> {
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
-        Ok(PassSample { at: Instant::now(), acknowledged, usage: pid.map(Sample::take).transpose()? })
+        Ok(PassSample { at: Instant::now(), acknowledged, meter: CostMeter::start(pid)? })
     }
 
-    /// Returns the seconds, records and cost since `first`.
-    fn since(&self, first: PassSample, pid: Option<u32>) -> Result<(f64, u64, Option<Cost>)> {
-        let last = self.sample(pid)?;
-        let cost = first.usage.zip(last.usage).map(|(first, last)| first.until(&last));
-        Ok(((last.at - first.at).as_secs_f64(), last.acknowledged - first.acknowledged, cost))
+    fn since(&self, first: &PassSample) -> Result<PassResult> {
+        let records = self.acknowledged.load(Ordering::Relaxed) - first.acknowledged;
+        Ok(PassResult { seconds: first.at.elapsed().as_secs_f64(), records, cost: first.meter.read()? })
     }
 }
 
@@ -96,72 +101,83 @@ impl Queue {
     /// Runs the workload. New groups read the whole topic until the warm-up and the duration are over. The time that a
     /// group needs to form is not measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let pid = self.run.process()?;
+        self.run.validate_untimed()?;
         let timing = self.run.timing()?;
         if self.records.verify {
             return Err(Error::Options("--verify is not supported by this workload".to_owned()));
         }
+
         with_topic(bench, &self.topic, |bench, topic| {
             self.fill.fill(bench, topic, &self.records)?;
-            let (begin, end) = topic.range(&mut bench.driver)?;
-            let total = end.iter().map(|(partition, end)| (end - begin[partition]) as u64).sum();
-            let period = self.processing_ms.map(|_| (timing.warm_up, timing.duration));
-            let mut warm_up = 0.0;
-            let mut measured = Measurement::default();
-            while measured.seconds < timing.duration.as_secs_f64() && !bench.stop.load(Ordering::Relaxed) {
-                let (seconds, records, cost) = self.pass(bench, topic, total, pid, period)?;
-                if period.is_none() && warm_up < timing.warm_up.as_secs_f64() {
-                    warm_up += seconds;
-                    continue;
-                }
-                measured.seconds += seconds;
-                measured.stats.output.records += records;
-                let sum = measured.cost.unwrap_or_default();
-                measured.cost = cost.map(|cost| Cost {
-                    cpu_process: sum.cpu_process + cost.cpu_process,
-                    cpu_machine: sum.cpu_machine + cost.cpu_machine,
-                    context_switches: sum.context_switches + cost.context_switches,
-                    io_calls: cost.io_calls.map(|calls| calls + sum.io_calls.unwrap_or(0)),
-                    ..cost
-                });
-            }
-            let records = measured.stats.output.records;
-            let cost = measured.cost;
-            if records == 0 {
-                return Err(Error::Aborted("interrupted before any record was measured".to_owned()));
-            }
-            measured.interrupted = bench.stop.load(Ordering::Relaxed).then(|| "interrupted".to_owned());
-            measured.stats.output = Traffic { records, bytes: records * self.records.record_size.mean() as u64 };
-            let recorded = RecordedOptions::default()
-                .with("consumers", self.consumers)
-                .with("max-records", self.max_records)
-                .with("record-limit", self.record_limit)
-                .with("partitions", topic.leaders.len());
-            let recorded = self.processing_ms.iter().fold(recorded, |all, ms| all.with("processing-ms", ms));
-            let recorded = self.group_configs.iter().fold(recorded, |all, (key, value)| all.with(key, value));
-            let mut outcome = outcome("queue", &self.run, recorded.records(&self.records), measured);
+            let measured = self.measure(bench, topic, &timing)?;
+
+            let mut outcome = outcome("queue", &self.run, self.recorded(topic), measured);
             outcome.metrics.clear();
-            for (name, seconds) in cost.iter().flat_map(|it| [("process", it.cpu_process), ("machine", it.cpu_machine)])
-            {
-                let name = format!("acknowledged records per CPU s, {name}");
-                outcome.metrics.extend((seconds > 0.0).then_some((name, records as f64 / seconds)));
+            let cost = outcome.cost.unwrap_or_default();
+            for (name, seconds) in [("process", cost.cpu_process), ("machine", cost.cpu_machine)] {
+                if seconds > 0.0 {
+                    let rate = outcome.output.records as f64 / seconds;
+                    outcome.set_metric(&format!("acknowledged records per CPU s, {name}"), rate);
+                }
             }
             Ok(outcome)
         })
     }
 
-    /// Consumes `total` records with a new group. Returns the seconds, records and cost from just before the first acknowledgement.
-    /// With a `period` of a warm-up and a duration, measures only the latter.
-    fn pass(
-        &self,
-        bench: &mut Bench<'_>,
-        topic: &Topic,
-        total: u64,
-        pid: Option<u32>,
-        period: Option<(Duration, Duration)>,
-    ) -> Result<(f64, u64, Option<Cost>)> {
+    fn recorded(&self, topic: &Topic) -> RecordedOptions {
+        let mut recorded = RecordedOptions::default()
+            .with("consumers", self.consumers)
+            .with("max-records", self.max_records)
+            .with("record-limit", self.record_limit)
+            .with("partitions", topic.leaders.len());
+        if let Some(ms) = self.processing_ms {
+            recorded = recorded.with("processing-ms", ms);
+        }
+        for (key, value) in &self.group_configs {
+            recorded = recorded.with(key, value);
+        }
+        recorded.records(&self.records)
+    }
+
+    /// Adds up passes over the topic until they fill the duration.
+    fn measure(&self, bench: &mut Bench<'_>, topic: &Topic, timing: &RunConfig) -> Result<Measurement> {
+        let (begin, end) = topic.range(&mut bench.driver)?;
+        let total = end.iter().map(|(partition, end)| (end - begin[partition]) as u64).sum();
+
+        // With --processing-ms, the warm-up is a part of the only pass.
+        let mut warm_up_left = if self.processing_ms.is_some() { 0.0 } else { timing.warm_up.as_secs_f64() };
+        let mut measured = Measurement::default();
+        while measured.seconds < timing.duration.as_secs_f64() && !bench.is_stopped() {
+            let mut pass = self.pass(bench, topic, total, timing)?;
+            if warm_up_left > 0.0 {
+                warm_up_left -= pass.seconds;
+                continue;
+            }
+
+            measured.seconds += pass.seconds;
+            measured.stats.output.records += pass.records;
+            measured.stats.output.bytes += pass.records * self.records.record_size.mean() as u64;
+            if let (Some(cost), Some(earlier)) = (&mut pass.cost, &measured.cost) {
+                cost.add(earlier);
+            }
+            measured.cost = pass.cost;
+        }
+
+        if measured.stats.output.records == 0 {
+            return Err(Error::Aborted("interrupted before any record was measured".to_owned()));
+        }
+        if bench.is_stopped() {
+            measured.interrupted = Some(Error::Interrupted.to_string());
+        }
+        Ok(measured)
+    }
+
+    /// Consumes `total` records with a new group, and measures from just before the first acknowledgement. With
+    /// `--processing-ms`, measures only the duration of `timing`.
+    fn pass(&self, bench: &mut Bench<'_>, topic: &Topic, total: u64, timing: &RunConfig) -> Result<PassResult> {
         let group: Arc<str> = format!("corelog-bench-{:x}", random_id() as u32).into();
         self.configure(&mut bench.driver, &group, SET_OPERATION)?;
+
         let pass = Pass::default();
         let config = bench.client_config();
         let result = std::thread::scope(|scope| {
@@ -172,30 +188,41 @@ impl Queue {
                 result
             };
             let members: Vec<_> = (0..self.consumers).map(|_| scope.spawn(member)).collect();
-            let result = match period {
-                Some(period) => watch_period(&pass, total, pid, period, bench.stop),
-                None => watch(&pass, total, pid, bench.stop),
+
+            let result = if self.processing_ms.is_some() {
+                watch_period(&pass, total, timing, bench.stop)
+            } else {
+                watch(&pass, total, timing.broker_pid, bench.stop)
             };
             pass.is_over.store(true, Ordering::Relaxed);
-            members.into_iter().try_for_each(|member| member.join().expect("a member does not panic")).and(result)
+            for member in members {
+                member.join().expect("a member does not panic")?;
+            }
+            result
         });
+
         // A group that cannot be deleted does not affect the result.
         let delete = |coordinator| groups::delete_group(coordinator, group.clone());
         let _ = call_coordinator(&mut bench.driver, &group, STALL_TIMEOUT, delete, |_| Ok(()), |()| ErrorCode::NONE);
-        result.and_then(|result| self.configure(&mut bench.driver, &group, DELETE_OPERATION).map(|()| result))
+
+        let result = result?;
+        self.configure(&mut bench.driver, &group, DELETE_OPERATION)?;
+        Ok(result)
     }
 
     fn configure(&self, driver: &mut Driver, group: &str, operation: i8) -> Result<()> {
         let reset = ("share.auto.offset.reset".to_owned(), "earliest".to_owned());
-        let changes = (self.group_configs.iter().cloned().chain([reset])).map(|(name, value)| ConfigChange {
-            name,
-            operation,
-            value: (operation == SET_OPERATION).then_some(value),
-        });
+        let mut changes = Vec::new();
+        for (name, value) in self.group_configs.iter().cloned().chain([reset]) {
+            changes.push(ConfigChange { name, operation, value: (operation == SET_OPERATION).then_some(value) });
+        }
+
         let resource = Resource { kind: GROUP_RESOURCE, name: group.to_owned() };
-        let response = call(driver, admin::alter_configs(vec![(resource, changes.collect())], false))?;
-        let mut results = admin::decode_alter_configs(&response).map_err(Error::protocol)?.into_iter();
-        results.try_for_each(|(_, result)| result).map_err(|error| Error::context("cannot configure the group", error))
+        let response = call(driver, admin::alter_configs(vec![(resource, changes)], false))?;
+        for (_, result) in admin::decode_alter_configs(&response).map_err(Error::protocol)? {
+            result.map_err(|error| Error::context("cannot configure the group", error))?;
+        }
+        Ok(())
     }
 
     /// Runs one member until the pass is over.
@@ -204,18 +231,21 @@ impl Queue {
         let config = ShareConfig { max_records: self.max_records, is_record_limit: self.record_limit, ..config };
         let mut driver = Driver::new(client);
         let mut consumer = ShareConsumer::new(config);
+
         while !consumer.is_closed() {
             let (client, now) = driver.client_mut();
             while let Some(event) = consumer.take_event(now, client) {
                 match event {
-                    ShareEvent::Acquired(acquired) => acquired.ranges.iter().for_each(|range| {
-                        let first = range.first_offset;
-                        let last = range.last_offset;
-                        if let Some(ms) = self.processing_ms {
-                            pass.process(last - first + 1, Duration::from_millis(ms.into()));
+                    ShareEvent::Acquired(acquired) => {
+                        for range in acquired.ranges.iter() {
+                            let first = range.first_offset;
+                            let last = range.last_offset;
+                            if let Some(ms) = self.processing_ms {
+                                pass.process(last - first + 1, Duration::from_millis(ms.into()));
+                            }
+                            consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
                         }
-                        consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
-                    }),
+                    }
                     ShareEvent::Acknowledged(_, ranges, ErrorCode::NONE) => {
                         let records = ranges.iter().map(|range| (range.last - range.first + 1) as u64).sum();
                         pass.acknowledged.fetch_add(records, Ordering::Relaxed);
@@ -226,6 +256,7 @@ impl Queue {
                     ShareEvent::Failed(error) => return Err(Error::context("share consumer failed", error)),
                 }
             }
+
             if pass.is_over.load(Ordering::Relaxed) {
                 consumer.close();
             }
@@ -237,32 +268,33 @@ impl Queue {
 }
 
 /// Measures a pass until `total` records are acknowledged.
-fn watch(pass: &Pass, total: u64, pid: Option<u32>, stop: &AtomicBool) -> Result<(f64, u64, Option<Cost>)> {
+fn watch(pass: &Pass, total: u64, pid: Option<u32>, stop: &AtomicBool) -> Result<PassResult> {
     let mut first = pass.sample(pid)?;
-    let mut progress = (Instant::now(), 0);
+    let mut last_count = 0;
+    let mut last_progress_at = Instant::now();
+
     while !pass.is_over.load(Ordering::Relaxed) && !stop.load(Ordering::Relaxed) {
         std::thread::sleep(POLL_INTERVAL);
-        match pass.acknowledged.load(Ordering::Relaxed) {
-            count if count >= total => break,
-            0 if progress.0.elapsed() < STALL_TIMEOUT => first = pass.sample(pid)?,
-            count if count > progress.1 => progress = (Instant::now(), count),
-            count if progress.0.elapsed() >= STALL_TIMEOUT => {
-                return Err(Error::Aborted(format!("the group stalled after {count} of {total} records")));
-            }
-            _ => {}
+        let count = pass.acknowledged.load(Ordering::Relaxed);
+        if count >= total {
+            break;
+        }
+
+        if count > last_count {
+            last_count = count;
+            last_progress_at = Instant::now();
+        } else if last_progress_at.elapsed() >= STALL_TIMEOUT {
+            return Err(Error::Aborted(format!("the group stalled after {count} of {total} records")));
+        } else if count == 0 {
+            // The group is still forming, which is not measured.
+            first = pass.sample(pid)?;
         }
     }
-    pass.since(first, pid)
+    pass.since(&first)
 }
 
-/// Measures a part of a pass: `duration`, after a warm-up that starts with the first acknowledgement.
-fn watch_period(
-    pass: &Pass,
-    total: u64,
-    pid: Option<u32>,
-    (warm_up, duration): (Duration, Duration),
-    stop: &AtomicBool,
-) -> Result<(f64, u64, Option<Cost>)> {
+/// Measures a part of a pass: the duration of `timing`, after a warm-up that starts with the first acknowledgement.
+fn watch_period(pass: &Pass, total: u64, timing: &RunConfig, stop: &AtomicBool) -> Result<PassResult> {
     let sleep = |time: Duration| {
         let start = Instant::now();
         while start.elapsed() < time && !pass.is_over.load(Ordering::Relaxed) && !stop.load(Ordering::Relaxed) {
@@ -271,11 +303,12 @@ fn watch_period(
     };
 
     watch(pass, 1, None, stop)?;
-    sleep(warm_up);
-    let first = pass.sample(pid)?;
-    sleep(duration);
+    sleep(timing.warm_up);
+    let first = pass.sample(timing.broker_pid)?;
+    sleep(timing.duration);
+
     if pass.acknowledged.load(Ordering::Relaxed) >= total {
         return Err(Error::Aborted(format!("the group finished all {total} records too early; raise --fill")));
     }
-    pass.since(first, pid)
+    pass.since(&first)
 }

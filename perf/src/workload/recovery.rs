@@ -1,8 +1,7 @@
 //! Restart workload: measures produce downtime and checks that acknowledged records survive.
 
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
@@ -13,12 +12,10 @@ use super::fill::{FillOptions, read_back};
 use super::options::{RecordOptions, RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::child::spawn;
-use crate::load::interval_stats::Window;
+use crate::child::spawn_shell;
 use crate::load::pipeline::{Pipeline, frame, read};
-use crate::load::schedule::Due;
-use crate::load::worker_pool::{Measurement, Progress};
-use crate::outcome::{Interval, Outcome};
+use crate::machine::unix_time;
+use crate::outcome::Outcome;
 use crate::{Error, Result};
 
 const PRODUCE_VERSION: i16 = 7;
@@ -68,47 +65,35 @@ impl Recovery {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         // Do not pin this thread: the restarted broker would inherit its affinity.
-        self.run.process()?;
+        self.run.validate_untimed()?;
+
         with_topic(bench, &self.topic, |bench, topic| {
             self.fill.fill(bench, topic, &self.records)?;
-            let written = self.records.verify.then(|| topic.range(&mut bench.driver)).transpose()?;
+            let written = if self.records.verify { Some(topic.range(&mut bench.driver)?) } else { None };
+
             let stop = bench.stop;
             let mut probe = Probe { topic, stop, pipeline: None, last: None, acknowledged_at: Instant::now() };
-            let window = Window { begins: 0, ends: u64::MAX, interval: 1 };
-            let mut measured = Measurement::default();
-            let start_time = Instant::now();
-            for time in 0..self.times {
-                let took = match self.measure_restart(bench, &mut probe) {
-                    Ok(took) => took,
-                    Err(error) if time == 0 => return Err(error),
-                    Err(error) => {
-                        measured.interrupted = Some(error.to_string());
-                        break;
-                    }
-                };
-                let nanoseconds = took.as_nanos() as u64;
-                measured.stats.time(&window, "recovery", Due::now(0, 1), nanoseconds);
-                let latencies = [("recovery".to_owned(), [nanoseconds; 4])].into();
-                let interval = Interval { until: start_time.elapsed().as_secs_f64(), latencies, ..Interval::default() };
-                let seconds = took.as_secs_f64();
-                (bench.progress)(&Progress { is_measured: true, seconds, interval: interval.clone() });
-                measured.timeline.push(interval);
+            let mut round = |bench: &Bench<'_>| self.measure_restart(bench, &mut probe);
+            let mut measured = bench.measure_rounds("recovery", self.times, Instant::now(), &mut round)?;
+
+            let mut verified = None;
+            if let Some((begin, end)) = written
+                && measured.interrupted.is_none()
+            {
+                match read_back(bench, topic, &begin, &end) {
+                    Ok(records) => verified = Some(records),
+                    Err(error) => measured.interrupted = Some(error.to_string()),
+                }
             }
-            measured.seconds = start_time.elapsed().as_secs_f64();
-            let written = if measured.interrupted.is_none() { written } else { None };
-            let checked = written.map(|(begin, end)| read_back(bench, topic, &begin, &end)).transpose();
-            let checked = checked.unwrap_or_else(|error| {
-                measured.interrupted = Some(error.to_string());
-                None
-            });
+
             let recorded = RecordedOptions::default()
                 .with("restart", self.restart.as_deref().unwrap_or("external"))
                 .with("fill", self.fill.fill)
                 .with("partitions", topic.leaders.len());
             let mut outcome = outcome("recovery", &self.run, recorded.records(&self.records), measured);
             outcome.metrics.clear();
-            if let Some(records) = checked {
-                outcome.metrics.insert("records read back".to_owned(), records as f64);
+            if let Some(records) = verified {
+                outcome.set_metric("records read back", records as f64);
             }
             Ok(outcome)
         })
@@ -118,12 +103,14 @@ impl Recovery {
     fn measure_restart(&self, bench: &Bench<'_>, probe: &mut Probe<'_>) -> Result<Duration> {
         let start_time = Instant::now();
         while start_time.elapsed() < STEADY_PERIOD {
-            probe.send().map_err(|error| match bench.stop.load(Ordering::Relaxed) {
-                true => Error::Interrupted,
-                false => Error::context("broker unavailable before the restart", error),
-            })?;
+            match probe.send() {
+                Ok(()) => {}
+                Err(_) if bench.is_stopped() => return Err(Error::Interrupted),
+                Err(error) => return Err(Error::context("broker unavailable before the restart", error)),
+            }
         }
-        let mut restarting = self.restart.as_deref().map(run_shell).transpose()?;
+
+        let mut restarting = self.restart.as_deref().map(spawn_shell).transpose()?;
         let mut down_since = None;
         loop {
             let last = probe.acknowledged_at;
@@ -139,11 +126,14 @@ impl Recovery {
                     std::thread::sleep(RECONNECT_BACKOFF);
                 }
             }
-            if bench.stop.load(Ordering::Relaxed) {
+
+            if bench.is_stopped() {
                 return Err(Error::Interrupted);
             }
-            let status = restarting.as_mut().and_then(|child| child.try_wait().ok().flatten());
-            if let Some(status) = status.filter(|status| !status.success()) {
+            if let Some(child) = &mut restarting
+                && let Ok(Some(status)) = child.try_wait()
+                && !status.success()
+            {
                 return Err(Error::Process(format!("--restart command failed with {status}")));
             }
             if start_time.elapsed() > RESTART_TIMEOUT {
@@ -152,12 +142,6 @@ impl Recovery {
             }
         }
     }
-}
-
-pub(super) fn run_shell(command: &str) -> Result<Child> {
-    let mut shell = Command::new("sh");
-    spawn(shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::null()))
-        .map_err(|error| Error::context(format!("cannot run `{command}`"), error))
 }
 
 impl Probe<'_> {
@@ -169,7 +153,10 @@ impl Probe<'_> {
         };
         let offset = self.call(&mut pipeline)?;
         self.pipeline = Some(pipeline);
-        if let Some(last) = self.last.filter(|last| offset <= *last) {
+
+        if let Some(last) = self.last
+            && offset <= last
+        {
             let message = format!("acknowledged records are lost: offset {offset} was assigned after offset {last}");
             return Err(Error::Verification(message));
         }
@@ -179,23 +166,23 @@ impl Probe<'_> {
     }
 
     fn call(&self, pipeline: &mut Pipeline<'_>) -> Result<i64> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut batch = BatchBuilder::new();
-        let timestamp = since.as_millis() as i64;
+        let timestamp = unix_time().as_millis() as i64;
         batch.append(&NewRecord { timestamp, value: Some(b"are you there?"), ..Default::default() });
         let batch = batch.build();
+
         let data = [PartitionProduceData { index: 0, records: Some(&batch) }];
         let name = &self.topic.name;
         let topics = [TopicProduceData { name, partition_data: (&data).into(), ..Default::default() }];
         let timeout_ms = REQUEST_TIMEOUT.as_millis() as i32;
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: (&topics).into(), ..Default::default() };
+
         let response_bytes = pipeline.call(&frame(PRODUCE_VERSION, &request)?)?;
         let response: ProduceResponse<'_> = read(response_bytes, ApiKey::Produce, PRODUCE_VERSION)?;
-        let partitions = response.responses.iter().flat_map(|topic| topic.partition_responses.iter());
-        match partitions.map(|response_bytes| (response_bytes.error_code, response_bytes.base_offset)).next() {
-            Some((error, offset)) if error.is_none() => Ok(offset),
-            Some((error, _)) => Err(Error::Rejected { request: "Produce".to_owned(), code: error }),
-            None => Err(Error::Protocol("partition missing from Produce response".to_owned())),
+        match response.responses.iter().flat_map(|topic| topic.partition_responses.iter()).next() {
+            Some(partition) if partition.error_code.is_none() => Ok(partition.base_offset),
+            Some(partition) => Err(Error::Rejected { request: "Produce".to_owned(), code: partition.error_code }),
+            None => Err(Error::protocol("partition missing from Produce response")),
         }
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! The schemas are in a context of their own, and are written straight to `_schemas`. Registering them would take minutes.
 
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::client::Client;
@@ -13,9 +12,8 @@ use serde_json::json;
 
 use super::options::{RecordedOptions, RunOptions};
 use super::{Bench, outcome};
-use crate::cost::Sample;
 use crate::load::interval_stats::histogram;
-use crate::load::worker_pool::Measurement;
+use crate::machine::unix_time;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -42,7 +40,7 @@ pub struct Registry {
 impl Registry {
     /// Runs the workload. Fails if a look-up returns anything but its schema.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let pid = self.run.process()?;
+        let pid = self.run.validate_untimed()?;
         let timing = self.run.timing()?;
         self.run.pin_thread()?;
         let agent = super::http_agent(TIMEOUT);
@@ -58,23 +56,17 @@ impl Registry {
         let mut look_up_for = |duration: Duration| {
             let mut times = histogram();
             let end = Instant::now() + duration;
-            while times.is_empty() || (Instant::now() < end && !bench.stop.load(Ordering::Relaxed)) {
+            while times.is_empty() || (Instant::now() < end && !bench.is_stopped()) {
                 let sent = Instant::now();
                 self.look_up(&agent, random.u32(1..=self.versions))?;
                 times.saturating_record(sent.elapsed().as_nanos() as u64);
             }
             Ok::<_, Error>(times)
         };
-        let result = look_up_for(timing.warm_up).and_then(|_| {
-            let before = pid.map(Sample::take).transpose()?;
-            let start = Instant::now();
-            let times = look_up_for(timing.duration)?;
-            let mut measured = Measurement { seconds: start.elapsed().as_secs_f64(), ..Measurement::default() };
-            measured.cost = before.zip(pid.map(Sample::take).transpose()?).map(|(before, after)| before.until(&after));
-            measured.interrupted = bench.stop.load(Ordering::Relaxed).then(|| Error::Interrupted.to_string());
-            measured.stats.times.insert("look-up", times);
-            Ok(measured)
-        });
+        let warm_up = look_up_for(timing.warm_up);
+        let result = warm_up.and_then(|_| bench.measure_calls("look-up", pid, || look_up_for(timing.duration)));
+
+        // The schemas are removed after a failure too.
         self.write(&mut bench.driver, false)?;
 
         let measured = result?;
@@ -82,9 +74,9 @@ impl Registry {
         let recorded = RecordedOptions::default().with("versions", self.versions);
         let mut outcome = outcome("registry", &self.run, recorded, measured);
         outcome.metrics.clear();
-        outcome.metrics.insert("look-ups/s".to_owned(), count / outcome.seconds);
+        outcome.set_metric("look-ups/s", count / outcome.seconds);
         if let Some(cost) = outcome.cost.filter(|cost| cost.cpu_process > 0.0) {
-            outcome.metrics.insert("look-ups per CPU second".to_owned(), count / cost.cpu_process);
+            outcome.set_metric("look-ups per CPU second", count / cost.cpu_process);
         }
         Ok(outcome)
     }
@@ -104,7 +96,7 @@ impl Registry {
         let timed_out = || Error::Timeout(format!("cannot write to topic {TOPIC}"));
         driver.client_mut().0.track_topic(TOPIC);
         driver.until(TIMEOUT, |client| client.metadata().partition_count(TOPIC)).ok_or_else(timed_out)?;
-        let timestamp = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let timestamp = unix_time().as_millis() as i64;
 
         for id in 1..=self.versions {
             let subject = subject(id);
@@ -117,7 +109,8 @@ impl Registry {
             let record = NewRecord { timestamp, key: Some(key.as_bytes()), value, headers: &[] };
             client.produce(now, TOPIC, Some(0), &record, 0).map_err(|error| Error::Broker(format!("{error:?}")))?;
             while (id % RECORDS_IN_FLIGHT == 0 || id == self.versions) && !driver.client().is_drained() {
-                driver.until(TIMEOUT, Client::take_delivery).ok_or_else(timed_out)?.result.map_err(Error::other)?;
+                let delivery = driver.until(TIMEOUT, Client::take_delivery).ok_or_else(timed_out)?;
+                delivery.result.map_err(Error::other)?;
             }
         }
         Ok(())

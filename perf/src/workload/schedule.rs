@@ -2,8 +2,7 @@
 //! consumer of its target. The clocks of the broker and of this machine must agree.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use corelog_client::consumer::{Position, ReadEvent};
@@ -16,9 +15,10 @@ use hdrhistogram::Histogram;
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::cost::Sample;
+use crate::cost::CostMeter;
 use crate::load::interval_stats::histogram;
 use crate::load::worker_pool::Measurement;
+use crate::machine::unix_time;
 use crate::outcome::{Outcome, Traffic};
 use crate::{Error, Result};
 
@@ -86,10 +86,40 @@ struct Arrivals {
     has_arrived: Vec<bool>,
     count: u64,
     lateness: Histogram<u64>,
+    /// Unix time of the latest arrival; initially, when the first record is due.
+    latest_at: Duration,
 }
 
 impl Arrivals {
+    fn new(timetable: &Timetable) -> Self {
+        Self {
+            has_arrived: vec![false; timetable.measured as usize],
+            count: 0,
+            lateness: histogram(),
+            latest_at: Duration::from_millis(timetable.first_due_ms),
+        }
+    }
+
+    fn handle_read(&mut self, timetable: &Timetable, event: ReadEvent) -> Result<()> {
+        let fetched = match event {
+            ReadEvent::Fetched(fetched) => fetched,
+            ReadEvent::Failed { error, .. } => return Err(Error::context("cannot read the target", error)),
+        };
+
+        let now = unix_time();
+        let flow = fetched.records(|record| match self.handle_record(timetable, record, now) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(error) => ControlFlow::Break(error),
+        });
+        match flow.map_err(Error::protocol)? {
+            ControlFlow::Continue(()) => Ok(()),
+            ControlFlow::Break(error) => Err(error),
+        }
+    }
+
     fn handle_record(&mut self, timetable: &Timetable, record: &Record<'_>, now: Duration) -> Result<()> {
+        self.latest_at = now;
+
         let key = record.key.and_then(|key| key.try_into().ok());
         let number = key.map(u64::from_be_bytes).filter(|number| *number < timetable.total);
         let number = number.ok_or_else(|| Error::Aborted("the target has a record of another writer".to_owned()))?;
@@ -112,7 +142,7 @@ impl Arrivals {
 impl Schedule {
     /// Runs the workload. `--topic` is the target, and the schedule has the same name with the suffix `-schedule`.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let pid = self.run.process()?;
+        let pid = self.run.validate_untimed()?;
         let timing = self.run.timing()?;
         self.run.pin_thread()?;
 
@@ -166,7 +196,7 @@ impl Schedule {
             if unix_time() >= Duration::from_millis(timetable.first_due_ms) {
                 return Err(Error::Aborted("records are due before the schedule is full; raise --lead".to_owned()));
             }
-            if bench.stop.load(Ordering::Relaxed) { Err(interrupted()) } else { Ok(()) }
+            if bench.is_stopped() { Err(interrupted()) } else { Ok(()) }
         };
 
         let stride = match self.order {
@@ -214,35 +244,22 @@ impl Schedule {
         }
 
         let begin = Duration::from_millis(timetable.due_ms(timetable.warmed_up));
-        let mut arrivals =
-            Arrivals { has_arrived: vec![false; timetable.measured as usize], count: 0, lateness: histogram() };
-        let mut last_arrival = Duration::from_millis(timetable.first_due_ms);
-        let mut first_sample = None;
+        let mut arrivals = Arrivals::new(timetable);
+        let mut meter = None;
         let mut measured = Measurement::default();
         while arrivals.count < timetable.measured && measured.interrupted.is_none() {
             driver.poll(POLL_INTERVAL);
             while let Some(event) = driver.client_mut().0.take_read() {
-                let fetched = match event {
-                    ReadEvent::Fetched(fetched) => fetched,
-                    ReadEvent::Failed { error, .. } => return Err(Error::context("cannot read the target", error)),
-                };
-                let now = unix_time();
-                let flow = fetched.records(|record| {
-                    last_arrival = now;
-                    arrivals
-                        .handle_record(timetable, record, now)
-                        .map_or_else(ControlFlow::Break, ControlFlow::Continue)
-                });
-                flow.map_err(Error::protocol)?.break_value().map_or(Ok(()), Err)?;
+                arrivals.handle_read(timetable, event)?;
             }
 
             let now = unix_time();
-            if first_sample.is_none() && now >= begin {
-                first_sample = pid.map(Sample::take).transpose()?;
+            if meter.is_none() && now >= begin {
+                meter = Some(CostMeter::start(pid)?);
             }
-            if now > last_arrival + STALL_TIMEOUT {
+            if now > arrivals.latest_at + STALL_TIMEOUT {
                 measured.interrupted = Some(format!("no record arrived for {STALL_TIMEOUT:?}"));
-            } else if bench.stop.load(Ordering::Relaxed) {
+            } else if bench.is_stopped() {
                 measured.interrupted = Some("interrupted".to_owned());
             }
         }
@@ -251,10 +268,12 @@ impl Schedule {
         if records == 0 {
             return Err(measured.interrupted.map_or_else(interrupted, Error::Aborted));
         }
-        measured.seconds = last_arrival.saturating_sub(begin).as_secs_f64();
+        measured.seconds = arrivals.latest_at.saturating_sub(begin).as_secs_f64();
         measured.stats.output = Traffic { records, bytes: records * u64::from(self.record_size) };
         measured.stats.times.insert("late delivery", arrivals.lateness);
-        measured.cost = first_sample.zip(pid.map(Sample::take).transpose()?).map(|(first, last)| first.until(&last));
+        if let Some(meter) = meter {
+            measured.cost = meter.read()?;
+        }
         Ok(measured)
     }
 }
@@ -263,19 +282,16 @@ fn interrupted() -> Error {
     Error::Aborted("interrupted before any record was measured".to_owned())
 }
 
-fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 /// Returns a step that visits every number below `total` once, and spreads neighbouring numbers evenly.
 fn scattering_stride(total: u64) -> u64 {
-    let is_coprime = |stride: &u64| {
-        let mut pair = (*stride, total);
-        while pair.1 > 0 {
-            pair = (pair.1, pair.0 % pair.1);
-        }
-        pair.0 == 1
-    };
     // Multiples of the golden ratio are the most evenly spread.
-    ((total as f64 * 0.618_033_988_75) as u64..).find(is_coprime).expect("total + 1 is coprime")
+    let mut stride = (total as f64 * 0.618_033_988_75) as u64;
+    while gcd(stride, total) != 1 {
+        stride += 1;
+    }
+    stride
 }

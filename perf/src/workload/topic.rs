@@ -71,6 +71,7 @@ impl Topic {
             delete(driver, name)?;
             found = describe(driver, name)?;
         }
+
         let is_new = match found.error {
             ErrorCode::NONE => false,
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION if options.existing => {
@@ -79,22 +80,17 @@ impl Topic {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => create(driver, options)?,
             error => return Err(Error::Rejected { request: format!("Metadata for topic {name}"), code: error }),
         };
-        let grown = match options.partitions {
-            Some(wanted) if is_new => grow(driver, name, wanted),
-            _ => Ok(()),
-        };
-        let topic = grown.and_then(|()| leaders(driver, name)).and_then(|leaders| {
-            let topic = Self { name: name.into(), leaders, is_new };
-            if is_new {
-                // Kafka advertises leaders before they are ready; ListOffsets retries until they are.
-                topic.offsets(driver, Position::End)?;
+
+        let topic = if is_new {
+            let result = Self::finish_creation(driver, options);
+            if result.is_err() {
+                delete(driver, name)?;
             }
-            Ok(topic)
-        });
-        if topic.is_err() && is_new {
-            delete(driver, name)?;
-        }
-        let topic = topic?;
+            result?
+        } else {
+            Self { name: name.into(), leaders: leaders(driver, name)?, is_new }
+        };
+
         let count = topic.leaders.len();
         match options.partitions {
             Some(wanted) if wanted as usize != count => Err(Error::Options(format!(
@@ -103,6 +99,19 @@ impl Topic {
             ))),
             _ => Ok(topic),
         }
+    }
+
+    /// Adds the remaining partitions to a new topic, and waits until all are ready.
+    fn finish_creation(driver: &mut Driver, options: &TopicOptions) -> Result<Self> {
+        let name = options.topic.as_str();
+        if let Some(wanted) = options.partitions {
+            grow(driver, name, wanted)?;
+        }
+        let topic = Self { name: name.into(), leaders: leaders(driver, name)?, is_new: true };
+
+        // Kafka advertises leaders before they are ready; ListOffsets retries until they are.
+        topic.offsets(driver, Position::End)?;
+        Ok(topic)
     }
 
     /// Returns a copy with up-to-date leader addresses.
@@ -115,6 +124,7 @@ impl Topic {
         if !self.is_new || options.keep {
             return Ok(());
         }
+
         // The connection may be stale. Reconnect with a read-only request, since DeleteTopics is not retried.
         let mut ping = admin::describe_topics(Some(Vec::new()));
         ping.timeout = Some(CLEANUP_TIMEOUT);
@@ -128,6 +138,7 @@ impl Topic {
         let keys = vec!["corelog.durability".to_owned()];
         let response = call(driver, admin::describe_configs(vec![resource], Some(keys), false))?;
         let described = admin::decode_describe_configs(&response).map_err(Error::protocol)?;
+
         // Ignore errors such as missing DescribeConfigs permission.
         let settings = described.into_iter().filter_map(|(_, settings)| settings.ok()).flatten();
         let value = settings.filter_map(|setting| setting.value).next();
@@ -159,6 +170,7 @@ impl Topic {
         if free >= bytes {
             return Ok(());
         }
+
         let wanted = crate::number::bytes(bytes);
         let free = crate::number::bytes(free);
         Err(Error::Options(format!(
@@ -183,6 +195,7 @@ fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
         replication_factor: options.replication_factor,
         configs: options.configs.clone(),
     };
+
     let response = call(driver, admin::create_topics(vec![topic], false))?;
     let created = admin::decode_create_topics(&response).map_err(Error::protocol)?;
     match created.into_iter().next().map(|topic| topic.result) {
@@ -202,13 +215,14 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
         if let Some(rejected) = grown.into_iter().find_map(|topic| topic.result.err()) {
             return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {rejected}")));
         }
+
         // Kafka responds before the metadata has propagated.
         let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * count.unsigned_abs();
         let is_visible =
             |driver: &mut Driver| Ok((describe(driver, name)?.partitions.len() >= count as usize).then_some(()));
-        wait_at_most(timeout, driver, is_visible)?.ok_or_else(|| {
-            Error::Timeout(format!("topic {name} did not reach {count} partitions within {timeout:?}"))
-        })?;
+        if wait_at_most(timeout, driver, is_visible)?.is_none() {
+            return Err(Error::Timeout(format!("topic {name} did not reach {count} partitions within {timeout:?}")));
+        }
     }
     Ok(())
 }
@@ -219,6 +233,7 @@ pub(crate) fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     if let Some(Err(rejected)) = deleted.into_iter().next().map(|topic| topic.result) {
         return Err(Error::Broker(format!("cannot delete topic {name}: {rejected}")));
     }
+
     let gone = wait_until(driver, |driver| {
         Ok((describe(driver, name)?.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(()))
     })?;
@@ -232,6 +247,7 @@ fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<Endpoint>> {
         Ok(leaders.filter(|leaders| !leaders.is_empty()))
     })?;
     let leaders = found.ok_or_else(|| Error::Timeout(format!("not all partitions of topic {name} have a leader")))?;
+
     let mut addresses = BTreeMap::new();
     for broker in cluster(driver)?.brokers {
         addresses.insert(broker.id, Endpoint::resolve(&broker.address.host, broker.address.port, driver.security())?);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::client::ClientConfig;
@@ -16,12 +16,13 @@ use hdrhistogram::Histogram;
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::cost::Sample;
+use crate::cost::CostMeter;
 use crate::load::CLIENT_ID;
 use crate::load::endpoint::Endpoint;
 use crate::load::interval_stats::histogram;
 use crate::load::pipeline::{Pipeline, frame, read};
 use crate::load::worker_pool::{Measurement, RunConfig, pin};
+use crate::machine::unix_time;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -95,7 +96,7 @@ impl Tally {
     fn run(&mut self, mut producer: Producer<'_>, signals: &Signals) -> Result<()> {
         while !signals.is_finished.load(Ordering::Relaxed) {
             let begin_time = Instant::now();
-            let timestamp = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+            let timestamp = unix_time().as_millis() as i64;
             let record = NewRecord { timestamp, value: Some(&producer.value), ..NewRecord::default() };
             producer.client.send(producer.partitions.iter().map(|partition| (*partition, record)))?;
 
@@ -115,29 +116,32 @@ impl Tally {
 impl Transactions {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        self.run.process()?;
+        self.run.validate_untimed()?;
         let timing = self.run.timing()?;
+
         with_topic(bench, &self.topic, |bench, topic| {
-            let version = match (self.transaction_version, broker_version(&topic.leaders[0], bench.stop)?) {
-                (Some(wanted), offered) if wanted > offered => {
-                    return Err(Error::Options(format!("the broker does not offer transaction version {wanted}")));
-                }
-                (wanted, offered) => wanted.unwrap_or(offered),
-            };
+            let offered = broker_version(&topic.leaders[0], bench.stop)?;
+            let version = self.transaction_version.unwrap_or(offered);
+            if version > offered {
+                return Err(Error::Options(format!("the broker does not offer transaction version {version}")));
+            }
+
             let signals = Signals::default();
-            let start = |index| self.start_producer(bench, topic, version, index, &signals);
-            let producers = (0..usize::from(self.clients)).map(start).collect::<Result<Vec<_>>>()?;
+            let mut producers = Vec::new();
+            for index in 0..usize::from(self.clients) {
+                producers.push(self.start_producer(bench, topic, version, index, &signals)?);
+            }
             let (mut measured, tally) = measure(producers, &timing, &signals, bench.stop)?;
 
             let count = tally.commit_times.len();
-            let is_stopped = bench.stop.load(Ordering::Relaxed);
-            match if is_stopped { Some(Error::Interrupted) } else { tally.error } {
-                Some(error) if count == 0 => return Err(error),
-                None if count == 0 => return Err(Error::Timeout("no transaction ended within --duration".to_owned())),
-                error => measured.interrupted = error.map(|error| error.to_string()),
+            let error = if bench.is_stopped() { Some(Error::Interrupted) } else { tally.error };
+            if count == 0 {
+                return Err(error.unwrap_or(Error::Timeout("no transaction ended within --duration".to_owned())));
             }
+            measured.interrupted = error.map(|error| error.to_string());
             measured.stats.times.insert("commit", tally.commit_times);
             measured.stats.times.insert("transaction", tally.transaction_times);
+
             let recorded = RecordedOptions::default()
                 .with("clients", self.clients)
                 .with("records", self.records)
@@ -145,16 +149,15 @@ impl Transactions {
                 .with("transaction-version", version)
                 .with("partitions", topic.leaders.len());
             let mut outcome = outcome("transactions", &self.run, recorded, measured);
+
             let count = count as f64;
-            let mut metrics = vec![
-                ("transactions/s", count / outcome.seconds),
-                ("CONCURRENT_TRANSACTIONS responses", tally.concurrent_responses as f64),
-            ];
+            outcome.metrics.clear();
+            outcome.set_metric("transactions/s", count / outcome.seconds);
+            outcome.set_metric("CONCURRENT_TRANSACTIONS responses", tally.concurrent_responses as f64);
             if let Some(cost) = outcome.cost {
-                metrics.push(("CPU us per transaction, process", cost.cpu_process * 1e6 / count));
-                metrics.push(("CPU us per transaction, machine", cost.cpu_machine * 1e6 / count));
+                outcome.set_metric("CPU us per transaction, process", cost.cpu_process * 1e6 / count);
+                outcome.set_metric("CPU us per transaction, machine", cost.cpu_machine * 1e6 / count);
             }
-            outcome.metrics = metrics.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
             Ok(outcome)
         })
     }
@@ -201,6 +204,7 @@ fn broker_version(broker: &Endpoint, stop: &AtomicBool) -> Result<i16> {
     let mut pipeline = Pipeline::open(broker, REQUEST_TIMEOUT, stop)?;
     let response_bytes = pipeline.call(&frame(VERSION, &request)?)?;
     let response: ApiVersionsResponse<'_> = read(response_bytes, ApiKey::ApiVersions, VERSION)?;
+
     let feature = response.finalized_features.iter().find(|feature| feature.name == "transaction.version");
     Ok(feature.map_or(1, |feature| feature.max_version_level.clamp(1, 2)))
 }
@@ -212,7 +216,6 @@ fn measure(
     signals: &Signals,
     stop: &AtomicBool,
 ) -> Result<(Measurement, Tally)> {
-    let sample = || timing.broker_pid.map(Sample::take).transpose();
     thread::scope(|scope| {
         let mut cores = timing.cores.iter().copied().cycle();
         let spawn = |producer| {
@@ -227,23 +230,24 @@ fn measure(
         let ends_early = || stop.load(Ordering::Relaxed) || threads.iter().any(ScopedJoinHandle::is_finished);
 
         wait(timing.warm_up, ends_early);
-        let before = sample();
+        // An error can be returned only after the producers have been stopped.
+        let meter = CostMeter::start(timing.broker_pid);
         let start_time = Instant::now();
         signals.is_measuring.store(!ends_early(), Ordering::Relaxed);
-        wait(timing.duration, || before.is_err() || ends_early());
+        wait(timing.duration, || meter.is_err() || ends_early());
         signals.is_measuring.store(false, Ordering::Relaxed);
         let seconds = start_time.elapsed().as_secs_f64();
-        let after = sample().ok().flatten();
+        let cost = meter.map(|meter| meter.read().unwrap_or(None));
 
         signals.is_finished.store(true, Ordering::Relaxed);
         let have_ended = || threads.iter().all(ScopedJoinHandle::is_finished);
         wait(Duration::MAX, || have_ended() || stop.load(Ordering::Relaxed));
         wait(GRACE_PERIOD, have_ended);
         signals.is_abandoned.store(true, Ordering::Relaxed);
+
         let tallies = threads.into_iter().map(|thread| thread.join().expect("producers do not panic"));
         let tally = tallies.fold(Tally::new(), Tally::merge);
-        let cost = before?.zip(after).map(|(before, after)| before.until(&after));
-        Ok((Measurement { seconds, cost, ..Measurement::default() }, tally))
+        Ok((Measurement { seconds, cost: cost?, ..Measurement::default() }, tally))
     })
 }
 
