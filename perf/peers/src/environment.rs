@@ -41,6 +41,7 @@ impl Environment {
         if free >= bytes {
             return Ok(());
         }
+
         let gigabytes = |bytes: u64| bytes as f64 / 1e9;
         Err(Error::Options(format!(
             "not enough disk space: {} has {:.1} GB free but a broker may write {:.1} GB; change \
@@ -69,6 +70,7 @@ impl Instance {
         let dir = environment.data.join(name);
         remove(&dir)?;
         fs::create_dir_all(&dir).map_err(Error::at_path(&dir))?;
+
         // Bind all ports at once so that they are distinct.
         let held: Result<Vec<_>, _> = (0..PORTS).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
         let held = held.map_err(|error| Error::context("no free port", error))?;

@@ -36,6 +36,7 @@ pub fn run(command: &mut Command) -> Result<String> {
     if output.status.success() {
         return Ok(stdout);
     }
+
     let stderr = String::from_utf8_lossy(&output.stderr);
     let all = if stderr.trim().is_empty() { &stdout } else { stderr.as_ref() };
     let lines: Vec<&str> = all.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -51,6 +52,7 @@ pub fn debian(package: &str, dir: &Path) -> Result<()> {
         if !packages.contains(&package) {
             packages.push(package);
         }
+
         run(Command::new("apt-get").arg("download").args(&packages).current_dir(dir))?;
         for entry in fs::read_dir(dir).map_err(Error::at_path(dir))?.flatten() {
             let path = entry.path();

@@ -1,4 +1,4 @@
-//! Benchmark phases and their parameters, identical for all brokers.
+//! Runs one phase against one broker.
 //!
 //! Kafka-compatible brokers use the `corelog bench` workloads; the others use [`crate::native`].
 
@@ -22,67 +22,11 @@ use corelog_perf::{Error, Result};
 
 use crate::native::recorder::Recorder;
 use crate::native::{self, Client, PhaseConfig, RecordCounts};
+use crate::phase::{Phase, QUEUES, RECORD_BYTES};
 use crate::progress;
 
-/// Number of producers and of consumers. Each has its own partition, stream or queue, except in [`Phase::Queue`].
-pub const QUEUES: usize = 4;
-/// Bytes of each record.
-pub const RECORD_BYTES: usize = 200;
-/// Records per full batch: about 64 KiB in Kafka's format, the default of `corelog bench`.
-pub const BATCH_RECORDS: usize = 300;
-/// Maximum in-flight batches per producer.
-pub const IN_FLIGHT: usize = 5;
 /// Records that each share group reads in [`Phase::Queue`].
 const SHARE_GROUP_RECORDS: u64 = 2_000_000;
-
-/// Benchmark phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
-    /// Produce at maximum throughput.
-    Produce,
-    /// Consume the records of the produce phase.
-    Consume,
-    /// Produce and consume at a fixed rate to measure latency.
-    EndToEnd,
-    /// Drain one queue with competing consumers that acknowledge every record.
-    Queue,
-}
-
-impl Phase {
-    /// All phases in execution order.
-    pub const ALL: [Self; 4] = [Self::Produce, Self::Consume, Self::EndToEnd, Self::Queue];
-    /// The phases in which a queue has a single consumer.
-    pub const STREAMING: [Self; 3] = [Self::Produce, Self::Consume, Self::EndToEnd];
-
-    /// Name used in output and file names.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Produce => "produce",
-            Self::Consume => "consume",
-            Self::EndToEnd => "end-to-end",
-            Self::Queue => "queue",
-        }
-    }
-
-    /// Name of the topic, or prefix of the queues' names.
-    fn topic(self) -> &'static str {
-        match self {
-            Self::Produce | Self::Consume => "bulk",
-            Self::EndToEnd => "through",
-            Self::Queue => "work",
-        }
-    }
-
-    /// Number of partitions, streams or queues.
-    fn queues(self) -> usize {
-        if self == Self::Queue { 1 } else { QUEUES }
-    }
-
-    /// Whether the phase only reads records that were written before it.
-    pub fn reads_backlog(self) -> bool {
-        matches!(self, Self::Consume | Self::Queue)
-    }
-}
 
 /// Durations, rate and CPU affinity.
 #[derive(Clone, Debug)]
@@ -126,7 +70,9 @@ impl Load<'_> {
         option("topic", self.phase.topic().to_owned());
         if self.phase != Phase::Consume {
             option("partitions", self.phase.queues().to_string());
-            settings.iter().for_each(|(key, value)| option("topic-config", format!("{key}={value}")));
+            for (key, value) in settings {
+                option("topic-config", format!("{key}={value}"));
+            }
         }
         match self.phase {
             Phase::Produce => line.push("--keep".to_owned()),
@@ -137,6 +83,7 @@ impl Load<'_> {
                 option("fill", SHARE_GROUP_RECORDS.to_string());
             }
         }
+
         self.supervise(|stop, progress| {
             let bootstrap = vec![Address { host: "127.0.0.1".to_owned(), port: self.ports[0] }];
             let driver = Driver::new(ClientConfig::new(bootstrap.clone()));
@@ -157,7 +104,10 @@ impl Load<'_> {
 
     /// Writes the backlog of [`Phase::Queue`] with a native-protocol client.
     pub fn fill<C: Client>(&self, connect: impl AsyncFnOnce() -> Result<C> + Send) -> Result<()> {
-        self.run_native(Phase::Produce, connect)?.interrupted.map_or(Ok(()), |reason| Err(Error::Aborted(reason)))
+        match self.run_native(Phase::Produce, connect)?.interrupted {
+            Some(reason) => Err(Error::Aborted(reason)),
+            None => Ok(()),
+        }
     }
 
     /// Runs the clients of `phase` on the queues of [`Self::phase`].
@@ -166,11 +116,13 @@ impl Load<'_> {
         let warm_up = if phase.reads_backlog() && !self.supports_replay { Duration::ZERO } else { self.plan.warm_up };
         let run: RunOptions = parse(&self.run_options(warm_up));
         let timing = run.timing()?;
+
         let rate = self.plan.rate;
         let filled = self.filled;
         let supports_replay = self.supports_replay;
         let queues = self.phase.queues();
         let names = std::array::from_fn(|client| format!("{}-{}", self.phase.topic(), client % queues));
+
         self.supervise(|stop, progress| {
             let measured = worker_pool::run_threads(&timing, stop, progress, |clock, window, reports| {
                 let reports = reports.clone();
@@ -182,8 +134,9 @@ impl Load<'_> {
                     Ok(())
                 }])
             })?;
-            let shown = RecordedOptions::default().with("record-size", RECORD_BYTES).with("queues", queues);
-            let mut outcome = outcome(self.phase.name(), &run, shown, measured);
+
+            let recorded = RecordedOptions::default().with("record-size", RECORD_BYTES).with("queues", queues);
+            let mut outcome = outcome(self.phase.name(), &run, recorded, measured);
             outcome.latencies.retain(|latency| C::STORES_RECORDS || latency.name != ACK);
             Ok(outcome)
         })
@@ -206,21 +159,25 @@ impl Load<'_> {
         &self,
         run: impl FnOnce(&AtomicBool, &mut dyn FnMut(&Progress)) -> Result<Outcome>,
     ) -> Result<Outcome> {
-        let ends = AtomicBool::new(false);
-        let died = RefCell::new(None::<Error>);
+        let abort = AtomicBool::new(false);
+        let exit = RefCell::new(None::<Error>);
         let check_broker = || {
-            let mut died = died.borrow_mut();
-            *died = died.take().or_else(|| self.server.borrow_mut().check().err());
-            ends.fetch_or(died.is_some() || self.stop.load(Ordering::Relaxed), Ordering::Relaxed);
+            let mut exit = exit.borrow_mut();
+            if exit.is_none() {
+                *exit = self.server.borrow_mut().check().err();
+            }
+            abort.fetch_or(exit.is_some() || self.stop.load(Ordering::Relaxed), Ordering::Relaxed);
         };
-        let result = run(&ends, &mut |progress| {
+
+        let result = run(&abort, &mut |progress| {
             progress::status(&terminal::progress(progress));
             check_broker();
         });
         check_broker();
-        match (result, died.take()) {
-            (Err(_), Some(died)) => Err(died),
-            (Ok(outcome), Some(died)) => Ok(Outcome { interrupted: Some(died.to_string()), ..outcome }),
+
+        match (result, exit.take()) {
+            (Err(_), Some(exit)) => Err(exit),
+            (Ok(outcome), Some(exit)) => Ok(Outcome { interrupted: Some(exit.to_string()), ..outcome }),
             (result, None) => result,
         }
     }

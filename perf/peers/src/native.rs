@@ -19,7 +19,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
-use crate::load::{Phase, QUEUES};
+use crate::phase::{Phase, QUEUES};
 use recorder::Recorder;
 
 /// Adapter for a broker's native protocol.
@@ -81,6 +81,7 @@ pub fn run_phase<C: Client>(
 ) -> Result<RecordCounts> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::context("cannot start the async runtime", error))?;
+
     let result = runtime.block_on(async {
         tokio::select! {
             result = clients(config, &recorder, connect) => result,
@@ -103,7 +104,7 @@ async fn clients<C: Client>(
         Phase::Queue => vec![Cell::new(config.filled.iter().sum())],
         Phase::Produce | Phase::Consume | Phase::EndToEnd => config.filled.map(Cell::new).into(),
     };
-    let mut producers = Vec::new();
+
     let mut consumers = FuturesUnordered::<LocalBoxFuture<'_, Result<()>>>::new();
     for (name, backlog) in config.names.iter().zip(backlogs.iter().cycle()) {
         if !config.phase.reads_backlog() {
@@ -113,22 +114,26 @@ async fn clients<C: Client>(
             let receiver = client.receiver(name).await?;
             let client = &client;
             consumers.push(Box::pin(async move {
-                match config.phase.reads_backlog() {
-                    true => consume_backlog(client, receiver, name, backlog, config.supports_replay, recorder).await,
-                    false => consume_tail(receiver, recorder).await,
+                if config.phase.reads_backlog() {
+                    consume_backlog(client, receiver, name, backlog, config.supports_replay, recorder).await
+                } else {
+                    consume_tail(receiver, recorder).await
                 }
             }));
         }
     }
+
     match config.phase {
         Phase::Consume => return all(consumers).await.map(|()| config.filled),
         // The first consumer to finish has received the last record.
         Phase::Queue => return consumers.next().await.unwrap_or(Ok(())).map(|()| config.filled),
         Phase::Produce | Phase::EndToEnd => {}
     }
+
+    let mut producers = Vec::new();
     for (queue, name) in config.names.iter().enumerate() {
         let sender = client.sender(name).await?;
-        let schedule = (config.phase == Phase::EndToEnd).then(|| Schedule {
+        let schedule = (config.phase == Phase::EndToEnd).then_some(Schedule {
             rate: config.rate,
             clients: QUEUES as u64,
             client: queue as u64,
@@ -138,6 +143,8 @@ async fn clients<C: Client>(
         });
         producers.push((queue, sender, schedule));
     }
+
+    // The schedules start only now, or the time to connect would count as latency.
     let begins = recorder.now();
     let producers: FuturesUnordered<_> = producers
         .into_iter()
@@ -146,6 +153,7 @@ async fn clients<C: Client>(
             async move { producer::produce(&sender, schedule, recorder).await.map(|records| (queue, records)) }
         })
         .collect();
+
     let mut filled = config.filled;
     let sent = async {
         let mut producers = producers;
@@ -158,6 +166,7 @@ async fn clients<C: Client>(
     if config.phase == Phase::Produce && C::STORES_RECORDS {
         return sent.await.map(|()| filled);
     }
+
     let arrived = async {
         sent.await?;
         recorder.await_delivery().await
@@ -178,7 +187,7 @@ async fn all(mut consumers: FuturesUnordered<LocalBoxFuture<'_, Result<()>>>) ->
 /// Consumes until the future is dropped.
 async fn consume_tail(mut receiver: impl Receiver, recorder: &Recorder) -> Result<()> {
     loop {
-        receiver.receive(&mut |record| recorder.arrived(record)).await?;
+        receiver.receive(&mut |record| recorder.arrived(record, producer::due_of(record))).await?;
     }
 }
 
@@ -203,6 +212,7 @@ async fn consume_backlog<C: Client>(
             Ok(result) => result?,
             Err(_) => break,
         }
+
         if left.get() == 0 && supports_replay {
             receiver = client.receiver(queue).await?;
             left.set(records);

@@ -13,7 +13,8 @@ use corelog_perf::outcome::Outcome;
 use corelog_perf::server::Server;
 
 use crate::environment::{Environment, Instance};
-use crate::load::{Load, Phase};
+use crate::load::Load;
+use crate::phase::Phase;
 
 /// A broker in one configuration; one row of the results table.
 pub trait Peer {

@@ -20,16 +20,16 @@ pub fn merge(rounds: Vec<Outcome>) -> Result<Option<Outcome>> {
                 None => all.latencies.push(latency),
             }
         }
-        all.timeline.extend(round.timeline.into_iter().map(|mut interval| {
+
+        for mut interval in round.timeline {
             interval.until += all.seconds;
-            interval
-        }));
-        all.seconds += round.seconds;
-        for (sum, traffic) in [(&mut all.input, round.input), (&mut all.output, round.output)] {
-            sum.records += traffic.records;
-            sum.bytes += traffic.bytes;
+            all.timeline.push(interval);
         }
+        all.seconds += round.seconds;
+        all.input += round.input;
+        all.output += round.output;
         all.cost = all.cost.zip(round.cost).map(|(sum, cost)| add(sum, cost));
+
         for (name, value) in round.metrics {
             let worst = all.metrics.entry(name).or_insert(value);
             *worst = worst.max(value);

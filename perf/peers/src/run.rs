@@ -12,8 +12,9 @@ use corelog_perf::outcome::Outcome;
 use corelog_perf::{Error, Result};
 
 use crate::environment::{Environment, Instance, remove};
-use crate::load::{Load, Phase, Plan};
+use crate::load::{Load, Plan};
 use crate::peer::{Peer, UNAVAILABLE};
+use crate::phase::Phase;
 use crate::rounds::merge;
 use crate::{install, progress};
 
@@ -33,6 +34,46 @@ pub struct Row {
     pub outcomes: Vec<(Phase, Outcome)>,
     /// Reason the row is empty or incomplete.
     pub failure: Option<String>,
+}
+
+impl Row {
+    /// Installs a broker and returns its empty row, which notes a failure to install.
+    fn install(environment: &Environment, peer: &dyn Peer) -> Self {
+        let mut row = Self { name: peer.name(), durability: peer.durability(), outcomes: Vec::new(), failure: None };
+        progress::step(&format!("install  {}", row.name));
+
+        match peer.install(environment) {
+            Ok(version) => {
+                // Insert the version between the broker name and its configuration.
+                let position = row.name.find(',').unwrap_or(row.name.len());
+                row.name.insert_str(position, &format!(" {version}"));
+            }
+            Err(reason) => row.fail(format!("unavailable: {reason}")),
+        }
+        row
+    }
+
+    fn fail(&mut self, failure: String) {
+        progress::step(&format!("         {failure}"));
+        self.failure = Some(failure);
+    }
+
+    /// Merges the rounds of each phase.
+    fn set_outcomes(&mut self, measured: &[(Phase, Outcome)]) -> Result<()> {
+        for phase in Phase::ALL {
+            let rounds = measured.iter().filter(|(of, _)| *of == phase).map(|(_, outcome)| outcome.clone()).collect();
+            let Some(mut outcome) = merge(rounds)? else { continue };
+
+            outcome.name.clone_from(&self.name);
+            outcome.broker.clone_from(&self.name);
+            outcome.durability = self.durability.to_owned();
+            if self.failure.is_none() {
+                self.failure.clone_from(&outcome.interrupted);
+            }
+            self.outcomes.push((phase, outcome));
+        }
+        Ok(())
+    }
 }
 
 /// Results of the whole benchmark.
@@ -57,27 +98,15 @@ pub fn run(
 ) -> Result<Results> {
     let seconds = (plan.warm_up + plan.duration).as_secs() + 1;
     environment.check_disk_space(BYTES_AHEAD + BYTES_PER_SECOND_MAX * seconds)?;
+
     let mut results = Results::default();
     for peer in peers {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        progress::step(&format!("install  {}", peer.name()));
-        let (version, failure) = match peer.install(environment) {
-            Ok(version) => (format!(" {version}"), None),
-            Err(reason) => (String::new(), Some(format!("unavailable: {reason}"))),
-        };
-        if let Some(failure) = &failure {
-            progress::step(&format!("         {failure}"));
-        }
-        // Insert the version between the broker name and its configuration.
-        let name = peer.name();
-        let (broker, settings) = name
-            .split_once(',')
-            .map_or((name.as_str(), String::new()), |(broker, settings)| (broker, format!(",{settings}")));
-        let name = format!("{broker}{version}{settings}");
-        results.rows.push(Row { name, durability: peer.durability(), outcomes: Vec::new(), failure });
+        results.rows.push(Row::install(environment, peer.as_ref()));
     }
+
     let mut measured: Vec<Vec<(Phase, Outcome)>> = results.rows.iter().map(|_| Vec::new()).collect();
     for round in 1..=rounds {
         for ((peer, row), measured) in peers.iter().zip(&mut results.rows).zip(&mut measured) {
@@ -86,26 +115,16 @@ pub fn run(
             }
             let mut announce = |phase: &str| progress::step(&format!("{round}/{rounds}      {}, {phase}", row.name));
             let result = run_instance(environment, plan, peer.as_ref(), stop, &mut announce, measured);
-            row.failure = match result {
-                Err(error) if !stop.load(Ordering::Relaxed) => Some(error.to_string()),
-                _ => None,
-            };
-            if let Some(failure) = &row.failure {
-                progress::step(&format!("         {failure}"));
+            if let Err(error) = result
+                && !stop.load(Ordering::Relaxed)
+            {
+                row.fail(error.to_string());
             }
         }
     }
+
     for (row, measured) in results.rows.iter_mut().zip(measured) {
-        for phase in Phase::ALL {
-            let rounds = measured.iter().filter(|(of, _)| *of == phase).map(|(_, outcome)| outcome.clone()).collect();
-            if let Some(mut outcome) = merge(rounds)? {
-                outcome.name.clone_from(&row.name);
-                outcome.broker.clone_from(&row.name);
-                row.durability.clone_into(&mut outcome.durability);
-                row.failure = row.failure.take().or_else(|| outcome.interrupted.clone());
-                row.outcomes.push((phase, outcome));
-            }
-        }
+        row.set_outcomes(&measured)?;
     }
     if wants_all {
         results.rows.extend(UNAVAILABLE.map(|(name, why)| Row {
@@ -115,6 +134,7 @@ pub fn run(
             failure: Some(format!("unavailable: {why}")),
         }));
     }
+
     if !stop.load(Ordering::Relaxed) {
         progress::step("machine  limits");
         match machine_limits(environment, plan) {
@@ -133,6 +153,7 @@ fn machine_limits(environment: &Environment, plan: &Plan) -> Result<Vec<Outcome>
     let mut command = Command::new(&environment.corelog);
     command.args(["bench", "machine", "--json", "--duration", &plan.duration.as_secs_f64().to_string()]);
     command.arg("--dir").arg(&environment.data);
+
     let output = install::run(&mut command)?;
     let outcomes: serde_json::Result<Vec<Outcome>> = output.lines().map(serde_json::from_str).collect();
     outcomes.map_err(|error| Error::context("invalid output of corelog bench machine", error))
@@ -152,6 +173,7 @@ fn run_instance(
         announce("start");
         let mut server = peer.start(environment, &instance)?;
         server.wait_for(instance.ports[0], stop)?;
+
         let server = RefCell::new(server);
         let filled = Mutex::default();
         for &phase in peer.phases() {
@@ -166,6 +188,7 @@ fn run_instance(
                 stop,
             };
             let outcome = peer.load(&load).map_err(|error| Error::context(phase.name(), error))?;
+
             let interrupted = outcome.interrupted.clone();
             measured.push((phase, outcome));
             if let Some(reason) = interrupted {
@@ -174,6 +197,7 @@ fn run_instance(
         }
         Ok(())
     })();
+
     let removed = remove(&instance.dir);
     result.and(removed)
 }

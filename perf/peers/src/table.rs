@@ -2,15 +2,16 @@
 
 use std::fmt::Write as _;
 
+use corelog_perf::Result;
 use corelog_perf::load::context::{ACK, END_TO_END};
 use corelog_perf::metrics::{cpu_per_gigabyte, percentiles_ms, rates, utilization};
 use corelog_perf::number::{date, show};
 use corelog_perf::outcome::{Machine, Outcome};
 use corelog_perf::run::Run;
 use corelog_perf::workload::GENERATOR_CPU_PERCENT;
-use corelog_perf::{Error, Result};
 
-use crate::load::{Phase, Plan, RECORD_BYTES};
+use crate::load::Plan;
+use crate::phase::{Phase, RECORD_BYTES};
 use crate::run::{Results, Row};
 
 /// Load generator CPU percentage above which throughput is only a lower bound.
@@ -58,84 +59,94 @@ pub fn markdown(results: &Results, plan: &Plan, rounds: u32, started_ms: i64) ->
     if results.is_partial {
         text += "**This run was interrupted.**\n\n";
     }
+
     let _ = writeln!(text, "| {} |\n|{}", HEADINGS.join(" | "), "---|".repeat(HEADINGS.len()));
     for row in &results.rows {
         let _ = writeln!(text, "| {} |", cells(row, &machine, plan.rate)?.join(" | "));
     }
+
     text.push('\n');
     for run in &machine {
         let rate = rates(run.outcome.traffic(), run.outcome.seconds).map_or(0.0, |(_, bytes)| bytes / 1e6);
         let _ = writeln!(text, "- {}: {} MB/s", run.outcome.name, show(rate));
     }
-    let failed = results.rows.iter().filter_map(|row| Some((row, row.failure.as_ref()?)));
-    for (row, failure) in failed {
-        let _ = writeln!(text, "- {}: {failure}", row.name);
+    for row in &results.rows {
+        if let Some(failure) = &row.failure {
+            let _ = writeln!(text, "- {}: {failure}", row.name);
+        }
     }
     Ok(text)
 }
 
-fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 12]> {
-    let of = |phase: Phase| row.outcomes.iter().find(|(of, _)| *of == phase).map(|(_, outcome)| outcome);
-    let bulk = of(Phase::Produce);
-    let out = of(Phase::Consume);
-    let end_to_end = of(Phase::EndToEnd);
-    let rate = |outcome: Option<&Outcome>| {
-        let rate = outcome.and_then(|outcome| Some((outcome, rates(outcome.traffic(), outcome.seconds)?)));
-        let is_load_full = |outcome: &Outcome| {
-            outcome.metrics.get(GENERATOR_CPU_PERCENT).is_some_and(|percent| *percent > SATURATED_PERCENT)
-        };
-        rate.map_or_else(missing, |(outcome, (records, _))| {
-            format!("{}{}", if is_load_full(outcome) { "≥ " } else { "" }, show(records))
-        })
-    };
-    let cpu = |outcome: Option<&Outcome>| {
-        let cpu = outcome.and_then(cpu_per_gigabyte);
-        cpu.map_or_else(missing, |(process, machine)| format!("{} / {}", show(process), show(machine)))
-    };
-    let reached = end_to_end.and_then(|outcome| rates(outcome.traffic(), outcome.seconds)).map(|(records, _)| records);
-    let note = match reached {
-        Some(records) if records < rate_wanted as f64 * RATE_REACHED_FRACTION => {
-            format!(" (at {}/s)", show(records.round()))
-        }
-        _ => String::new(),
-    };
-    let end_to_end = end_to_end.cloned().map(Run::new).transpose()?;
-    let times = |name: &str| {
-        let times = end_to_end.as_ref().and_then(|run| run.latency(name)).map(percentiles_ms);
-        times.map_or_else(missing, |[p50, p99, p999, _]| [p50, p99, p999].map(show).join(" / ") + &note)
-    };
-    let queue = of(Phase::Queue);
-    let per_cpu_second = queue.and_then(|outcome| {
-        let records = outcome.output.records as f64;
-        let cost = outcome.cost?;
-        let per = |seconds: f64| if seconds > 0.0 { show(records / seconds) } else { missing() };
-        Some(format!("{} / {}", per(cost.cpu_process), per(cost.cpu_machine)))
-    });
+fn cells(row: &Row, machine: &[Run], target_rate: u64) -> Result<[String; 12]> {
+    let outcome_of = |phase: Phase| row.outcomes.iter().find(|(of, _)| *of == phase).map(|(_, outcome)| outcome);
+    let produce = outcome_of(Phase::Produce);
+    let consume = outcome_of(Phase::Consume);
+    let end_to_end = outcome_of(Phase::EndToEnd);
+    let queue = outcome_of(Phase::Queue);
+
     // Not all brokers have a queue phase.
-    let peaks = [bulk, out, of(Phase::EndToEnd)].into_iter().filter_map(|outcome| Some(outcome?.cost?.resident_peak));
-    let peak = peaks.max().filter(|peak| *peak > 0);
-    let percent = |outcome: Option<&Outcome>, prefix: &str| {
-        let Some(outcome) = outcome else { return Ok(Vec::new()) };
-        let utilization = utilization(&Run::new(outcome.clone())?, machine).into_iter();
-        Ok::<_, Error>(
-            utilization.filter(|percent| percent.name.starts_with(prefix)).map(|percent| show(percent.value)).collect(),
-        )
-    };
-    let parts = [percent(bulk, "acknowledged")?, percent(out, "received")?].concat();
+    let peaks = [produce, consume, end_to_end].into_iter().filter_map(|outcome| Some(outcome?.cost?.resident_peak));
+    let peak = peaks.max().unwrap_or(0);
+
+    let end_to_end = end_to_end.cloned().map(Run::new).transpose()?;
+    let mut percents = percent_of_limits(produce, machine, "acknowledged")?;
+    percents.extend(percent_of_limits(consume, machine, "received")?);
+
     Ok([
         row.name.clone(),
         row.durability.to_owned(),
-        rate(bulk),
-        cpu(bulk),
-        rate(out),
-        cpu(out),
-        times(ACK),
-        times(END_TO_END),
+        rate(produce),
+        cpu(produce),
+        rate(consume),
+        cpu(consume),
+        latency(end_to_end.as_ref(), ACK, target_rate),
+        latency(end_to_end.as_ref(), END_TO_END, target_rate),
         rate(queue),
-        per_cpu_second.unwrap_or_else(missing),
-        peak.map_or_else(missing, |peak| show((peak as f64 / 1e6).round())),
-        if parts.is_empty() { missing() } else { parts.join(" / ") },
+        records_per_cpu_second(queue),
+        if peak == 0 { missing() } else { show((peak as f64 / 1e6).round()) },
+        if percents.is_empty() { missing() } else { percents.join(" / ") },
     ])
+}
+
+fn rate(outcome: Option<&Outcome>) -> String {
+    let Some(outcome) = outcome else { return missing() };
+    let Some((records, _)) = rates(outcome.traffic(), outcome.seconds) else { return missing() };
+
+    let is_saturated = outcome.metrics.get(GENERATOR_CPU_PERCENT).is_some_and(|percent| *percent > SATURATED_PERCENT);
+    if is_saturated { format!("≥ {}", show(records)) } else { show(records) }
+}
+
+fn cpu(outcome: Option<&Outcome>) -> String {
+    let Some((process, machine)) = outcome.and_then(cpu_per_gigabyte) else { return missing() };
+    format!("{} / {}", show(process), show(machine))
+}
+
+fn latency(run: Option<&Run>, name: &str, target_rate: u64) -> String {
+    let Some(run) = run else { return missing() };
+    let Some(times) = run.latency(name) else { return missing() };
+
+    let [p50, p99, p999, _] = percentiles_ms(times);
+    let mut cell = [p50, p99, p999].map(show).join(" / ");
+    if let Some((records, _)) = rates(run.outcome.traffic(), run.outcome.seconds)
+        && records < target_rate as f64 * RATE_REACHED_FRACTION
+    {
+        cell += &format!(" (at {}/s)", show(records.round()));
+    }
+    cell
+}
+
+fn records_per_cpu_second(outcome: Option<&Outcome>) -> String {
+    let Some(Outcome { output, cost: Some(cost), .. }) = outcome else { return missing() };
+    let per = |seconds: f64| if seconds > 0.0 { show(output.records as f64 / seconds) } else { missing() };
+    format!("{} / {}", per(cost.cpu_process), per(cost.cpu_machine))
+}
+
+/// Formats the [`utilization`] metrics whose names start with `prefix`.
+fn percent_of_limits(outcome: Option<&Outcome>, machine: &[Run], prefix: &str) -> Result<Vec<String>> {
+    let Some(outcome) = outcome else { return Ok(Vec::new()) };
+    let metrics = utilization(&Run::new(outcome.clone())?, machine);
+    Ok(metrics.iter().filter(|metric| metric.name.starts_with(prefix)).map(|metric| show(metric.value)).collect())
 }
 
 fn missing() -> String {

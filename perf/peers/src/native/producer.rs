@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::Sender;
 use super::recorder::Recorder;
 use super::timer::Timer;
-use crate::load::{BATCH_RECORDS, IN_FLIGHT, RECORD_BYTES};
+use crate::phase::{BATCH_RECORDS, IN_FLIGHT, RECORD_BYTES};
 
 /// Size of the scheduled send time at the start of each record.
 const DUE_BYTES: usize = 8;
@@ -28,6 +28,7 @@ pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recor
     let mut acknowledged = 0;
     let mut number = 0_u64;
     let deadline = recorder.ends() + GRACE_PERIOD;
+
     loop {
         let now = recorder.now();
         let is_over = recorder.is_over();
@@ -42,6 +43,7 @@ pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recor
                     waiting => schedule.take(waiting),
                 },
             };
+
             let sent = sender.send(records(&template, due));
             pending.push_back((number, due));
             in_flight.push(async move { sent.await.map(|()| (number, due)) });
@@ -50,6 +52,7 @@ pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recor
         if is_over && in_flight.is_empty() {
             break;
         }
+
         let may_send = !is_over && in_flight.len() < IN_FLIGHT;
         let next_due = if may_send { schedule.as_ref().map(|next| next.due_at(0)) } else { None };
         let wakes = next_due.map_or(recorder.left(), |at| at.saturating_sub(recorder.now()));
@@ -65,7 +68,10 @@ pub async fn produce(sender: &impl Sender, mut schedule: Option<Schedule>, recor
             () = sleep(Duration::from_nanos(deadline.saturating_sub(now))), if is_over => break,
         }
     }
-    pending.iter().for_each(|(_, due)| recorder.record_abandoned(*due));
+
+    for (_, due) in pending {
+        recorder.record_abandoned(due);
+    }
     if let Some(schedule) = &mut schedule {
         // Records that the in-flight limit kept from being sent.
         let waiting = schedule.waiting(recorder.ends());
@@ -90,6 +96,7 @@ fn records(template: &[u8], due: Due) -> Vec<Bytes> {
     for (i, record) in batch.chunks_exact_mut(RECORD_BYTES).enumerate() {
         record[..DUE_BYTES].copy_from_slice(&(due.first + step(i)).to_le_bytes());
     }
+
     let batch = batch.freeze();
     (0..due.count as usize).map(|i| batch.slice(i * RECORD_BYTES..(i + 1) * RECORD_BYTES)).collect()
 }

@@ -13,8 +13,7 @@ use corelog_perf::{Error, Result};
 use nix::time::ClockId;
 use tokio::time::sleep;
 
-use super::producer::due_of;
-use crate::load::RECORD_BYTES;
+use crate::phase::RECORD_BYTES;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -94,11 +93,11 @@ impl Recorder {
         stats.output.bytes += record.len() as u64;
     }
 
-    /// Counts a consumed record and its end-to-end latency.
-    pub fn arrived(&self, record: &[u8]) {
+    /// Counts a consumed record and its end-to-end latency since the scheduled send time `due`.
+    pub fn arrived(&self, record: &[u8], due: u64) {
         self.seen(record);
         let now = self.now();
-        self.stats.borrow_mut().time(&self.window, END_TO_END, Due::now(due_of(record), 1), now);
+        self.stats.borrow_mut().time(&self.window, END_TO_END, Due::now(due, 1), now);
         self.arrived.set(self.arrived.get() + 1);
     }
 

@@ -125,12 +125,14 @@ impl Sender for Link<(Mutex<fe2o3_amqp::Sender>, Controller)> {
         // Serialize transactions; interleaving would delay every commit until the last one.
         let mut link = link.lock().await;
         let transaction = Transaction::declare(controller, None).await.map_err(to_error)?;
+
         let mut acks = Vec::with_capacity(records.len());
         for record in records {
             let header = Header { durable: true, ..Header::default() };
             let message = Message::builder().header(header).data(Binary::from(record.to_vec())).build();
             acks.push(transaction.post_batchable(&mut link, message).await.map_err(to_error)?);
         }
+
         for outcome in try_join_all(acks).await.map_err(to_error)? {
             outcome.accepted_or_else(to_error)?;
         }

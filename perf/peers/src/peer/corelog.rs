@@ -9,7 +9,8 @@ use corelog_perf::{Error, Result};
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::run;
-use crate::load::{Load, Phase};
+use crate::load::Load;
+use crate::phase::Phase;
 
 /// Corelog with topics of one durability.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,8 @@ use corelog_perf::{Error, Result};
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{maven, run, version_of_jar};
-use crate::load::{Load, Phase};
+use crate::load::Load;
+use crate::phase::Phase;
 
 /// Kafka with one flush policy.
 #[derive(Clone, Copy, Debug)]

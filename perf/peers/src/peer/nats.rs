@@ -69,6 +69,7 @@ impl Peer for Nats {
             instance.dir.join("data").display(),
         );
         fs::write(&settings, text).map_err(Error::at_path(&settings))?;
+
         let mut command = instance.command(&environment.installed("nats")?.join("nats-server"));
         Server::start(command.arg("-c").arg(settings), &instance.dir.join("log"))
     }

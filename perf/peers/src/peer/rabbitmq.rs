@@ -22,8 +22,9 @@ use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProper
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{debian, libraries};
-use crate::load::{Load, Phase};
+use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
+use crate::phase::Phase;
 
 /// Queue type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,9 +87,10 @@ impl Peer for RabbitMq {
 
     fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
         let (dir, home) = home(environment)?;
-        let [clients, names, nodes, _] = instance.ports;
+        let [clients, epmd_port, distribution_port, _] = instance.ports;
         let erlang = dir.join("usr/lib/erlang");
         let runtime = dir_in(&erlang, "erts-")?.join("bin");
+
         let write = |name: &str, text: &str| {
             let file = instance.dir.join(name);
             fs::write(&file, text).map_err(Error::at_path(&file))?;
@@ -98,11 +100,12 @@ impl Peer for RabbitMq {
         fs::set_permissions(&erl, fs::Permissions::from_mode(0o755)).map_err(Error::at_path(&erl))?;
         let plugins = write("plugins", "[].\n")?;
         let settings = write("rabbitmq.conf", &format!("listeners.tcp.default = 127.0.0.1:{clients}\n"))?;
-        let names = names.to_string();
+
+        let epmd_port = epmd_port.to_string();
         // Start epmd explicitly; Erlang would leave it running as a daemon.
-        let mut registry = instance.command(&runtime.join("epmd"));
-        registry.args(["-address", "127.0.0.1", "-port", &names]);
-        let registry = Server::start(&mut registry, &instance.dir.join("names.log"))?;
+        let mut epmd = instance.command(&runtime.join("epmd"));
+        epmd.args(["-address", "127.0.0.1", "-port", &epmd_port]);
+        let epmd = Server::start(&mut epmd, &instance.dir.join("names.log"))?;
 
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = instance.command(&home.join("sbin/rabbitmq-server"));
@@ -115,10 +118,11 @@ impl Peer for RabbitMq {
         ]);
         // Run in the foreground without a wrapper process.
         command.env("RUNNING_UNDER_SYSTEMD", "1");
-        command.env("ERL_EPMD_ADDRESS", "127.0.0.1").env("ERL_EPMD_PORT", names);
-        command.env("RABBITMQ_DIST_PORT", nodes.to_string());
+        command.env("ERL_EPMD_ADDRESS", "127.0.0.1").env("ERL_EPMD_PORT", epmd_port);
+        command.env("RABBITMQ_DIST_PORT", distribution_port.to_string());
+
         let data = instance.dir.join("data");
-        let places: [(&str, &Path); 9] = [
+        let paths: [(&str, &Path); 9] = [
             ("ROOTDIR", &erlang),
             ("BINDIR", &runtime),
             ("LD_LIBRARY_PATH", &libraries(&dir)),
@@ -129,8 +133,8 @@ impl Peer for RabbitMq {
             ("RABBITMQ_ENABLED_PLUGINS_FILE", &plugins),
             ("RABBITMQ_PLUGINS_DIR", &home.join("plugins")),
         ];
-        command.envs(places);
-        Ok(Server::start(&mut command, &instance.dir.join("log"))?.with_helper(registry))
+        command.envs(paths);
+        Ok(Server::start(&mut command, &instance.dir.join("log"))?.with_helper(epmd))
     }
 
     fn phases(&self) -> &'static [Phase] {
@@ -191,29 +195,29 @@ impl Client for Address {
 
     async fn create(&self, queue_name: &str) -> Result<()> {
         let kind = if self.kind == RabbitMq::Stream { "stream" } else { "quorum" };
-        let line = self.open(queue_name).await?;
+        let queue = self.open(queue_name).await?;
         let options = QueueDeclareOptions::durable();
-        let declared = line.channel.queue_declare(queue_name.into(), options, arguments("x-queue-type", kind)).await;
+        let declared = queue.channel.queue_declare(queue_name.into(), options, arguments("x-queue-type", kind)).await;
         declared.map(|_| ()).map_err(to_error)
     }
 
     async fn sender(&self, queue_name: &str) -> Result<QueueChannel> {
-        let line = self.open(queue_name).await?;
-        line.channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(to_error)?;
-        Ok(line)
+        let queue = self.open(queue_name).await?;
+        queue.channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(to_error)?;
+        Ok(queue)
     }
 
     async fn receiver(&self, queue_name: &str) -> Result<Self::Receiver> {
-        let line = self.open(queue_name).await?;
-        line.channel.basic_qos(UNACKNOWLEDGED_MAX, BasicQosOptions::default()).await.map_err(to_error)?;
+        let queue = self.open(queue_name).await?;
+        queue.channel.basic_qos(UNACKNOWLEDGED_MAX, BasicQosOptions::default()).await.map_err(to_error)?;
         let arguments = match self.kind {
             RabbitMq::Stream => arguments("x-stream-offset", "first"),
             RabbitMq::Quorum => FieldTable::default(),
         };
         let consumer =
-            line.channel.basic_consume(queue_name.into(), "".into(), BasicConsumeOptions::default(), arguments);
+            queue.channel.basic_consume(queue_name.into(), "".into(), BasicConsumeOptions::default(), arguments);
         let consumer = consumer.await.map_err(to_error)?;
-        Ok((line, consumer))
+        Ok((queue, consumer))
     }
 }
 
@@ -227,11 +231,12 @@ impl Sender for QueueChannel {
             let sent = self.channel.basic_publish("".into(), queue, options, &record, properties.clone());
             acks.push(sent.await.map_err(to_error)?);
         }
+
         let acks = try_join_all(acks).await.map_err(to_error)?;
-        match acks.iter().all(Confirmation::is_ack) {
-            true => Ok(()),
-            false => Err(Error::Broker("rabbitmq: a record was rejected".to_owned())),
+        if !acks.iter().all(Confirmation::is_ack) {
+            return Err(Error::Broker("rabbitmq: a record was rejected".to_owned()));
         }
+        Ok(())
     }
 }
 
@@ -240,6 +245,7 @@ impl Receiver for (QueueChannel, Consumer) {
         let ended = || Error::Broker("rabbitmq: the broker closed the consumer".to_owned());
         let mut delivery = self.1.next().await.ok_or_else(ended)?.map_err(to_error)?;
         on_record(&delivery.data);
+
         // Drain buffered deliveries and acknowledge them together.
         while let Some(next) = self.1.next().now_or_never() {
             delivery = next.ok_or_else(ended)?.map_err(to_error)?;

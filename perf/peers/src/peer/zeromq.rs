@@ -13,8 +13,9 @@ use zeromq::{PullSocket, PushSocket, Socket, SocketRecv, SocketSend};
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{once, run};
-use crate::load::{Load, Phase};
+use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
+use crate::phase::Phase;
 
 /// Python package that bundles libzmq.
 const PACKAGE: &str = "pyzmq";
