@@ -82,9 +82,15 @@ fn parse_row(line: &str) -> Option<(String, Row)> {
 impl Baseline {
     /// Parses a baseline file. An error identifies the malformed line.
     pub fn parse(text: &str) -> Result<Self> {
-        let lines = text.lines().enumerate().filter(|(_, line)| !line.starts_with('#') && !line.trim().is_empty());
-        let rows = lines.map(|(number, line)| parse_row(line).ok_or(Error::InvalidBaseline { line: number + 1 }));
-        rows.collect::<Result<_, _>>().map(Self)
+        let mut rows = BTreeMap::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            if line.starts_with('#') || line.trim().is_empty() {
+                continue;
+            }
+            let (path, row) = parse_row(line).ok_or(Error::InvalidBaseline { line: number })?;
+            rows.insert(path, row);
+        }
+        Ok(Self(rows))
     }
 
     /// Returns the deviations of `now` from this baseline.
@@ -92,11 +98,13 @@ impl Baseline {
     pub fn changes(&self, now: &Measured) -> Vec<Change> {
         let gone = self.0.keys().filter(|path| !now.contains_key(*path));
         let mut changes: Vec<_> = gone.map(|path| Change::Gone(path.clone())).collect();
+
         for (path, now) in now {
             let Some(Row { counts: before, .. }) = self.0.get(path) else {
                 changes.push(Change::New(path.clone()));
                 continue;
             };
+
             for (metric, before, now, percent) in [
                 ("instructions", before.instructions, now.instructions, INSTRUCTIONS_PERCENT),
                 ("allocations", before.allocations, now.allocations, ALLOCATIONS_PERCENT),
@@ -116,10 +124,10 @@ impl Baseline {
     /// # Errors
     /// If a deviating path has no reason, or a reason names a path that is unknown.
     pub fn accept(&mut self, now: &Measured, reasons: &BTreeMap<&str, &str>) -> Result<()> {
-        let changes = self.changes(now);
-        let is_explained = |change: &&Change| reasons.get(change.path()).is_some_and(|it| !it.trim().is_empty());
-        if let Some(change) = changes.iter().find(|change| !is_explained(change)) {
-            return Err(Error::NoReason(change.to_string()));
+        for change in self.changes(now) {
+            if reasons.get(change.path()).is_none_or(|reason| reason.trim().is_empty()) {
+                return Err(Error::NoReason(change.to_string()));
+            }
         }
 
         for (&path, reason) in reasons {

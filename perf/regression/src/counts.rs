@@ -17,13 +17,14 @@ pub struct Counts {
 
 /// Returns the counts by benchmark name. Fails if a line is malformed or lacks a metric.
 pub fn read(output: &str) -> Result<Vec<(String, Counts)>> {
-    output.lines().filter(|line| line.starts_with('{')).map(path).collect()
+    output.lines().filter(|line| line.starts_with('{')).map(parse_line).collect()
 }
 
-fn path(line: &str) -> Result<(String, Counts)> {
+fn parse_line(line: &str) -> Result<(String, Counts)> {
     let summary: Value = serde_json::from_str(line)?;
     let name = summary["function_name"].as_str().ok_or_else(|| Error::Missing("function_name".to_owned()))?;
     let profiles = summary["profiles"].as_array().ok_or_else(|| Error::Missing(format!("profiles for {name}")))?;
+
     let count = |tool: &str, metric: &str| {
         let total = |profile: &Value| new_value(&profile["summaries"]["total"]["summary"][tool][metric]["metrics"]);
         profiles.iter().find_map(total).ok_or_else(|| Error::Missing(format!("{tool} {metric} for {name}")))

@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     let result = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [file] => compare(file, None),
         [file, "--accept", reasons @ ..] => {
-            compare(file, Some(reasons.iter().map(|it| it.split_once('=').unwrap_or((it, ""))).collect()))
+            compare(file, Some(reasons.iter().map(|reason| reason.split_once('=').unwrap_or((reason, ""))).collect()))
         }
         _ => {
             eprintln!("usage: corelog-regression BASELINE [--accept PATH=REASON...] <COUNTS");
@@ -65,12 +65,15 @@ fn compare(file: &str, reasons: Option<BTreeMap<&str, &str>>) -> Result<ExitCode
         std::fs::write(file, baseline.to_string()).map_err(|error| Error::Io(file.to_owned(), error))?;
         println!("\nupdated {file}");
     }
+
     let changes = baseline.changes(&now);
     if changes.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
     eprintln!("\nCounts differ from {file}:");
-    changes.iter().for_each(|change| eprintln!("  {change}"));
+    for change in &changes {
+        eprintln!("  {change}");
+    }
     eprintln!("If this is intended, run `perf/regression/run counts --accept PATH=REASON...` and commit the file.");
     Ok(ExitCode::FAILURE)
 }
