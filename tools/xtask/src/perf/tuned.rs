@@ -93,16 +93,16 @@ fn build(workspace: &Workspace, program: &Program, flag: &str) -> Result<PathBuf
     let host = ask_rustc(workspace, "host-tuple")?;
 
     let mut cargo = workspace.command("cargo");
-    cargo.args(["build", "--locked", "--profile", "dist", "-p", program.package, "--bin", program.binary]);
+    cargo.args(["build", "--locked", "--release", "-p", program.package, "--bin", program.binary]);
     // An explicit target keeps the flags from applying to build scripts and procedural macros.
     cargo.args(["--target", &host]);
     // Unlike RUSTFLAGS, this allows spaces in paths.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", format!("-Ctarget-cpu=native\x1f{flag}"));
-    cargo.env("CARGO_TARGET_DIR", tuned.join("build")).env("CARGO_PROFILE_DIST_DEBUG", "false");
+    cargo.env("CARGO_TARGET_DIR", tuned.join("build")).env("CARGO_PROFILE_RELEASE_DEBUG", "false");
     process::run(&mut cargo)?;
 
     let binary = tuned.join(program.binary);
-    fs::copy(tuned.join("build").join(host).join("dist").join(program.binary), &binary)?;
+    fs::copy(tuned.join("build").join(host).join("release").join(program.binary), &binary)?;
     Ok(binary)
 }
 
