@@ -154,8 +154,8 @@ const CRATES: &[(&str, &[&str])] = &[
 const SHARD_LAYERS: &str =
     "epoch_bumps purgatory fetch_session quota security telemetry context handlers server shard node recovery";
 
-/// The top-level directories of the broker and its libraries. The files of their crates must not form import cycles.
-const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/"];
+/// The files under these path prefixes must not form import cycles.
+const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/", "perf/", "tools/xtask/src/perf"];
 
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
 const SANS_IO: &[&str] = &[

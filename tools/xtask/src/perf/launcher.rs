@@ -24,6 +24,9 @@ const WAIT_LIMIT: Duration = Duration::from_secs(600);
 /// Kafka's own default. That of `kafka.sh` is a small size for tests.
 pub(super) const KAFKA_SEGMENT_BYTES: &str = "1073741824";
 
+/// The default size of the records that `corelog bench` writes.
+pub(super) const RECORD_BYTES: usize = 200;
+
 /// Makes Corelog choose a free port, which it names in its `ready` line.
 pub(super) const ANY_PORT: [&str; 2] = ["--listen", "127.0.0.1:0"];
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
-use super::launcher::{ANY_PORT, Broker, Launcher, Server};
+use super::launcher::{ANY_PORT, Broker, Launcher, RECORD_BYTES, Server};
 use crate::error::{Error, Result, parse_count};
 use crate::process;
 use crate::workspace::Workspace;
@@ -18,9 +18,6 @@ Both copy the same topic from one Kafka node into a new Corelog node, and all pr
 CORELOG_BIN names a binary to use instead of a new release build. Logs are kept under target/migration.";
 
 const TOPIC: &str = "copied";
-
-/// The default size of the records that `corelog bench` writes.
-const RECORD_BYTES: f64 = 200.0;
 
 const MIRROR_MAKER_PROPERTIES: &str = "\
 clusters=source,target
@@ -56,7 +53,7 @@ impl Measurement {
 
     fn table_row(&self, tool: &str) -> String {
         let rate = self.records_per_second();
-        let megabytes = rate * RECORD_BYTES / 1e6;
+        let megabytes = rate * RECORD_BYTES as f64 / 1e6;
         format!("| {tool} | {:.1} | {rate:.0} | {megabytes:.0} | {:.1} |\n", self.seconds, self.cpu_seconds)
     }
 }

@@ -167,13 +167,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     for row in ROWS {
         publish(&medians::table_rows(&row.id(), &names, &comparison.measure_row(row, &competitors)))?;
 
-        // The disk's own rate puts the cold reads into perspective.
-        let segment = launcher.work().join("Kafka-1/data/long-0/00000000000000000000.log");
-        if matches!(row.load, Load::ColdBench(_)) && footnote.is_empty() && segment.exists() {
-            evict_from_page_cache(&launcher, &segment)?;
-            let direct = read_rate(&launcher, &segment, "iflag=direct")?;
-            let buffered = read_rate(&launcher, &segment, "")?;
-            footnote = format!("\nCold reads with dd: {direct} direct, {buffered} through the page cache.\n");
+        if matches!(row.load, Load::ColdBench(_)) && footnote.is_empty() {
+            footnote = cold_read_footnote(&launcher)?;
         }
     }
     publish(&footnote)?;
@@ -182,6 +177,19 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
         return Err(Error::Message(format!("failed runs: {}", comparison.failures)));
     }
     Ok(())
+}
+
+/// Measures the disk's own rate, which puts the cold reads into perspective. Empty unless Kafka has written a segment.
+fn cold_read_footnote(launcher: &Launcher<'_>) -> Result<String> {
+    let segment = launcher.work().join("Kafka-1/data/long-0/00000000000000000000.log");
+    if !segment.exists() {
+        return Ok(String::new());
+    }
+
+    evict_from_page_cache(launcher, &segment)?;
+    let direct = read_rate(launcher, &segment, "iflag=direct")?;
+    let buffered = read_rate(launcher, &segment, "")?;
+    Ok(format!("\nCold reads with dd: {direct} direct, {buffered} through the page cache.\n"))
 }
 
 struct Comparison<'a> {

@@ -115,7 +115,9 @@ impl<'a> Deployment<'a> {
         for server in &self.servers {
             server.signal(Signal::SIGTERM);
         }
-        self.servers.drain(..).try_for_each(Server::wait_for_success)?;
+        for server in self.servers.drain(..) {
+            server.wait_for_success()?;
+        }
         self.sync()?;
 
         let writes = self.writes();
@@ -137,7 +139,10 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) fn set_limited(&self, is_limited: bool) -> Result<()> {
-        self.nodes.iter().flat_map(|node| &node.volume).try_for_each(|volume| volume.set_limited(is_limited))
+        for volume in self.nodes.iter().flat_map(|node| &node.volume) {
+            volume.set_limited(is_limited)?;
+        }
+        Ok(())
     }
 
     /// Writes the dirty pages of the nodes' file systems.

@@ -12,14 +12,11 @@ use super::rows::{Background, Load, Row};
 use crate::error::{Error, Result};
 use crate::perf::device::{BYTES_PER_SECOND, Writes};
 use crate::perf::keyed::{KEYS, KeyedProducer};
-use crate::perf::launcher::{Launcher, Server};
+use crate::perf::launcher::{Launcher, RECORD_BYTES, Server};
 use crate::process::{self, CpuTime};
 use crate::workspace::read_log;
 
 const LOAD_CORE: &str = "1";
-
-/// The default size of the records that `corelog bench` writes.
-pub(super) const RECORD_BYTES: usize = 200;
 
 /// The keyed producers end after a number of records: this many for each second of the run.
 const KEYED_RECORDS_PER_SECOND: u64 = 5 * KEYS;

@@ -1,8 +1,8 @@
 //! The workloads of the comparison, and the metrics that it reports for each.
 
 use super::deployment::{Competitor, Setup};
-use super::measure::RECORD_BYTES;
 use crate::perf::keyed::KeyedProducer;
+use crate::perf::launcher::RECORD_BYTES;
 
 pub(super) struct Row {
     pub(super) suite: &'static str,
