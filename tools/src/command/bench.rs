@@ -14,7 +14,7 @@ use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
-use corelog_perf::cluster::{ClusterBench, Limits};
+use corelog_perf::cluster::{ClusterBench, Limits, Row};
 use corelog_perf::file::check_writable;
 use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
@@ -25,6 +25,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+const DEVELOPMENT_BUILD_WARNING: &str =
+    "warning: this is a development build, which is not for measuring; `cargo build --release` makes the right one";
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -100,27 +103,34 @@ enum Workload {
 
 impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        // `bench report` has its own `--output`.
-        let output = if matches!(self.verb, BenchCommand::Report(_)) { None } else { self.output.as_deref() };
+        // `bench report` measures nothing, and has its own `--output`.
+        let measures = !matches!(self.verb, BenchCommand::Report(_));
+        if measures && cfg!(debug_assertions) {
+            log(DEVELOPMENT_BUILD_WARNING);
+        }
+
+        let output = if measures { self.output.as_deref() } else { None };
         if let Some(file) = output {
             check_writable(file).map_err(Failure::new)?;
         }
         match &self.verb {
             BenchCommand::Cluster(_) => self.connect.reject_command_config("bench cluster")?,
             BenchCommand::Machine(_) => self.connect.reject_command_config("bench machine")?,
-            BenchCommand::Load(it) if matches!(**it, Workload::Generator(_)) => {
+            BenchCommand::Load(workload) if matches!(**workload, Workload::Generator(_)) => {
                 self.connect.reject_command_config("bench generator")?;
             }
             BenchCommand::Load(_) | BenchCommand::Compare(_) | BenchCommand::Report(_) => {}
         }
+
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
+
         let mut outcomes = Vec::new();
         let result = match &self.verb {
             BenchCommand::Load(workload) => self.load(workload, &stop, &mut outcomes),
             BenchCommand::Machine(limits) => {
-                let announce = |name: &str| drop(writeln!(std::io::stderr(), "measuring: {name}"));
+                let announce = |name: &str| log(&format!("measuring: {name}"));
                 limits.run(&stop, announce, &mut outcomes).map_err(Failure::new)
             }
             BenchCommand::Compare(compare) => {
@@ -129,7 +139,8 @@ impl Bench {
             BenchCommand::Cluster(cluster) => return compare_clusters(cluster, &stop, self.json, output),
             BenchCommand::Report(report) => return report.run(self.json),
         };
-        let saved = output.map_or(Ok(()), |file| outcomes.iter().try_for_each(|outcome| append(file, outcome)));
+
+        let saved = save(output, &outcomes);
         let interrupted = outcomes.iter().find_map(|outcome| outcome.interrupted.clone());
         print(outcomes, self.json).and(saved)?;
         result?;
@@ -147,20 +158,17 @@ impl Bench {
             Workload::Generator(_) => Driver::new(self.connect.config()),
             _ => self.connect.connect()?,
         };
+
         let bootstrap = self.connect.config().bootstrap;
         let mut bench = workload::Bench { driver, bootstrap, stop, progress: &mut progress };
-        let done = match workload {
-            Workload::Partitions(workload) => workload.run(&mut bench, outcomes),
-            workload => workload.run_once(&mut bench).map(|outcome| outcomes.push(outcome)),
-        };
-        done.map_err(Failure::new)
+        workload.run(&mut bench, outcomes).map_err(Failure::new)
     }
 }
 
 impl Workload {
-    /// Runs a workload that has one outcome.
-    fn run_once(&self, bench: &mut workload::Bench<'_>) -> corelog_perf::Result<Outcome> {
-        match self {
+    /// Appends the workload's results to `outcomes`.
+    fn run(&self, bench: &mut workload::Bench<'_>, outcomes: &mut Vec<Outcome>) -> corelog_perf::Result<()> {
+        let outcome = match self {
             Self::Produce(workload) => workload.run(bench),
             Self::Consume(workload) => workload.run(bench),
             Self::EndToEnd(workload) => workload.run(bench),
@@ -176,8 +184,10 @@ impl Workload {
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),
-            Self::Partitions(_) => unreachable!("the partitions workload has several outcomes"),
-        }
+            Self::Partitions(workload) => return workload.run(bench, outcomes),
+        };
+        outcomes.push(outcome?);
+        Ok(())
     }
 }
 
@@ -188,34 +198,45 @@ fn compare_clusters(
     is_json: bool,
     file: Option<&Path>,
 ) -> Result<(), Failure> {
-    let mut log = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
     let limits = Limits { write: machine::write_limit, download: download::rate };
     let results = bench.run(stop, limits, &mut log).map_err(Failure::new)?;
-    let saved = file.map_or(Ok(()), |file| results.outcomes.iter().try_for_each(|outcome| append(file, outcome)));
+
+    let saved = save(file, &results.outcomes);
     show(|output| {
         if is_json {
-            let entry = |[name, corelog, kafka]: &[String; 3]| {
-                serde_json::json!({ "measurement": name, "corelog": corelog, "kafka": kafka })
-            };
-            return output.json(&results.rows.iter().map(entry).collect());
+            return output.json(&serde_json::json!(results.rows));
         }
         let mut table = Table::new(&["MEASUREMENT", "CORELOG", "KAFKA"]);
-        results.rows.iter().for_each(|row| table.row(row.clone()));
+        for Row { measurement, corelog, kafka } in results.rows {
+            table.row([measurement, corelog, kafka]);
+        }
         output.table(&table)
-    })
-    .and(saved)?;
+    })?;
+    saved?;
+
     if results.failures.is_empty() { Ok(()) } else { Err(Failure::new(results.failures.join("\ncorelog: "))) }
+}
+
+/// Prints a line to stderr. Unlike `eprintln!`, this does not end a run if stderr is closed.
+fn log(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 fn json(outcome: &Outcome) -> Result<String, Failure> {
     serde_json::to_string(outcome).map_err(|error| Failure::new(format!("cannot serialize the result: {error}")))
 }
 
-fn append(file: &Path, outcome: &Outcome) -> Result<(), Failure> {
-    let line = json(outcome)? + "\n";
-    let written = OpenOptions::new().create(true).append(true).open(file);
-    let written = written.and_then(|mut file| file.write_all(line.as_bytes()));
-    written.map_err(|error| Failure::new(format!("cannot write the result to {}: {error}", file.display())))
+/// Appends a line of JSON for each outcome to the file of `--output`, if there is one.
+fn save(path: Option<&Path>, outcomes: &[Outcome]) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    let failed = |error| Failure::new(format!("cannot write the result to {}: {error}", path.display()));
+
+    for outcome in outcomes {
+        let line = json(outcome)? + "\n";
+        let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(failed)?;
+        file.write_all(line.as_bytes()).map_err(failed)?;
+    }
+    Ok(())
 }
 
 fn print(outcomes: Vec<Outcome>, is_json: bool) -> Result<(), Failure> {
@@ -223,13 +244,16 @@ fn print(outcomes: Vec<Outcome>, is_json: bool) -> Result<(), Failure> {
         let lines = outcomes.iter().map(json).collect::<Result<Vec<_>, _>>()?;
         return show(|output| lines.iter().try_for_each(|line| output.line(line)));
     }
+
     let runs = outcomes.into_iter().map(Run::new).collect::<Result<Vec<_>, _>>().map_err(Failure::new)?;
     if runs.is_empty() {
         return Ok(());
     }
     show(|output| {
         let mut table = Table::new(terminal::HEADINGS);
-        terminal::rows(&runs, output.is_terminal()).into_iter().for_each(|row| table.row(row));
+        for row in terminal::rows(&runs, output.is_terminal()) {
+            table.row(row);
+        }
         output.table(&table)
     })
 }

@@ -83,6 +83,7 @@ impl Cluster {
             report_if_stalled(format_args!("corelog {}", arguments.join(" ")), start);
         }
         let err = take_stall_notices(&text(&output.stderr));
+        let err = err.replacen(DEVELOPMENT_BUILD_WARNING, "", 1);
         CommandOutput { status: output.status.code().unwrap(), out: text(&output.stdout), err }
     }
 
@@ -132,6 +133,10 @@ impl Cluster {
         assert_eq!(result.err.lines().count(), 1, "{arguments:?}: {}", result.err);
     }
 }
+
+/// The first line that `corelog bench` prints to stderr in a development build. [`Cluster::run`] omits it.
+pub(crate) const DEVELOPMENT_BUILD_WARNING: &str =
+    "warning: this is a development build, which is not for measuring; `cargo build --release` makes the right one\n";
 
 /// Returns a name that is unique across tests and runs.
 pub(crate) fn unique_name(prefix: &str) -> String {

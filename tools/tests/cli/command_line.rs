@@ -248,9 +248,12 @@ fn report_renders_saved_results() {
     let report = path_of("report.html");
     let measured = corelog(&["bench", "machine", "--dir", &path_of(""), "--duration", "0.05", "--output", &results]);
     assert_eq!(measured.status.code(), Some(0), "{}", text(&measured.stderr));
+    let warnings = text(&measured.stderr).matches(crate::cluster::DEVELOPMENT_BUILD_WARNING).count();
+    assert_eq!(warnings, usize::from(cfg!(debug_assertions)));
     let lines = text(&measured.stdout);
     assert!(lines.lines().all(|line| line.split('\t').count() == 4) && lines.contains("\tp99.9\t"), "{lines}");
     let made = corelog(&["bench", "report", &results, "--output", &report, "--hgrm", &path_of("percentiles")]);
+    assert_eq!(text(&made.stderr), "", "a report measures nothing, so it needs no warning");
     let files: Vec<_> = text(&made.stdout).lines().map(str::to_owned).collect();
     assert_eq!((files[0].as_str(), files.len()), (report.as_str(), 5), "{}", text(&made.stderr));
     assert!(files.iter().all(|file| Path::new(file).exists()));

@@ -1,6 +1,5 @@
 //! `corelog bench compare`: compares two brokers and prints a verdict per metric.
 
-use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
@@ -8,7 +7,7 @@ use corelog_client::security::Security;
 pub(super) use corelog_perf::compare::Compare;
 use corelog_perf::compare::verdict::Comparison;
 
-use super::append;
+use super::{log, save};
 use crate::exit::Failure;
 use crate::output::{Progress, Table, show};
 
@@ -24,10 +23,13 @@ pub(super) fn run(
     let pairs = compare.run(security, stop, &mut |run| line.show(|_| run.to_owned()));
     line.clear();
     let pairs = pairs.map_err(Failure::new)?;
+
+    // One output that fails must not lose the others.
     let shown = print(&pairs.comparison, is_json);
-    let saved = results_file.map_or(Ok(()), |file| pairs.sides.iter().try_for_each(|side| append(file, &side.outcome)));
+    let saved = save(results_file, &pairs.sides.each_ref().map(|side| side.outcome.clone()));
     let reported = compare.report(&pairs).map_err(Failure::new);
     shown.and(saved).and(reported)?;
+
     if let Some(reason) = pairs.interrupted {
         let count = pairs.comparison.pairs;
         return Err(Failure::new(format!("the comparison ended early: {reason}; {count} pairs completed")));
@@ -45,10 +47,12 @@ fn print(comparison: &Comparison, is_json: bool) -> Result<(), Failure> {
     } else {
         show(|output| {
             let mut table = Table::new(&["METRIC", "BASE", "NEW", "CHANGE", "P-VALUE", "VERDICT"]);
-            comparison.rows().into_iter().for_each(|row| table.row(row));
+            for row in comparison.rows() {
+                table.row(row);
+            }
             output.table(&table)
         })?;
-        let _ = writeln!(std::io::stderr(), "{}", comparison.note());
+        log(&comparison.note());
         Ok(())
     }
 }

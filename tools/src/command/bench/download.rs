@@ -35,5 +35,9 @@ pub(super) fn rate(url: &str, latency: Duration, parallelism: usize) -> Result<f
             other => failure = other.err(),
         });
     }
-    failure.map_or(Ok(bytes as f64 / start_time.elapsed().as_secs_f64()), |error| Err(Error::Process(error)))
+
+    if let Some(error) = failure {
+        return Err(Error::Process(error));
+    }
+    Ok(bytes as f64 / start_time.elapsed().as_secs_f64())
 }

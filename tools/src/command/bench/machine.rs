@@ -8,13 +8,13 @@ mod sockets;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_engine::runtime::backend::IoBackend;
 use corelog_engine::runtime::clock::thread_cpu_us;
 use corelog_perf::cost::{Sample, own_context_switches};
-use corelog_perf::machine::{LOOP, WORKLOAD};
+use corelog_perf::machine::{LOOP, WORKLOAD, unix_time};
 use corelog_perf::outcome::{Cost, Machine, Outcome};
 use corelog_perf::{Error, Result};
 
@@ -36,6 +36,7 @@ pub(super) struct MachineLimits {
 pub(super) fn write_limit(dir: &Path, stop: &AtomicBool) -> Result<f64> {
     let limits = MachineLimits { dir: dir.to_owned(), duration: Duration::from_millis(500), pin: 0 };
     let file = journal::PreparedFile::create(dir)?;
+
     let mut best = 0.0_f64;
     for case in journal::CASES {
         let outcome = journal::measure(&limits, stop, &file, case)?;
@@ -70,6 +71,7 @@ impl MachineLimits {
                 Case::Socket(case) => sockets::measure(self, stop, case)?,
                 Case::Journal(case) => journal::measure(self, stop, &file, case)?,
             };
+
             let is_stopped = stop.load(Ordering::Relaxed);
             outcome.interrupted = is_stopped.then(|| Error::Interrupted.to_string());
             outcomes.push(outcome);
@@ -85,13 +87,12 @@ impl MachineLimits {
     }
 
     fn outcome(&self, name: &str, bare_loop: &str, size: usize) -> Outcome {
-        let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let options = [(LOOP, bare_loop.to_owned()), ("size", size.to_string()), ("pin", self.pin.to_string())];
         Outcome {
             name: name.to_owned(),
             workload: WORKLOAD.to_owned(),
             broker: "bare loop".to_owned(),
-            started_ms: i64::try_from(started.as_millis()).unwrap_or(i64::MAX),
+            started_ms: i64::try_from(unix_time().as_millis()).unwrap_or(i64::MAX),
             io_backend: IoBackend::detect().to_string(),
             machine: Machine::detect(),
             options: options.map(|(key, value)| (key.to_owned(), value)).into(),

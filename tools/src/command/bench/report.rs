@@ -46,11 +46,14 @@ impl Report {
                 "the report would overwrite the input file {file}; choose another --output"
             )));
         }
-        let page = match self.curves {
-            true => report::curves_html(&runs).ok_or_else(|| Failure::new(NO_CURVE))?,
-            false => report::html(&runs),
+
+        let page = if self.curves {
+            report::curves_html(&runs).ok_or_else(|| Failure::new(NO_CURVE))?
+        } else {
+            report::html(&runs)
         };
         let mut written = vec![write(self.output.clone(), &page)?];
+
         if let Some(dir) = &self.hgrm {
             let failed = |error| Failure::new(format!("cannot create directory {}: {error}", dir.display()));
             fs::create_dir_all(dir).map_err(failed)?;
@@ -58,9 +61,12 @@ impl Report {
                 written.extend(write_percentiles(dir, id + 1, run)?);
             }
         }
-        show(|output| match is_json {
-            true => output.json(&json!({ "files": written })),
-            false => written.iter().try_for_each(|file| output.line(file.display())),
+
+        show(|output| {
+            if is_json {
+                return output.json(&json!({ "files": written }));
+            }
+            written.iter().try_for_each(|file| output.line(file.display()))
         })
     }
 }
@@ -84,9 +90,11 @@ fn write_percentiles(dir: &Path, id: usize, run: &Run) -> Result<Vec<PathBuf>, F
         let letters = name.chars().take(NAME_MAX);
         letters.map(|letter| if letter.is_ascii_alphanumeric() || letter == '.' { letter } else { '-' }).collect()
     };
-    let files = run.latencies.iter().map(|(name, times)| {
+
+    let mut files = Vec::new();
+    for (name, times) in &run.latencies {
         let file = format!("{id}-{}-{}.hgrm", sanitize(&run.outcome.name), sanitize(name));
-        write(dir.join(file), &histogram::distribution(times))
-    });
-    files.collect()
+        files.push(write(dir.join(file), &histogram::distribution(times))?);
+    }
+    Ok(files)
 }

@@ -49,6 +49,7 @@ impl PreparedFile {
         let to_error = Error::at_path(&path);
         let mut file = File::create_new(&path).map_err(&to_error)?;
         let prepared = Self { path: path.clone() };
+
         fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES as i64).map_err(|error| to_error(error.into()))?;
         let zeros = vec![0; 1 << 20];
         for _ in 0..FILE_BYTES >> 20 {
@@ -78,12 +79,15 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> R
     // Like the broker, fall back to buffered writes.
     let file = open(OFlag::O_DIRECT).or_else(|_| open(OFlag::empty())).map_err(&to_error)?;
     let mut ring = BareRing::new(file.into(), case.depth, case.size).map_err(&to_error)?;
+
     let mut latencies = Histogram::<u64>::new_with_bounds(1, LATENCY_MAX, 3).expect("valid bounds");
     let mut outcome = limits.outcome(case.name, "write", case.size);
     outcome.durability = "on stable storage".to_owned();
     outcome.options.insert("depth".to_owned(), case.depth.to_string());
+
     let mut offsets = (0..FILE_BYTES / case.size as u64).map(|block| block * case.size as u64).cycle();
     let mut next_offset = || offsets.next().expect("cycle is infinite");
+
     let meter = CpuMeter::begin()?;
     let start_time = Instant::now();
     let mut started = vec![start_time; case.depth];
@@ -91,6 +95,7 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> R
         *at = Instant::now();
         ring.write_durably(buffer, next_offset());
     }
+
     let mut traffic = Traffic::default();
     let mut in_flight = case.depth;
     while in_flight > 0 {
@@ -101,6 +106,7 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> R
         latencies.saturating_record(u64::try_from(started[buffer].elapsed().as_nanos()).unwrap_or(u64::MAX));
         traffic.records += 1;
         traffic.bytes += bytes as u64;
+
         if limits.should_continue(start_time, stop) {
             started[buffer] = Instant::now();
             ring.write_durably(buffer, next_offset());
@@ -108,6 +114,7 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> R
             in_flight -= 1;
         }
     }
+
     outcome.seconds = start_time.elapsed().as_secs_f64();
     outcome.cost = Some(meter.end()?);
     outcome.input = traffic;

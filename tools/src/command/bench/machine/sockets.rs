@@ -30,6 +30,7 @@ pub(super) fn measure(limits: &MachineLimits, stop: &AtomicBool, case: &Case) ->
     let listener = TcpListener::bind("127.0.0.1:0").map_err(to_error)?;
     let far = TcpStream::connect(listener.local_addr().map_err(to_error)?).map_err(to_error)?;
     let (near, _) = listener.accept().map_err(to_error)?;
+
     thread::scope(|threads| {
         let load = threads.spawn(|| {
             pin_to_core(limits.pin + 1);
@@ -45,6 +46,7 @@ pub(super) fn measure(limits: &MachineLimits, stop: &AtomicBool, case: &Case) ->
             pin_to_core(limits.pin);
             run(limits, stop, case, near)
         });
+
         let measured = measured.join().expect("loop thread panicked");
         load.join().expect("load thread panicked");
         measured
@@ -55,6 +57,7 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, case: &Case, socket: TcpStream
     let to_error = |error: std::io::Error| Error::context(case.name, error);
     let mut ring = BareRing::new(socket.into(), 1, case.size).map_err(to_error)?;
     let mut outcome = limits.outcome(case.name, if case.receives { "receive" } else { "send" }, case.size);
+
     let mut traffic = Traffic::default();
     let meter = CpuMeter::begin()?;
     let start_time = Instant::now();
@@ -71,8 +74,13 @@ fn run(limits: &MachineLimits, stop: &AtomicBool, case: &Case, socket: TcpStream
         traffic.records += 1;
         traffic.bytes += bytes as u64;
     }
+
     outcome.seconds = start_time.elapsed().as_secs_f64();
     outcome.cost = Some(meter.end()?);
-    *(if case.receives { &mut outcome.input } else { &mut outcome.output }) = traffic;
+    if case.receives {
+        outcome.input = traffic;
+    } else {
+        outcome.output = traffic;
+    }
     Ok(outcome)
 }
