@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | io | test binaries that mostly wait for processes and sockets; client suites | normal |
 //! | cpu | all other test binaries | lowest |
-//! | lints | rustfmt, Clippy | lowest |
+//! | lints | rustfmt, ShellCheck | lowest |
 //! | counts | instruction counts | lowest |
 //!
 //! The CPU-bound lanes thus only fill the time in which the io lane waits. The stages of the long tier follow, one at a time.
@@ -24,7 +24,7 @@ mod stages;
 
 use std::thread::{self, ScopedJoinHandle};
 
-use self::binaries::{Lane, TestBinary};
+use self::binaries::{Build, Lane};
 use self::job::Priority;
 use self::plan::Plan;
 pub(crate) use self::plan::USAGE;
@@ -39,20 +39,21 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
         machine::install_packages(&runner)?;
     }
 
-    // The client suites need the broker, which this build includes.
-    let mut binaries = Vec::new();
-    if ["tests", "clients", "pipelines", "upstream", "engines"].iter().any(|stage| runner.plan.includes(stage)) {
-        binaries = binaries::build(&runner)?;
+    // The client suites need the broker of this build, and the lints its warnings.
+    let mut build = Build::default();
+    if ["tests", "clients", "pipelines", "upstream", "engines", "lints"].iter().any(|stage| runner.plan.includes(stage))
+    {
+        build = binaries::build(&runner)?;
     }
     if !runner.plan.includes("tests") {
-        binaries.clear();
+        build.binaries.clear();
     }
     let requirements = machine::satisfied_requirements(&runner);
 
     runner.report.announce(&runner.plan);
     stages::previous_release(&runner)?;
     runner.broker = Some(workspace.target.join("debug/corelog"));
-    run_parallel_lanes(&runner, &binaries, &requirements);
+    run_parallel_lanes(&runner, &build, &requirements);
 
     // The remaining stages build their own brokers.
     runner.broker = None;
@@ -61,9 +62,9 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     runner.report.finish()
 }
 
-fn run_parallel_lanes(runner: &Runner<'_>, binaries: &[TestBinary], requirements: &[&str]) {
+fn run_parallel_lanes(runner: &Runner<'_>, build: &Build, requirements: &[&str]) {
     let run_binaries = |lane: Lane, priority: Priority| -> Result<()> {
-        for binary in binaries.iter().filter(|binary| binary.lane() == lane) {
+        for binary in build.binaries.iter().filter(|binary| binary.lane() == lane) {
             binary.run(runner, priority, requirements)?;
         }
         Ok(())
@@ -77,7 +78,7 @@ fn run_parallel_lanes(runner: &Runner<'_>, binaries: &[TestBinary], requirements
         let lanes = [
             scope.spawn(|| runner.compete(io_lane)),
             scope.spawn(|| run_binaries(Lane::Cpu, Priority::Lowest)),
-            scope.spawn(|| runner.compete(|| stages::lints(runner))),
+            scope.spawn(|| runner.compete(|| stages::lints(runner, &build.warnings))),
             scope.spawn(|| runner.compete(|| stages::counts(runner))),
         ];
         for lane in lanes {

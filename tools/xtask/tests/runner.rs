@@ -38,6 +38,7 @@ impl Fixture {
         }
         fixture.write("Cargo.lock", &lock_file);
         fixture.write("tests/run", "");
+        fixture.write("tools/benches/only_linted.rs", "#[test]\nfn fails() {\n    panic!()\n}\n");
         fixture
     }
 
@@ -245,9 +246,16 @@ fn checks_documentation_and_lints() {
     let fixture = Fixture::new("documentation");
     let stages = "long doctests lints docs";
     fixture.write_script("tests/shellcheck", "true");
+    fixture.write("tools/tests/passes.rs", "#[test]\nfn passes() {}\n");
     fixture.write("tools/src/lib.rs", "//! ```\n//! assert!(true);\n//! ```\n");
     assert_run(&mut fixture.command(stages), 0, &["3 passed, 0 failed"]);
 
     fixture.write("tools/src/lib.rs", "//! [`Missing`]\n//! ```\n//! assert!(false);\n//! ```\nfn unused() {}\n");
     assert_run(&mut fixture.command(stages), 1, &["failed: lints failed: docs failed: doctests", "0 passed, 3 failed"]);
+
+    // Only Clippy objects to this. The second run compiles nothing, and must still fail.
+    fixture.write("tools/src/lib.rs", "pub fn one() -> u8 {\n    return 1;\n}\n");
+    for _ in 0..2 {
+        assert_run(&mut fixture.command("full lints"), 1, &["unneeded `return`", "failed: lints"]);
+    }
 }

@@ -1,6 +1,7 @@
 //! Builds the test binaries, assigns them to lanes and runs them.
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -8,6 +9,7 @@ use serde_json::Value;
 use super::failures::LogKind;
 use super::job::{Job, Limit, Priority};
 use super::libtest;
+use super::plan::Tier;
 use super::runner::Runner;
 use crate::error::{Error, Result};
 use crate::process;
@@ -28,36 +30,68 @@ pub(super) struct TestBinary {
     executable: PathBuf,
 }
 
-/// Builds the broker and the tests.
-pub(super) fn build(runner: &Runner<'_>) -> Result<Vec<TestBinary>> {
-    let mut cargo = runner.command("cargo");
-    cargo.arg("test").args(runner.plan.cargo_selection());
-    cargo.args(["--tests", "--no-run", "--message-format=json-render-diagnostics"]);
+/// The result of building the workspace.
+#[derive(Default)]
+pub(super) struct Build {
+    pub(super) binaries: Vec<TestBinary>,
+    /// The rendered warnings about the workspace's crates. Cargo repeats those of crates that are up to date.
+    pub(super) warnings: BTreeSet<String>,
+}
 
-    let root = &runner.workspace.root;
+/// Builds the broker and the tests.
+pub(super) fn build(runner: &Runner<'_>) -> Result<Build> {
+    let mut cargo = runner.command("cargo");
+    cargo.arg("build").args(runner.plan.cargo_selection()).arg("--message-format=json");
+    if runner.plan.tier == Tier::Default {
+        cargo.arg("--tests");
+    } else {
+        // Clippy's driver is the compiler with more lints. `cargo clippy` would process every package a second time.
+        cargo.args(["--tests", "--bins", "--examples", "--bench=*"]).env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    }
     if variable("RUSTC_WRAPPER").is_none() {
         cargo.env("RUSTC_WRAPPER", concat!(env!("CARGO_MANIFEST_DIR"), "/rustc-wrapper"));
     }
-    let binaries = parse_build_messages(&process::output(&mut cargo)?, root)?;
+
+    // The messages include the errors, so they are also read after a failure.
+    let messages = runner.report.logs.join("build.json");
+    let status = process::run(cargo.stdout(File::create(&messages)?));
+    let root = &runner.workspace.root;
+    let build = parse_build_messages(&fs::read_to_string(messages)?, root);
+    status?;
+    let build = build?;
 
     // This list lets a developer run one binary again without Cargo.
     let mut list = String::new();
-    for binary in &binaries {
+    for binary in &build.binaries {
         list += &format!("{}\t{}\n", root.join(&binary.directory).display(), binary.executable.display());
     }
     fs::write(runner.report.logs.join("binaries"), list)?;
-    Ok(binaries)
+    Ok(build)
 }
 
-fn parse_build_messages(messages: &str, root: &Path) -> Result<Vec<TestBinary>> {
+/// Also prints the compiler's errors.
+fn parse_build_messages(messages: &str, root: &Path) -> Result<Build> {
     let mut binaries = Vec::new();
+    let mut warnings = BTreeSet::new();
 
     // Procedural macros can print other lines.
     for line in messages.lines().filter(|line| line.starts_with('{')) {
         // Skipping a message that is not understood could omit a test binary.
         let unexpected = || Error::Message(format!("unexpected message from Cargo: {line}"));
         let message: Value = serde_json::from_str(line).map_err(|_| unexpected())?;
-        if message["reason"] == "compiler-artifact" && message["profile"]["test"] == true {
+
+        if message["reason"] == "compiler-message" {
+            let rendered = message["message"]["rendered"].as_str().ok_or_else(unexpected)?;
+            if message["message"]["level"] == "warning" {
+                warnings.insert(rendered.to_owned());
+            } else {
+                eprint!("{rendered}");
+            }
+        }
+
+        // Benchmarks are compiled as tests too, but only for their lints.
+        let is_test = message["profile"]["test"] == true && message["target"]["test"] != false;
+        if message["reason"] == "compiler-artifact" && is_test {
             binaries.push(TestBinary::from_artifact(&message, root).ok_or_else(unexpected)?);
         }
     }
@@ -66,7 +100,7 @@ fn parse_build_messages(messages: &str, root: &Path) -> Result<Vec<TestBinary>> 
         return Err(Error::Message("Cargo built no test binaries".to_owned()));
     }
     binaries.sort();
-    Ok(binaries)
+    Ok(Build { binaries, warnings })
 }
 
 impl TestBinary {
@@ -165,7 +199,7 @@ mod tests {
     }
 
     fn parse(messages: &str) -> Result<Vec<TestBinary>> {
-        parse_build_messages(messages, Path::new("/my repo"))
+        Ok(parse_build_messages(messages, Path::new("/my repo"))?.binaries)
     }
 
     #[test]

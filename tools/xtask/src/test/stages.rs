@@ -1,5 +1,6 @@
 //! The stages other than `packages` and `tests`. Most consist of *checks*: jobs that count as one test.
 
+use std::collections::BTreeSet;
 use std::env::consts::ARCH;
 use std::path::Path;
 use std::time::Duration;
@@ -48,14 +49,18 @@ pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn lints(runner: &Runner<'_>) -> Result<()> {
+/// `warnings` are those of the build, which includes Clippy's lints.
+pub(super) fn lints(runner: &Runner<'_>, warnings: &BTreeSet<String>) -> Result<()> {
     if !runner.plan.includes("lints") {
         return Ok(());
     }
     check(runner, "lints", Priority::Lowest, LogKind::Compiler, |job| {
+        for warning in warnings {
+            job.log(warning)?;
+        }
         run(job, "cargo fmt --all --check")?;
         run(job, "tests/shellcheck")?;
-        run(job, &format!("cargo clippy {} --all-targets -- -D warnings", runner.plan.cargo_selection().join(" ")))
+        if warnings.is_empty() { Ok(()) } else { Err(Error::Status(1)) }
     })
 }
 
