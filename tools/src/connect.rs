@@ -1,8 +1,9 @@
 //! Connection options and error messages common to all client commands.
 
-use crate::denial;
-use crate::exit::Failure;
-use crate::profiles::{self, Profiles};
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
+use std::time::Duration;
+
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
@@ -13,9 +14,10 @@ use corelog_client::driver::{Driver, Unreachable};
 use corelog_client::security::{Properties, Security};
 use corelog_engine::config::read_properties;
 use corelog_wire::error_code::ErrorCode;
-use std::hash::{BuildHasher, RandomState};
-use std::path::PathBuf;
-use std::time::Duration;
+
+use crate::denial;
+use crate::exit::Failure;
+use crate::profiles::{self, Profiles};
 
 const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
@@ -138,7 +140,8 @@ impl Connect {
         }
         if !is_option("command_config") {
             let config = CommandConfig::parse(profiles.path(&name), &properties).map_err(in_profile)?;
-            connect.command_config = Some(config).filter(|it| it.security.tls.is_some() || it.security.sasl.is_some());
+            let is_secured = config.security.tls.is_some() || config.security.sasl.is_some();
+            connect.command_config = is_secured.then_some(config);
         }
         Ok(connect)
     }
@@ -172,10 +175,12 @@ impl Connect {
             config.security = file.security.clone();
         }
         denial::set_security(&config.security);
+
         // By default keep the Java client's delivery timeout, which outlasts a broker restart.
         if let Some(timeout) = self.timeout {
             config.producer.delivery_timeout = timeout;
         }
+
         // Otherwise every single-line invocation would write to partition 0.
         config.producer.first_partition = RandomState::new().hash_one(()) as usize;
         config
@@ -205,30 +210,31 @@ impl Connect {
 
     fn unreachable(&self, error: &Unreachable) -> Failure {
         let Unreachable(failures) = error;
-        if let Some((address, error)) = failures.iter().find(|(_, it)| matches!(it, ConnectionError::Authentication(_)))
-        {
-            return Failure::new(format!("{address}: {error}"));
+        for (address, error) in failures {
+            if let ConnectionError::Authentication(_) = error {
+                return Failure::new(format!("{address}: {error}"));
+            }
         }
+        for (address, error) in failures {
+            if let ConnectionError::Tls(_) | ConnectionError::TlsRequired | ConnectionError::ClosedAfterHandshake(_) =
+                error
+            {
+                return Failure::new(format!("cannot connect to {address}: {error} (see --command-config)"));
+            }
+        }
+
         // Do not suggest `corelog start` if another service is listening on the port.
         let is_port_in_use = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)
         };
-        let is_security = |error: &ConnectionError| {
-            matches!(
-                error,
-                ConnectionError::Tls(_) | ConnectionError::TlsRequired | ConnectionError::ClosedAfterHandshake(_)
-            )
+        let hint = if failures.iter().any(|(_, error)| is_port_in_use(error)) {
+            "use --bootstrap HOST:PORT"
+        } else if failures.iter().any(|(_, error)| matches!(error, ConnectionError::Closed)) {
+            "if one is running, its log has the reason"
+        } else {
+            "start one with `corelog start`, or use --bootstrap HOST:PORT"
         };
-        if let Some((address, reason)) = failures.iter().find(|(_, error)| is_security(error)) {
-            return Failure::new(format!("cannot connect to {address}: {reason} (see --command-config)"));
-        }
-        let hint = match failures.iter().any(|(_, error)| is_port_in_use(error)) {
-            true => "use --bootstrap HOST:PORT",
-            false if failures.iter().any(|(_, error)| matches!(error, ConnectionError::Closed)) => {
-                "if one is running, its log has the reason"
-            }
-            false => "start one with `corelog start`, or use --bootstrap HOST:PORT",
-        };
+
         let message = match failures.as_slice() {
             [] => format!("no broker responded at {} within {:?}; {hint}", self.addresses(), self.timeout()),
             [(address, reason)] => format!("no broker at {address}: {reason}; {hint}"),
@@ -256,12 +262,15 @@ pub(crate) fn partitions(
 ) -> Result<usize, Failure> {
     let (client, _) = driver.client_mut();
     client.track_topic(topic);
+
+    // The first response decides how long it is worth waiting for the partitions.
     let wait = match driver.until(timeout, |client| client.metadata().topic(topic)?.error) {
         Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) if may_be_created => AUTO_CREATE_WAIT,
         Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => NEW_TOPIC_WAIT,
         Some(_) => timeout,
         None => Duration::ZERO,
     };
+
     let found = driver.until(wait, |client| {
         let count = client.metadata().partition_count(topic);
         let error = client.metadata().topic(topic)?.error?;
@@ -271,6 +280,7 @@ pub(crate) fn partitions(
             _ => None,
         }
     });
+
     let error = match found {
         Some(Ok(count)) => return Ok(count),
         Some(Err(error)) => Some(error),
@@ -288,14 +298,17 @@ pub(crate) fn partitions(
 
 /// Returns the partitions of `--partition` in order, or all if there are none.
 pub(crate) fn select_partitions(topic: &str, named: &[i32], partition_count: usize) -> Result<Vec<i32>, Failure> {
+    if named.is_empty() {
+        return Ok((0..partition_count as i32).collect());
+    }
+
     let mut partitions = named.to_vec();
     partitions.sort_unstable();
     partitions.dedup();
-    match partitions.iter().find(|partition| **partition as usize >= partition_count) {
-        None if partitions.is_empty() => Ok((0..partition_count as i32).collect()),
-        None => Ok(partitions),
-        Some(missing) => Err(no_such_partition(topic, *missing, partition_count)),
+    if let Some(missing) = partitions.iter().find(|partition| **partition as usize >= partition_count) {
+        return Err(no_such_partition(topic, *missing, partition_count));
     }
+    Ok(partitions)
 }
 
 pub(crate) fn no_such_partition(topic: &str, partition: i32, partition_count: usize) -> Failure {

@@ -110,6 +110,7 @@ pub(crate) fn explain_for(needs: Needs, security: &Security, message: &str) -> S
         if !is_denial(line) || line.contains(DENIED) {
             return line.to_owned();
         }
+
         let principal = principal(security);
         match needs.iter().find(|((code, _), _)| names(line, *code)) {
             Some(((_, resource), operations)) => {
@@ -186,6 +187,7 @@ mod tests {
             ("opaque", "the subject of the OAuth token"),
         ] {
             let credential = Credential::OAuthBearer(Box::new(move || Ok(token.to_owned())), Vec::new());
+
             let security = Security { tls: None, sasl: Some(Sasl::new(credential, [0; 32])) };
             let explain = |message: &str| explain_for(&[(TOPIC, "Read")], &security, message);
 

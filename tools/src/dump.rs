@@ -62,10 +62,12 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
     if metadata.is_dir() {
         return Err(DumpError::Unreadable(io::Error::from(io::ErrorKind::IsADirectory)));
     }
+
     let len = metadata.len();
     let mut start = Vec::new();
     file.by_ref().take(4).read_to_end(&mut start).map_err(DumpError::Unreadable)?;
     let kind = detect_kind(path, &start).ok_or(DumpError::Unknown)?;
+
     match kind {
         FileKind::Segment => segment::dump(path, &file, len, options, report),
         FileKind::OffsetIndex => index::dump_offsets(path, &file, len, options, report),
@@ -91,6 +93,7 @@ fn detect_kind(path: &Path, start: &[u8]) -> Option<FileKind> {
         _ => {}
     }
     let name = path.file_name()?.to_str()?;
+
     // Compaction output is named like a segment file plus a suffix.
     let cleaned = parse_cleaned_name(name).map(|(_, extension, _)| extension);
     match (name, cleaned.or(path.extension().and_then(|extension| extension.to_str()))) {

@@ -1,7 +1,5 @@
 //! Exit statuses and the top-level error type.
 
-use std::process::ExitCode;
-
 /// General failure, such as a port in use or a missing file.
 pub(crate) const FAILED: u8 = 1;
 /// Invalid arguments, as in clap.
@@ -46,11 +44,14 @@ impl Failure {
         Self { status, message: message.to_string() }
     }
 
-    /// Prints the message to stderr and returns the exit code.
-    pub(crate) fn report(self) -> ExitCode {
-        if !self.message.is_empty() {
-            crate::log::write_fatal(&crate::denial::explain(&self.message));
-        }
-        ExitCode::from(self.status)
+    /// Creates a failure with status [`USAGE`].
+    pub(crate) fn usage(message: impl ToString) -> Self {
+        Self::with_status(USAGE, message)
     }
+}
+
+/// Fails with a line for each message, if there are any.
+pub(crate) fn fail_if_any(messages: &[String]) -> Result<(), Failure> {
+    // The first line gets its prefix when the failure is printed.
+    if messages.is_empty() { Ok(()) } else { Err(Failure::new(messages.join("\ncorelog: "))) }
 }

@@ -52,11 +52,13 @@ impl Format {
         let mut literal = Vec::new();
         let bytes = unescape(text)?;
         let mut bytes = bytes.iter();
+
         while let Some(byte) = bytes.next() {
             if *byte != b'%' {
                 literal.push(*byte);
                 continue;
             }
+
             let token = match bytes.next() {
                 Some(b'%') => {
                     literal.push(b'%');
@@ -80,6 +82,7 @@ impl Format {
             }
             tokens.push(token);
         }
+
         if !literal.is_empty() {
             tokens.push(Token::Text(literal));
         }
@@ -93,17 +96,17 @@ impl Format {
             match token {
                 Token::Text(text) => out.extend_from_slice(text),
                 Token::Topic => out.extend_from_slice(topic.as_bytes()),
-                Token::Partition => number(i64::from(partition), out),
-                Token::Offset => number(record.offset, out),
-                Token::Timestamp => number(record.timestamp, out),
+                Token::Partition => write_number(i64::from(partition), out),
+                Token::Offset => write_number(record.offset, out),
+                Token::Timestamp => write_number(record.timestamp, out),
                 Token::DeliverAt => {
                     let headers = ScheduleHeaders::parse(record.headers).unwrap_or_default();
-                    number(headers.deliver_at_ms.unwrap_or(-1), out);
+                    write_number(headers.deliver_at_ms.unwrap_or(-1), out);
                 }
                 Token::Key => out.extend_from_slice(record.key.unwrap_or(&[])),
-                Token::KeyLength => number(length(record.key), out),
+                Token::KeyLength => write_number(length(record.key), out),
                 Token::Value => out.extend_from_slice(record.value.unwrap_or(&[])),
-                Token::ValueLength => number(length(record.value), out),
+                Token::ValueLength => write_number(length(record.value), out),
                 Token::Headers => {
                     for (index, (key, value)) in record.headers.enumerate() {
                         if index > 0 {
@@ -119,21 +122,19 @@ impl Format {
     }
 }
 
-fn number(number: i64, out: &mut Vec<u8>) {
+fn write_number(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(number.to_string().as_bytes());
 }
 
 /// Converts a record to a line of JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
 /// `decoded` may have JSON that replaces the key and the value.
 pub(crate) fn json_line(topic: &str, partition: i32, record: &Record<'_>, decoded: [Option<String>; 2]) -> String {
-    let headers: Vec<Value> = record
-        .headers
-        .map(|(key, value)| {
-            let mut header = json!({ "key": String::from_utf8_lossy(key) });
-            put_bytes(&mut header, "value", value);
-            header
-        })
-        .collect();
+    let mut headers = Vec::new();
+    for (key, value) in record.headers {
+        let mut header = json!({ "key": String::from_utf8_lossy(key) });
+        put_bytes(&mut header, "value", value);
+        headers.push(header);
+    }
     let mut line = json!({
         "topic": topic,
         "partition": partition,
@@ -156,10 +157,13 @@ pub(crate) fn json_line(topic: &str, partition: i32, record: &Record<'_>, decode
 }
 
 fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
-    match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)) {
-        None => object[name] = Value::Null,
-        Some(Ok(text)) => object[name] = text.into(),
-        Some(Err(bytes)) => object[format!("{name}Base64")] = BASE64_STANDARD.encode(bytes).into(),
+    let Some(bytes) = bytes else {
+        object[name] = Value::Null;
+        return;
+    };
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}Base64")] = BASE64_STANDARD.encode(bytes).into(),
     }
 }
 
@@ -173,6 +177,7 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, FormatError> {
             bytes.push(*byte);
             continue;
         }
+
         let (letter, tail) = rest.split_first().ok_or(FormatError::Trailing('\\'))?;
         rest = tail;
         bytes.push(match letter {
@@ -182,11 +187,9 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, FormatError> {
             b'0' => 0,
             b'\\' => b'\\',
             b'x' => {
-                let digits = rest.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-                let code = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-                let code = code.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                rest = rest.get(2..).unwrap_or(&[]);
-                code.ok_or(FormatError::InvalidHex)?
+                let [high, low, tail @ ..] = rest else { return Err(FormatError::InvalidHex) };
+                rest = tail;
+                hex_digit(*high)? * 16 + hex_digit(*low)?
             }
             other => return Err(FormatError::UnknownEscape(char::from(*other))),
         });
@@ -194,10 +197,16 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, FormatError> {
     Ok(bytes)
 }
 
+fn hex_digit(byte: u8) -> Result<u8, FormatError> {
+    let digit = char::from(byte).to_digit(16).ok_or(FormatError::InvalidHex)?;
+    Ok(digit as u8)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
+
+    use super::*;
 
     fn render(format: &str, record: &NewRecord<'_>) -> String {
         let mut builder = BatchBuilder::new().base_offset(41);

@@ -1,9 +1,10 @@
-//! The `corelog` binary: broker and command-line tools.
+//! The `corelog` command: broker and command-line tools.
 //!
 //! Results go to stdout; logs, warnings and errors go to stderr.
 
 mod command;
 mod connect;
+mod data_dir;
 mod denial;
 mod dump;
 mod exit;
@@ -14,6 +15,7 @@ mod offset_spec;
 mod output;
 mod profiles;
 mod redact;
+mod requests;
 #[cfg_attr(not(feature = "registry"), path = "no_schemas.rs")]
 mod schemas;
 mod size;
@@ -25,7 +27,8 @@ use std::sync::Arc;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use corelog_base::config::Loggers;
-use exit::Failure;
+
+use self::exit::Failure;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -129,31 +132,40 @@ impl Command {
     }
 }
 
-/// Runs the command in this process's arguments, and returns the exit status.
+/// Runs the command in this process's arguments, prints its error if it fails, and returns the exit status.
+///
+/// Sets up logging and signal handling for the whole process, so it must be called once, before any thread is spawned.
 pub fn main() -> ExitCode {
-    let matches = Cli::command().try_get_matches().inspect(denial::set_command);
-    let parse = |matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()));
-    let cli = match matches.and_then(parse) {
+    let Err(failure) = run() else { return ExitCode::SUCCESS };
+    if !failure.message.is_empty() {
+        log::write_fatal(&denial::explain(&failure.message));
+    }
+    ExitCode::from(failure.status)
+}
+
+fn run() -> Result<(), Failure> {
+    let cli = match parse_arguments() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && log::is_json_requested() => {
             log::use_json();
-            return Failure::with_status(exit::USAGE, error.to_string().trim_end()).report();
+            return Err(Failure::usage(error.to_string().trim_end()));
         }
         Err(error) => error.exit(),
     };
     if matches!(&cli.command, Command::Start(start) if start.has_json_option()) {
         log::use_json();
     }
+
+    // Dropping the guard flushes the log, so that a fatal error is the last line.
     let is_broker = matches!(cli.command, Command::Start(_));
-    let done = match log::init(cli.log.as_deref(), is_broker) {
-        // Dropping the guard flushes the log.
-        Ok((loggers, _guard)) => cli.command.run(cli.log.as_deref(), loggers),
-        Err(failure) => Err(failure),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
+    let (loggers, _guard) = log::init(cli.log.as_deref(), is_broker)?;
+    cli.command.run(cli.log.as_deref(), loggers)
+}
+
+fn parse_arguments() -> Result<Cli, clap::Error> {
+    let matches = Cli::command().try_get_matches()?;
+    denial::set_command(&matches);
+    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
 #[cfg(test)]

@@ -41,9 +41,10 @@ struct Formats {
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Formats {
     fn format_event(&self, cx: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> std::fmt::Result {
-        match IS_JSON.load(Ordering::Relaxed) {
-            true => self.json.format_event(cx, writer, event),
-            false => self.text.format_event(cx, writer, event),
+        if IS_JSON.load(Ordering::Relaxed) {
+            self.json.format_event(cx, writer, event)
+        } else {
+            self.text.format_event(cx, writer, event)
         }
     }
 }
@@ -79,35 +80,46 @@ pub(crate) fn write_fatal(message: &str) {
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
+/// Returns the filter in `--log`, in `RUST_LOG` or by default, in this order of precedence.
+fn initial_filter(option: Option<&str>, is_broker: bool) -> Result<Targets, Failure> {
+    let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
+    let (source, text) = if let Some(text) = option {
+        ("--log", text.to_owned())
+    } else if let Some(text) = variable("RUST_LOG") {
+        ("RUST_LOG", text)
+    } else if is_broker {
+        let level = variable("KAFKA_LOG4J_ROOT_LOGLEVEL").and_then(|text| text.parse().ok()).unwrap_or(Level::INFO);
+        ("--log", format!("{LOG_DEFAULT},corelog={level}"))
+    } else {
+        ("--log", LOG_DEFAULT.to_owned())
+    };
+
+    text.parse().map_err(|error| {
+        Failure::new(format!("invalid {source} filter \"{text}\" ({error}); try info or corelog_engine=debug"))
+    })
+}
+
 /// Sets up logging. The broker uses a non-blocking writer, which drops lines if stderr is not drained, and is flushed
 /// when the guard is dropped.
 pub(crate) fn init(filter: Option<&str>, is_broker: bool) -> Result<(Arc<Loggers>, Option<WorkerGuard>), Failure> {
-    let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
-    let root_level = variable("KAFKA_LOG4J_ROOT_LOGLEVEL").and_then(|it| it.parse::<Level>().ok());
-    let root_level = is_broker.then(|| root_level.unwrap_or(Level::INFO));
-    let (source, text) = match (filter, variable("RUST_LOG"), root_level) {
-        (Some(text), ..) => ("--log", text.to_owned()),
-        (None, Some(text), _) => ("RUST_LOG", text),
-        (None, None, Some(level)) => ("--log", format!("{LOG_DEFAULT},corelog={level}")),
-        (None, None, None) => ("--log", LOG_DEFAULT.to_owned()),
-    };
-    let targets: Targets = text.parse().map_err(|error| {
-        Failure::new(format!("invalid {source} filter \"{text}\" ({error}); try info or corelog_engine=debug"))
-    })?;
+    let targets = initial_filter(filter, is_broker)?;
     let level_of = |target: &str| LEVELS.iter().filter(|level| targets.would_enable(target, level)).count() as u8;
     let loggers = Arc::new(Loggers::new(level_of));
+
+    // A level that was changed at runtime (KIP-412) overrides the initial filter.
     let changes = Arc::clone(&loggers);
     let filter = dynamic_filter_fn(move |line, _| match changes.changed_level(line.target()) {
         Some(level) => LEVELS[..level.into()].contains(line.level()),
         None => targets.would_enable(line.target(), line.level()),
     });
-    let (writer, guard) = match is_broker {
-        true => {
-            let (writer, guard) = without_signals(|| tracing_appender::non_blocking(std::io::stderr()));
-            (BoxMakeWriter::new(writer), Some(guard))
-        }
-        false => (BoxMakeWriter::new(std::io::stderr), None),
+
+    let (writer, guard) = if is_broker {
+        let (writer, guard) = without_signals(|| tracing_appender::non_blocking(std::io::stderr()));
+        (BoxMakeWriter::new(writer), Some(guard))
+    } else {
+        (BoxMakeWriter::new(std::io::stderr), None)
     };
+
     // Reporting a failed log write would panic if stderr is closed.
     let output = tracing_subscriber::fmt::layer().with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
     let json = format::format().json().flatten_event(true).with_current_span(false).with_span_list(false);

@@ -30,8 +30,12 @@ impl FromStr for OffsetSpec {
             "end" | "latest" => return Ok(Self::End),
             _ => {}
         }
+
         if let Some(time) = text.strip_prefix('@') {
-            return timestamp(time).map(Self::Timestamp).or_else(|| ago(time).map(Self::Ago)).ok_or_else(invalid);
+            if let Some(timestamp) = timestamp(time) {
+                return Ok(Self::Timestamp(timestamp));
+            }
+            return ago(time).map(Self::Ago).ok_or_else(invalid);
         }
         if let Some(count) = text.strip_prefix('-') {
             return count.parse().map(Self::Last).map_err(|_| invalid());
@@ -47,6 +51,12 @@ pub(crate) fn now_ms() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
+/// Returns the Unix time in milliseconds that lies `age` in the past, or 0 if that is before 1970.
+pub(crate) fn timestamp_ago(age: Duration) -> i64 {
+    let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+    (now_ms() - age_ms).max(0)
+}
+
 /// Parses an age such as `90s` or `7d`. It must fit in an `i64` of milliseconds.
 pub(crate) fn ago(text: &str) -> Option<Duration> {
     let age = humantime::parse_duration(text.strip_prefix('+').unwrap_or(text)).ok()?;
@@ -58,12 +68,14 @@ pub(crate) fn timestamp(text: &str) -> Option<i64> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().ok();
     }
+
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
     // humantime can silently ignore a zone offset that follows a fraction.
     if time.contains('+') {
         return None;
     }
+
     // humantime requires the seconds.
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
     let seconds = if time.len() == "HH:MM".len() { ":00" } else { "" };

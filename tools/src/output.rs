@@ -3,13 +3,15 @@
 //! A terminal gets aligned columns with headings. A pipe gets tab-separated fields without headings, colour or padding.
 //! A closed pipe ends the command successfully.
 
-use crate::denial;
-use crate::exit::Failure;
-use comfy_table::{CellAlignment, presets};
-use indicatif::{ProgressBar, ProgressStyle};
 use std::collections::BTreeMap;
 use std::io::{BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
+
+use comfy_table::{CellAlignment, presets};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::denial;
+use crate::exit::Failure;
 
 /// Minimum time between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,7 +54,7 @@ pub(crate) fn show(write: impl FnOnce(&mut Output) -> Result<(), OutputError>) -
     let mut output = Output::new();
     match write(&mut output).and_then(|()| output.flush()) {
         Ok(()) => Ok(()),
-        Err(end) => end.result(),
+        Err(error) => error.result(),
     }
 }
 
@@ -147,6 +149,7 @@ impl Table {
             let is_part = |byte: u8| byte.is_ascii_digit() || b",.".contains(&byte);
             !self.rows.is_empty() && self.rows.iter().all(|row| row[column].bytes().all(is_part))
         };
+
         let mut table = comfy_table::Table::new();
         table.load_preset(presets::NOTHING).set_header(self.headings).add_rows(&self.rows);
         for (index, column) in table.column_iter_mut().enumerate() {
@@ -155,6 +158,7 @@ impl Table {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
+
         let text = table.trim_fmt() + "\n";
         if has_colour { format!("\x1b[1m{}", text.replacen('\n', "\x1b[0m\n", 1)) } else { text }
     }
@@ -200,6 +204,11 @@ pub(crate) fn notice(message: impl std::fmt::Display) {
 /// Returns whether a topic has the kind of name that brokers give to their own topics, such as `__consumer_offsets`.
 pub(crate) fn is_internal(topic: &str) -> bool {
     topic.starts_with("__")
+}
+
+/// Formats a table cell that may have no value.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Formats a count with a pluralized noun: `1 record`, `12 records`.

@@ -55,8 +55,11 @@ impl Profiles {
 
     /// Returns the path of a profile that must exist.
     pub(crate) fn existing(&self, name: &str) -> Result<PathBuf, String> {
-        let path = Some(self.path(name)).filter(|path| path.exists());
-        path.ok_or_else(|| format!("profile {name} does not exist; see `corelog profile list`"))
+        let path = self.path(name);
+        if !path.exists() {
+            return Err(format!("profile {name} does not exist; see `corelog profile list`"));
+        }
+        Ok(path)
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Properties, String> {

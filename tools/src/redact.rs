@@ -14,7 +14,10 @@ pub(crate) fn setting(key: &str, value: &str) -> String {
     }
 
     let Some((scheme, rest)) = value.split_once("://") else { return value.to_owned() };
-    let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, _)| (rest, format!("?{REDACTED}")));
+    let (rest, query) = match rest.split_once('?') {
+        Some((rest, _)) => (rest, format!("?{REDACTED}")),
+        None => (rest, String::new()),
+    };
     match rest.rsplit_once('@') {
         Some((_, location)) => format!("{scheme}://{REDACTED}@{location}{query}"),
         None => format!("{scheme}://{rest}{query}"),

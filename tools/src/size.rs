@@ -12,6 +12,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
         Some('0'..='9') => "B",
         _ => "iB",
     };
+
     let has_bare_point = text.split('.').any(|part| !part.starts_with(|c: char| c.is_ascii_digit()));
     match format!("{text}{suffix}").parse() {
         // bytesize saturates on overflow.

@@ -50,6 +50,7 @@ impl StallMonitor {
             self.warned = false;
             return StallAction::Continue;
         }
+
         let waited = *self.waited.get_or_insert(Duration::ZERO);
         if self.timeout.is_some_and(|timeout| waited >= timeout) {
             return StallAction::GiveUp;
@@ -57,6 +58,7 @@ impl StallMonitor {
         if self.warned || waited < self.warn_after {
             return StallAction::Continue;
         }
+
         self.warned = true;
         StallAction::Warn
     }

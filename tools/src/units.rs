@@ -11,8 +11,10 @@ const SIZE_SUFFIXES: [&str; 3] = ["buffer.size", "throttled.rate", "byte_rate"];
 pub(crate) fn convert(key: &str, value: &str) -> String {
     let has_unit =
         value.starts_with(|c: char| c.is_ascii_digit()) && value.ends_with(|c: char| c.is_ascii_alphabetic());
-    let number = if has_unit { number(key, value) } else { None };
-    number.map_or_else(|| value.to_owned(), |number| number.to_string())
+    if has_unit && let Some(number) = number(key, value) {
+        return number.to_string();
+    }
+    value.to_owned()
 }
 
 fn number(key: &str, value: &str) -> Option<u128> {

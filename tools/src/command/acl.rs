@@ -1,9 +1,5 @@
 //! `corelog acl`: adds, lists and removes ACLs (KIP-140).
 
-use super::topic::request;
-use crate::connect::Connect;
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Table, count, show};
 use clap::{Args, Subcommand};
 use corelog_client::acls;
 use corelog_client::admin::ApiError;
@@ -13,6 +9,11 @@ use corelog_wire::acl::{
 };
 use corelog_wire::error_code::ErrorCode;
 use serde_json::json;
+
+use crate::connect::Connect;
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::output::{Table, count, show};
+use crate::requests::request;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -104,10 +105,12 @@ fn principal(text: &str) -> Result<String, String> {
 
 /// Parses an operation, ignoring case, `-` and `_`.
 fn operation(text: &str) -> Result<AclOperation, String> {
-    let names = AclOperation::VALUES.iter().map(ToString::to_string);
-    let position = names.clone().position(|name| name.eq_ignore_ascii_case(&text.replace(['-', '_'], "")));
-    let unknown = || format!("unknown operation; expected one of {}", names.collect::<Vec<_>>().join(", "));
-    position.map(|position| AclOperation::VALUES[position]).ok_or_else(unknown)
+    let text = text.replace(['-', '_'], "");
+    let names: Vec<_> = AclOperation::VALUES.iter().map(ToString::to_string).collect();
+    match names.iter().position(|name| name.eq_ignore_ascii_case(&text)) {
+        Some(position) => Ok(AclOperation::VALUES[position]),
+        None => Err(format!("unknown operation; expected one of {}", names.join(", "))),
+    }
 }
 
 impl Selection {
@@ -119,8 +122,15 @@ impl Selection {
             (ResourceType::DelegationToken, &self.delegation_token),
             (ResourceType::User, &self.token_owner),
         ];
-        let named = named.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.as_str())));
-        named.chain(self.cluster.then_some((ResourceType::Cluster, CLUSTER_NAME))).collect()
+
+        let mut resources = Vec::new();
+        for (kind, names) in named {
+            resources.extend(names.iter().map(|name| (kind, name.as_str())));
+        }
+        if self.cluster {
+            resources.push((ResourceType::Cluster, CLUSTER_NAME));
+        }
+        resources
     }
 
     fn pattern_type(&self) -> PatternType {
@@ -139,6 +149,7 @@ impl Selection {
             ResourceType::TransactionalId => (&[Write, Describe], &[]),
             ResourceType::Cluster | ResourceType::DelegationToken | ResourceType::User => (&[], &[]),
         };
+
         let producer = if self.producer { producer } else { &[] };
         let consumer = if self.consumer { consumer } else { &[] };
         producer.iter().chain(consumer).chain(&self.operation).copied().collect()
@@ -155,6 +166,7 @@ impl Selection {
                 "an ACL needs --principal, a resource such as --topic, and --operation, --producer or --consumer",
             ));
         }
+
         let hosts = if self.host.is_empty() { vec![WILDCARD.to_owned()] } else { self.host.clone() };
         let permission = if self.deny { Permission::Deny } else { Permission::Allow };
         let mut acls = Vec::new();
@@ -163,19 +175,21 @@ impl Selection {
                 if operation != AclOperation::All && !resource_type.operations().contains(&operation) {
                     return Err(Failure::new(format!("{operation} is not an operation on a {resource_type}")));
                 }
-                let clients =
-                    self.principal.iter().flat_map(|principal| hosts.iter().map(move |host| (principal, host)));
-                acls.extend(clients.map(|(principal, host)| AclBinding {
-                    resource_type,
-                    pattern_type: self.pattern_type(),
-                    name: name.to_owned(),
-                    principal: principal.clone(),
-                    host: host.clone(),
-                    operation,
-                    permission,
-                }));
+
+                for principal in &self.principal {
+                    acls.extend(hosts.iter().map(|host| AclBinding {
+                        resource_type,
+                        pattern_type: self.pattern_type(),
+                        name: name.to_owned(),
+                        principal: principal.clone(),
+                        host: host.clone(),
+                        operation,
+                        permission,
+                    }));
+                }
             }
         }
+
         acls.sort();
         acls.dedup();
         Ok(acls)
@@ -184,18 +198,21 @@ impl Selection {
     /// Returns the stored ACLs that match. `literal` selects the patterns of a resource unless `--prefixed` is given.
     fn find(&self, driver: &mut Driver, literal: PatternFilter) -> Result<Vec<AclBinding>, Failure> {
         let mut acls = request(driver, acls::describe_acls(), acls::decode_describe_acls)?.map_err(failure("list"))?;
+
         let pattern_type = if self.prefixed { PatternFilter::Exact(PatternType::Prefixed) } else { literal };
         let resources = self.resources();
         let is_resource = |acl: &AclBinding, (kind, name): (ResourceType, &str)| {
             AclFilter { resource_type: Some(kind), pattern_type, name: Some(name), ..AclFilter::default() }.matches(acl)
         };
+
         acls.retain(|acl| {
+            let has_other_permission = if acl.permission == Permission::Allow { self.deny } else { self.allow };
             (resources.is_empty() || resources.iter().any(|resource| is_resource(acl, *resource)))
                 && (!self.prefixed || acl.pattern_type == PatternType::Prefixed)
                 && (self.principal.is_empty() || self.principal.contains(&acl.principal))
                 && (self.host.is_empty() || self.host.contains(&acl.host))
                 && (!self.has_operations() || self.operations_on(acl.resource_type).contains(&acl.operation))
-                && !if acl.permission == Permission::Allow { self.deny } else { self.allow }
+                && !has_other_permission
         });
         Ok(acls)
     }
@@ -213,11 +230,14 @@ impl Acl {
             AclCommand::List(selection) => selection.find(&mut self.connect.connect()?, PatternFilter::Match)?,
             AclCommand::Remove { selection, yes } => remove(&mut self.connect.connect()?, selection, *yes)?,
         };
+
         let mut table = Table::new(&["PERMISSION", "PRINCIPAL", "HOST", "OPERATION", "RESOURCE", "PATTERN", "NAME"]);
         let mut rows = Vec::new();
         for AclBinding { resource_type, pattern_type, name, principal, host, operation, permission } in acls {
-            let [permission, operation] = [permission.to_string(), operation.to_string()];
-            let [resource_type, pattern_type] = [resource_type.to_string(), pattern_type.to_string()];
+            let permission = permission.to_string();
+            let operation = operation.to_string();
+            let resource_type = resource_type.to_string();
+            let pattern_type = pattern_type.to_string();
             rows.push(json!({
                 "permission": permission, "principal": principal, "host": host, "operation": operation,
                 "resourceType": resource_type, "patternType": pattern_type, "name": name,
@@ -234,6 +254,7 @@ fn remove(driver: &mut Driver, selection: &Selection, is_confirmed: bool) -> Res
         // The inverse of `add`. Removing a denial as well would grant access.
         found.retain(|acl| acl.permission == Permission::Allow);
     }
+
     if found.is_empty() {
         return Err(Failure::new("no ACL matches; see `corelog acl list`"));
     }
@@ -243,6 +264,7 @@ fn remove(driver: &mut Driver, selection: &Selection, is_confirmed: bool) -> Res
             count(found.len() as u64, "ACL")
         )));
     }
+
     request(driver, acls::delete_acls(found), acls::decode_delete_acls)?.map_err(failure("remove"))
 }
 

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use corelog_base::config::BrokerConfig;
-use corelog_engine::config;
-use corelog_engine::remote;
+use corelog_base::types::SHARDS_MAX;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
+use corelog_engine::{config, remote};
 use corelog_storage::log_dirs::MARKER;
 use corelog_storage::superblock;
 
-use super::start::cores;
+use crate::data_dir::entries_with_prefix;
 use crate::exit::{Failure, HELP};
 use crate::size;
 
@@ -39,6 +39,16 @@ pub(crate) struct Check {
     remote_storage: Option<String>,
 }
 
+/// Parses `--cores`.
+pub(super) fn cores(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(0) => Err("at least 1 core is required".to_owned()),
+        Ok(cores) if cores > SHARDS_MAX => Err(format!("at most {SHARDS_MAX} cores are supported")),
+        Ok(cores) => Ok(cores),
+        Err(_) => Err("expected a number of cores".to_owned()),
+    }
+}
+
 impl Check {
     /// Prints the result of each check and fails if any check failed.
     pub(crate) fn run(self) -> Result<(), Failure> {
@@ -46,16 +56,19 @@ impl Check {
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
         let mut results = run_checks(&config, self.cores, self.io_backend);
         results.extend(self.remote_storage.as_deref().map(object_store));
+
         let mut out = std::io::stdout().lock();
         for finding in &results {
             let CheckResult { name, ok, observed, remediation } = finding;
-            let written = match ok {
-                true => writeln!(out, "ok       {name}: {observed}"),
-                false => writeln!(out, "MISSING  {name}: {observed}\n         fix: {remediation}"),
+            let written = if *ok {
+                writeln!(out, "ok       {name}: {observed}")
+            } else {
+                writeln!(out, "MISSING  {name}: {observed}\n         fix: {remediation}")
             };
             // Ignore a closed pipe: the exit status still reports the result.
             let _ = written;
         }
+
         match results.iter().filter(|finding| !finding.ok).count() {
             0 => Ok(()),
             missing => Err(Failure::new(format!("{missing} of {} checks failed", results.len()))),
@@ -78,15 +91,17 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
         config.other_log_dirs.clear();
     }
 
-    let missing: Vec<String> = run_checks(&config, cores, backend)
-        .into_iter()
-        .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals))
-        .map(|CheckResult { name, observed, remediation, .. }| format!("{name}: {observed} (fix: {remediation})"))
-        .collect();
-    match missing.as_slice() {
-        [] => Ok(()),
-        _ => Err(Failure::new(format!("this machine cannot run the broker: {}", missing.join("; ")))),
+    let mut missing = Vec::new();
+    for CheckResult { name, ok, observed, remediation } in run_checks(&config, cores, backend) {
+        let is_tolerated = name == FREE_SPACE && has_journals;
+        if !ok && !is_tolerated {
+            missing.push(format!("{name}: {observed} (fix: {remediation})"));
+        }
     }
+    if !missing.is_empty() {
+        return Err(Failure::new(format!("this machine cannot run the broker: {}", missing.join("; "))));
+    }
+    Ok(())
 }
 
 fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
@@ -101,28 +116,30 @@ fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice)
     results
 }
 
+fn passed(name: &'static str, observed: String) -> CheckResult {
+    CheckResult { name, ok: true, observed, remediation: String::new() }
+}
+
+fn failed(name: &'static str, observed: String, remediation: &str) -> CheckResult {
+    CheckResult { name, ok: false, observed, remediation: remediation.to_owned() }
+}
+
 /// Checks the bucket and the credentials. A broker starts without this check, since it serves local data in any case.
 fn object_store(url: &str) -> CheckResult {
     let name = "object store";
     match remote::check(url) {
-        Ok(()) => CheckResult {
-            name,
-            ok: true,
-            observed: format!("{url}: list, write, read, delete"),
-            remediation: String::new(),
-        },
-        Err(problem) => {
-            CheckResult { name, ok: false, observed: problem.observed, remediation: problem.remediation.into() }
-        }
+        Ok(()) => passed(name, format!("{url}: list, write, read, delete")),
+        Err(problem) => failed(name, problem.observed, problem.remediation),
     }
 }
 
 /// Checks that the memory budget fits the machine or container.
-fn memory(given: u64, machine: u64) -> CheckResult {
-    let ok = given <= machine;
-    let observed = format!("{} for the broker, {} total", size::show(given), size::show(machine));
-    let remediation = if ok { String::new() } else { "lower --memory, or omit it to use the default".to_owned() };
-    CheckResult { name: "memory", ok, observed, remediation }
+fn memory(budget: u64, machine: u64) -> CheckResult {
+    let observed = format!("{} for the broker, {} total", size::show(budget), size::show(machine));
+    if budget > machine {
+        return failed("memory", observed, "lower --memory, or omit it to use the default");
+    }
+    passed("memory", observed)
 }
 
 /// Returns the number of shards that the broker would start.
@@ -133,38 +150,33 @@ fn shards(config: &BrokerConfig, cores: Option<u32>) -> u32 {
 
 /// Checks that there is space for the missing journal files, plus a reserve for checkpoints and deletions.
 fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResult {
-    let name = FREE_SPACE;
+    // The data directory need not exist yet.
+    let at = data_dir.ancestors().find(|path| path.exists() && !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let space = match nix::sys::statvfs::statvfs(at) {
+        Ok(space) => space,
+        Err(errno) => {
+            let observed = format!("{}: {}", at.display(), errno.desc());
+            return failed(FREE_SPACE, observed, "use a data directory that this user can access");
+        }
+    };
+    if space.blocks() == 0 {
+        return passed(FREE_SPACE, format!("{}: not reported by this file system", at.display()));
+    }
+
     let reserve = 2 * config.journal.file_bytes * u64::from(shards);
     let needed = initial_journal_bytes(config, shards).saturating_sub(allocated_in(data_dir, shards)) + reserve;
-    let at = data_dir.ancestors().find(|path| path.exists() && !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    match nix::sys::statvfs::statvfs(at) {
-        Ok(space) if space.blocks() == 0 => {
-            let observed = format!("{}: not reported by this file system", at.display());
-            CheckResult { name, ok: true, observed, remediation: String::new() }
-        }
-        Ok(space) => {
-            let free = space.blocks_available().saturating_mul(space.fragment_size());
-            let observed = format!("{}: {} free", at.display(), size::show(free));
-            let ok = free >= needed;
-            let remediation = if ok {
-                String::new()
-            } else {
-                format!(
-                    "free up disk space ({} needed for the journals and a reserve with --cores {shards}), \
-                     lower --cores, use another --data-dir, or lower corelog.journal.file.bytes before \
-                     the first start",
-                    size::show(needed)
-                )
-            };
-            CheckResult { name, ok, observed, remediation }
-        }
-        Err(errno) => CheckResult {
-            name,
-            ok: false,
-            observed: format!("{}: {}", at.display(), errno.desc()),
-            remediation: "use a data directory that this user can access".to_owned(),
-        },
+    let free = space.blocks_available().saturating_mul(space.fragment_size());
+    let observed = format!("{}: {} free", at.display(), size::show(free));
+    if free >= needed {
+        return passed(FREE_SPACE, observed);
     }
+
+    let remediation = format!(
+        "free up disk space ({} needed for the journals and a reserve with --cores {shards}), lower --cores, use \
+         another --data-dir, or lower corelog.journal.file.bytes before the first start",
+        size::show(needed)
+    );
+    failed(FREE_SPACE, observed, &remediation)
 }
 
 /// Returns the total size of the journal files created at startup. Journals grow later on demand.
@@ -181,28 +193,29 @@ fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
 
 /// Overrides the configured journal file sizes with those on disk, which are fixed when the directory is created.
 fn with_existing_file_sizes(config: &BrokerConfig, data_dir: &Path) -> BrokerConfig {
-    let mut config = config.clone();
     // Retired and partly prepared files are shorter.
-    let len = |dir: &Path| journal_file_sizes(dir).max().filter(|len| *len > 0);
-    let shard = data_dir.read_dir().into_iter().flatten().flatten().find(is_shard);
-    config.journal.file_bytes = shard.and_then(|shard| len(&shard.path())).unwrap_or(config.journal.file_bytes);
-    config.journal.metadata_file_bytes = len(&data_dir.join("metadata")).unwrap_or(config.journal.metadata_file_bytes);
-    config
-}
+    let file_size = |dir: &Path| journal_file_sizes(dir).max().filter(|size| *size > 0);
 
-fn is_shard(entry: &std::fs::DirEntry) -> bool {
-    entry.file_name().to_string_lossy().starts_with("shard-")
+    let mut config = config.clone();
+    if let Some(shard) = entries_with_prefix(data_dir, "shard-").first()
+        && let Some(size) = file_size(shard)
+    {
+        config.journal.file_bytes = size;
+    }
+    if let Some(size) = file_size(&data_dir.join("metadata")) {
+        config.journal.metadata_file_bytes = size;
+    }
+    config
 }
 
 /// Returns the total size of the reusable journal files. Changing the shard count creates new shard journals.
 fn allocated_in(data_dir: &Path, shards: u32) -> u64 {
-    let entries = data_dir.read_dir().map(|entries| entries.flatten().filter(is_shard).collect()).unwrap_or_default();
-    let entries: Vec<std::fs::DirEntry> = entries;
-    let metadata = allocated(&data_dir.join("metadata"));
-    match entries.len() == shards as usize {
-        true => metadata + entries.iter().map(|entry| allocated(&entry.path())).sum::<u64>(),
-        false => metadata,
+    let mut total = allocated(&data_dir.join("metadata"));
+    let shard_dirs = entries_with_prefix(data_dir, "shard-");
+    if shard_dirs.len() == shards as usize {
+        total += shard_dirs.iter().map(|dir| allocated(dir)).sum::<u64>();
     }
+    total
 }
 
 /// Returns the total size of the journal files in a directory.
@@ -211,9 +224,7 @@ fn allocated(dir: &Path) -> u64 {
 }
 
 fn journal_file_sizes(dir: &Path) -> impl Iterator<Item = u64> {
-    let entries = dir.read_dir().into_iter().flatten().flatten();
-    let journal = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("journal-");
-    entries.filter(journal).filter_map(|entry| Some(entry.metadata().ok()?.len()))
+    entries_with_prefix(dir, "journal-").into_iter().filter_map(|path| Some(path.symlink_metadata().ok()?.len()))
 }
 
 #[cfg(test)]

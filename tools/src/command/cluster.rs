@@ -3,24 +3,20 @@
 mod admin;
 mod elect;
 mod health;
+mod info;
+mod log_dirs;
 mod membership;
 mod planner;
 mod reassign;
 mod status;
 mod survey;
 
+use clap::{Args, Subcommand};
+
 use self::admin::Admin;
 use self::reassign::{Reassign, Task};
-use super::topic::request;
-use crate::connect::{Connect, no_such_topic};
+use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Output, OutputError, Table, count, show};
-use crate::size;
-use clap::{Args, Subcommand};
-use corelog_client::admin::{self as requests, ClusterDescription, LogDir, LogDirReplica, TopicDescription};
-use corelog_client::driver::Driver;
-use serde_json::json;
-use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -86,7 +82,7 @@ enum ClusterCommand {
     /// List brokers (columns: id, address, rack, controller, leader count, replica count)
     Info,
     /// Show log sizes (columns: broker, directory, topic, partition, bytes)
-    LogDirs(LogDirs),
+    LogDirs(log_dirs::LogDirs),
 }
 
 const PLAN_HELP: &str = "Columns: topic, partition, replicas, target replicas, bytes to copy. Nothing changes without\n\
@@ -99,99 +95,25 @@ struct Node {
     id: i32,
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  corelog cluster log-dirs\n  \
-    corelog cluster log-dirs --topic orders --topic payments\n  \
-    corelog cluster log-dirs | sort -t \"$(printf '\\t')\" -k5,5nr | head")]
-struct LogDirs {
-    /// Show only this topic; may be repeated
-    #[arg(long, short = 't', value_name = "TOPIC")]
-    topic: Vec<String>,
-}
-
 impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let admin = || Admin::connect(&self.connect);
-        let describe = |admin: &mut Admin| {
-            admin.request("describe the cluster", requests::describe_cluster, requests::decode_describe_cluster)
-        };
         match &self.command {
             ClusterCommand::Status => status::run(&self.connect, self.json),
             ClusterCommand::Health(health) => health.run(&self.connect, self.json),
             ClusterCommand::Balance(options) => options.run(&mut admin()?, Task::Balance, self.json),
             ClusterCommand::Drain { node, options } => options.run(&mut admin()?, Task::Drain(node.id), self.json),
             ClusterCommand::Replicate { factor, topic, all_topics, options } => {
-                let task =
-                    Task::Replicate { factor: *factor as usize, topics: (!all_topics).then_some(topic.as_slice()) };
+                let topics = if *all_topics { None } else { Some(topic.as_slice()) };
+                let task = Task::Replicate { factor: *factor as usize, topics };
                 options.run(&mut admin()?, task, self.json)
             }
             ClusterCommand::ElectLeaders(elect) => elect.run(&mut admin()?, self.json),
             ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin()?, node.id, self.json),
             ClusterCommand::Remove(node) => membership::remove(&mut admin()?, node.id, self.json),
-            ClusterCommand::Info => {
-                let mut admin = admin()?;
-                let cluster = describe(&mut admin)?;
-                let call = requests::describe_topics(None);
-                self.show(&cluster, &request(&mut admin.driver, call, requests::decode_describe_topics)?)
-            }
-            ClusterCommand::LogDirs(log_dirs) => {
-                let mut admin = admin()?;
-                let cluster = describe(&mut admin)?;
-                log_dirs.run(&mut admin.driver, &cluster, self.json)
-            }
+            ClusterCommand::Info => info::run(&mut admin()?, self.json),
+            ClusterCommand::LogDirs(log_dirs) => log_dirs.run(&mut admin()?, self.json),
         }
-    }
-
-    fn show(&self, cluster: &ClusterDescription, topics: &[TopicDescription]) -> Result<(), Failure> {
-        let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-        let leader_count = |id: i32| partitions().filter(|partition| partition.leader == Some(id)).count();
-        let replica_count = |id: i32| partitions().filter(|partition| partition.replicas.contains(&id)).count();
-        let is_controller = |id: i32| cluster.controller == Some(id);
-        show(|out| {
-            if self.json {
-                let brokers: Vec<_> = cluster
-                    .brokers
-                    .iter()
-                    .map(|broker| {
-                        json!({
-                            "id": broker.id,
-                            "host": broker.address.host,
-                            "port": broker.address.port,
-                            "rack": broker.rack,
-                            "controller": is_controller(broker.id),
-                            "leaders": leader_count(broker.id),
-                            "replicas": replica_count(broker.id),
-                        })
-                    })
-                    .collect();
-                return out.json(&json!({
-                    "cluster": cluster.id,
-                    "controller": cluster.controller,
-                    "topics": topics.len(),
-                    "partitions": partitions().count(),
-                    "brokers": brokers,
-                }));
-            }
-            out.heading(&format!(
-                "cluster {}: {}, {} with {}",
-                cluster.id,
-                count(cluster.brokers.len() as u64, "broker"),
-                count(topics.len() as u64, "topic"),
-                count(partitions().count() as u64, "partition"),
-            ))?;
-            let mut table = Table::new(&["BROKER", "ADDRESS", "RACK", "CONTROLLER", "LEADERS", "REPLICAS"]);
-            for broker in &cluster.brokers {
-                table.row([
-                    broker.id.to_string(),
-                    broker.address.to_string(),
-                    broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
-                    if is_controller(broker.id) { "yes" } else { "no" }.to_owned(),
-                    leader_count(broker.id).to_string(),
-                    replica_count(broker.id).to_string(),
-                ]);
-            }
-            out.table(&table)
-        })
     }
 }
 
@@ -199,119 +121,4 @@ impl Cluster {
 pub(crate) fn replicate(connect: &Connect, topic: &str, factor: usize) -> Result<(), Failure> {
     let topics = [topic.to_owned()];
     reassign::apply(&mut Admin::connect(connect)?, Task::Replicate { factor, topics: Some(&topics) })
-}
-
-impl LogDirs {
-    fn run(&self, driver: &mut Driver, cluster: &ClusterDescription, json: bool) -> Result<(), Failure> {
-        let mut directories: Vec<(i32, LogDir)> = Vec::new();
-        for broker in &cluster.brokers {
-            let found = request(driver, requests::describe_log_dirs(broker.id), requests::decode_describe_log_dirs)?;
-            let found = found.map_err(|rejected| {
-                Failure::new(format!("cannot describe the log directories of broker {}: {rejected}", broker.id))
-            })?;
-            directories.extend(found.into_iter().map(|directory| (broker.id, directory)));
-        }
-        for topic in &self.topic {
-            let has_topic =
-                |(_, directory): &(i32, LogDir)| directory.replicas.iter().any(|replica| replica.topic == *topic);
-            if !directories.iter().any(has_topic) {
-                return Err(Failure::new(no_such_topic(topic)));
-            }
-        }
-        let is_selected = |replica: &LogDirReplica| self.topic.is_empty() || self.topic.contains(&replica.topic);
-        directories.iter_mut().for_each(|(_, directory)| directory.replicas.retain(is_selected));
-        show(|out| match (json, out.is_terminal()) {
-            (true, _) => out.json(&as_json(&directories)),
-            (false, true) => print_terminal(out, &directories, !self.topic.is_empty()),
-            (false, false) => {
-                let mut table = Table::new(&["BROKER", "DIRECTORY", "TOPIC", "PARTITION", "BYTES"]);
-                for (broker, directory) in &directories {
-                    for replica in &directory.replicas {
-                        table.row([
-                            broker.to_string(),
-                            directory.path.clone(),
-                            replica.topic.clone(),
-                            replica.partition.to_string(),
-                            replica.bytes.to_string(),
-                        ]);
-                    }
-                }
-                out.table(&table)
-            }
-        })
-    }
-}
-
-fn bytes(directory: &LogDir) -> u64 {
-    directory.replicas.iter().map(|replica| u64::try_from(replica.bytes).unwrap_or(0)).sum()
-}
-
-/// Prints one table per log directory, then totals per topic.
-fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)], is_filtered: bool) -> Result<(), OutputError> {
-    let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (broker, directory) in directories {
-        let free_space = match (directory.usable_bytes, directory.total_bytes) {
-            (Some(usable), Some(total)) => format!(
-                ", {} free of {}",
-                size::show(u64::try_from(usable).unwrap_or(0)),
-                size::show(u64::try_from(total).unwrap_or(0))
-            ),
-            _ => String::new(),
-        };
-        let error = if directory.error.is_none() { String::new() } else { format!(", {}", directory.error) };
-        let replicas = count(directory.replicas.len() as u64, "replica");
-        let all = size::show(bytes(directory));
-        out.heading(&format!("broker {broker}, {}: {replicas}, {all}{free_space}{error}", directory.path))?;
-        let mut table = Table::new(&["TOPIC", "PARTITION", "BYTES", ""]);
-        for replica in &directory.replicas {
-            let state = if replica.is_future { "future replica" } else { "" };
-            table.row([
-                replica.topic.clone(),
-                replica.partition.to_string(),
-                replica.bytes.to_string(),
-                state.to_owned(),
-            ]);
-            let (replicas, bytes) = topics.entry(&replica.topic).or_default();
-            *replicas += 1;
-            *bytes += u64::try_from(replica.bytes).unwrap_or(0);
-        }
-        if is_filtered { out.table(&table) } else { out.partition_table(table) }?;
-        out.line("")?;
-    }
-    let mut table = Table::new(&["TOPIC", "REPLICAS", "BYTES", ""]);
-    for (topic, (replicas, bytes)) in topics {
-        table.row([topic.to_owned(), replicas.to_string(), bytes.to_string(), size::show(bytes)]);
-    }
-    out.table(&table)
-}
-
-fn as_json(directories: &[(i32, LogDir)]) -> serde_json::Value {
-    let directories: Vec<_> = directories
-        .iter()
-        .map(|(broker, directory)| {
-            let replicas: Vec<_> = directory
-                .replicas
-                .iter()
-                .map(|replica| {
-                    json!({
-                        "topic": replica.topic,
-                        "partition": replica.partition,
-                        "bytes": replica.bytes,
-                        "offsetLag": replica.offset_lag,
-                        "moving": replica.is_future,
-                    })
-                })
-                .collect();
-            json!({
-                "broker": broker,
-                "directory": directory.path,
-                "error": (!directory.error.is_none()).then(|| directory.error.to_string()),
-                "bytes": bytes(directory),
-                "volumeBytes": directory.total_bytes,
-                "volumeFreeBytes": directory.usable_bytes,
-                "replicas": replicas,
-            })
-        })
-        .collect();
-    directories.into()
 }

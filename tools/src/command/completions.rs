@@ -1,9 +1,10 @@
 //! `corelog completions`: generates shell completion scripts.
 
-use crate::exit::Failure;
-use crate::output::show;
 use clap::{Args, Command};
 use clap_complete::Shell;
+
+use crate::exit::Failure;
+use crate::output::show;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \

@@ -9,16 +9,14 @@ use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, Resource}
 use corelog_client::call::Target as Broker;
 use corelog_client::driver::Driver;
 use corelog_wire::api::describe_configs as kinds;
-use corelog_wire::api::incremental_alter_configs::{
-    APPEND_OPERATION, DELETE_OPERATION, SET_OPERATION, SUBTRACT_OPERATION,
-};
+use corelog_wire::api::incremental_alter_configs::{APPEND_OPERATION, SET_OPERATION, SUBTRACT_OPERATION};
 use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
 
-use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
-use crate::exit::{CLIENT_HELP, Failure};
+use crate::exit::{CLIENT_HELP, Failure, fail_if_any};
 use crate::output::{Table, show};
+use crate::requests::{config_change, request};
 use crate::units;
 
 const TARGETS: &str = "a target is topic:NAME, group:NAME, broker[:ID], loggers[:ID] or client-metrics:NAME";
@@ -160,7 +158,7 @@ impl fmt::Display for Target {
 enum Argument {
     Target(Target),
     Key(String),
-    Change(String, i8, String),
+    Change { key: String, operation: i8, value: String },
 }
 
 impl FromStr for Argument {
@@ -168,7 +166,9 @@ impl FromStr for Argument {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // A group id may contain `=`, but no key contains `:`.
-        if let Some((key, value)) = text.split_once('=').filter(|(key, _)| !key.contains(':')) {
+        if let Some((key, value)) = text.split_once('=')
+            && !key.contains(':')
+        {
             let (key, operation) = match (key.strip_suffix('+'), key.strip_suffix('-')) {
                 (Some(key), _) => (key, APPEND_OPERATION),
                 (_, Some(key)) => (key, SUBTRACT_OPERATION),
@@ -176,9 +176,10 @@ impl FromStr for Argument {
             };
             return match key.trim() {
                 "" => Err("no key before =; expected KEY=VALUE, such as retention.ms=7d".to_owned()),
-                key => Ok(Self::Change(key.to_owned(), operation, units::convert(key, value.trim()))),
+                key => Ok(Self::Change { key: key.to_owned(), operation, value: units::convert(key, value.trim()) }),
             };
         }
+
         let broker_id = |id: &str| match id.parse() {
             Ok(id) if id >= 0 => Ok(id),
             _ => Err(format!("invalid broker id \"{id}\"; see `corelog cluster info`")),
@@ -208,10 +209,6 @@ impl Config {
     }
 }
 
-fn usage_error(message: impl ToString) -> Failure {
-    Failure::with_status(2, message)
-}
-
 fn targets(words: &[Argument]) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     for word in words {
@@ -221,8 +218,9 @@ fn targets(words: &[Argument]) -> Result<Vec<Target>, Failure> {
             targets.push(target.clone());
         }
     }
+
     if targets.is_empty() {
-        return Err(usage_error(format!("missing target; {TARGETS}")));
+        return Err(Failure::usage(format!("missing target; {TARGETS}")));
     }
     Ok(targets)
 }
@@ -257,28 +255,29 @@ fn error_message(target: &Target, cause: &ApiError) -> String {
 
 impl Get {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
-        if let Some(Argument::Change(key, ..)) = self.word.iter().find(|word| matches!(word, Argument::Change(..))) {
-            return Err(usage_error(format!("`get` does not take values; use `corelog config set` to set {key}")));
+        let mut keys = Vec::new();
+        for word in &self.word {
+            match word {
+                Argument::Target(_) => {}
+                Argument::Key(key) => keys.push(key.clone()),
+                Argument::Change { key, .. } => {
+                    return Err(Failure::usage(format!(
+                        "`get` does not take values; use `corelog config set` to set {key}"
+                    )));
+                }
+            }
         }
         let targets = targets(&self.word)?;
-        let keys: Vec<String> = self
-            .word
-            .iter()
-            .filter_map(|word| match word {
-                Argument::Key(key) => Some(key.clone()),
-                _ => None,
-            })
-            .collect();
+
         let mut driver = connect.connect()?;
         let targets = resolve_brokers(&driver, targets)?;
         let mut found = Vec::new();
         for target in &targets {
             let call = admin::describe_configs(vec![target.resource()], None, self.docs || json);
             let described = request(&mut driver, call.to(target.destination()), admin::decode_describe_configs)?;
-            let (_, settings) = described
-                .into_iter()
-                .next()
-                .ok_or_else(|| Failure::new(format!("{target} is missing from the response")))?;
+            let Some((_, settings)) = described.into_iter().next() else {
+                return Err(Failure::new(format!("{target} is missing from the response")));
+            };
             let settings = settings.map_err(|error| Failure::new(error_message(target, &error)))?;
             found.push((target, self.selected(target, settings, &keys)?));
         }
@@ -302,9 +301,13 @@ impl Get {
                 _ => format!("{target} has no setting {key}{suggestion}"),
             }));
         }
-        let is_selected = |setting: &ConfigEntry| match keys.is_empty() {
-            true => self.all || target.own_sources().contains(&setting.source),
-            false => keys.contains(&setting.name),
+
+        let is_selected = |setting: &ConfigEntry| {
+            if keys.is_empty() {
+                self.all || target.own_sources().contains(&setting.source)
+            } else {
+                keys.contains(&setting.name)
+            }
         };
         Ok(settings.into_iter().filter(is_selected).collect())
     }
@@ -325,53 +328,42 @@ impl Get {
             if is_empty && is_unfiltered && out.is_terminal() {
                 return out.line("no overrides; use --all to show the defaults");
             }
-            let mut table = Table::new(match self.docs {
-                true => &["TARGET", "KEY", "VALUE", "SOURCE", "TYPE", "DESCRIPTION"],
-                false => &["TARGET", "KEY", "VALUE", "SOURCE"],
+
+            let mut table = Table::new(if self.docs {
+                &["TARGET", "KEY", "VALUE", "SOURCE", "TYPE", "DESCRIPTION"]
+            } else {
+                &["TARGET", "KEY", "VALUE", "SOURCE"]
             });
-            for (target, setting) in
-                found.iter().flat_map(|(target, settings)| settings.iter().map(move |one| (target, one)))
-            {
-                let value = if setting.is_sensitive {
-                    "(secret)".to_owned()
-                } else {
-                    setting.value.clone().unwrap_or_default()
-                };
-                let mut cells = vec![
-                    target.to_string(),
-                    setting.name.clone(),
-                    value,
-                    admin::source_name(setting.source).to_owned(),
-                ];
-                if self.docs {
-                    cells.push(kind(setting.kind).to_owned());
-                    cells.push(setting.documentation.clone().unwrap_or_default());
+            for (target, settings) in found {
+                for setting in settings {
+                    table.row(self.cells(target, setting));
                 }
-                table.row(cells);
             }
             out.table(&table)
         })
+    }
+
+    fn cells(&self, target: &Target, setting: &ConfigEntry) -> Vec<String> {
+        let value =
+            if setting.is_sensitive { "(secret)".to_owned() } else { setting.value.clone().unwrap_or_default() };
+        let mut cells =
+            vec![target.to_string(), setting.name.clone(), value, admin::source_name(setting.source).to_owned()];
+        if self.docs {
+            cells.push(type_name(setting.kind).to_owned());
+            cells.push(setting.documentation.clone().unwrap_or_default());
+        }
+        cells
     }
 }
 
 impl Set {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
-        if let Some(Argument::Key(key)) = self.word.iter().find(|word| matches!(word, Argument::Key(_))) {
-            return Err(usage_error(format!("\"{key}\" is neither KEY=VALUE nor a target; {TARGETS}")));
-        }
+        let changes = self.changes()?;
         let targets = targets(&self.word)?;
-        let set = self.word.iter().filter_map(|word| match word {
-            Argument::Change(name, operation, value) => {
-                Some(ConfigChange { name: name.clone(), operation: *operation, value: Some(value.clone()) })
-            }
-            _ => None,
-        });
-        let unset =
-            self.unset.iter().map(|name| ConfigChange { name: name.clone(), operation: DELETE_OPERATION, value: None });
-        let changes: Vec<ConfigChange> = set.chain(unset).collect();
         if changes.is_empty() {
-            return Err(usage_error("nothing to change; specify KEY=VALUE or --unset KEY"));
+            return Err(Failure::usage("nothing to change; specify KEY=VALUE or --unset KEY"));
         }
+
         let mut driver = connect.connect()?;
         let targets = resolve_brokers(&driver, targets)?;
         let mut failures = Vec::new();
@@ -379,7 +371,10 @@ impl Set {
         for target in &targets {
             let mut changes = changes.clone();
             if let Target::Loggers(_) = target {
-                changes.iter_mut().flat_map(|change| &mut change.value).for_each(|level| level.make_ascii_uppercase());
+                // Brokers accept log levels only in upper case.
+                for level in changes.iter_mut().flat_map(|change| &mut change.value) {
+                    level.make_ascii_uppercase();
+                }
             }
             let call = admin::alter_configs(vec![(target.resource(), changes)], self.validate_only);
             let outcome = request(&mut driver, call.to(target.destination()), admin::decode_alter_configs)?;
@@ -389,6 +384,7 @@ impl Set {
                 None => failures.push(format!("{target} is missing from the response")),
             }
         }
+
         show(|out| match (json, out.is_terminal()) {
             (true, _) => out.json(&json!({ "changed": changed, "validateOnly": self.validate_only })),
             (false, true) => {
@@ -397,11 +393,28 @@ impl Set {
             }
             (false, false) => Ok(()),
         })?;
-        if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
+        fail_if_any(&failures)
+    }
+
+    fn changes(&self) -> Result<Vec<ConfigChange>, Failure> {
+        let mut changes = Vec::new();
+        for word in &self.word {
+            match word {
+                Argument::Target(_) => {}
+                Argument::Key(key) => {
+                    return Err(Failure::usage(format!("\"{key}\" is neither KEY=VALUE nor a target; {TARGETS}")));
+                }
+                Argument::Change { key, operation, value } => {
+                    changes.push(ConfigChange { name: key.clone(), operation: *operation, value: Some(value.clone()) });
+                }
+            }
+        }
+        changes.extend(self.unset.iter().map(|key| config_change(key, None)));
+        Ok(changes)
     }
 }
 
-fn kind(kind: i8) -> &'static str {
+fn type_name(kind: i8) -> &'static str {
     match kind {
         kinds::BOOLEAN_TYPE => "boolean",
         kinds::STRING_TYPE => "string",
@@ -426,7 +439,7 @@ fn json_of(setting: &ConfigEntry) -> Value {
         "key": setting.name,
         "value": setting.value,
         "source": admin::source_name(setting.source),
-        "type": kind(setting.kind),
+        "type": type_name(setting.kind),
         "readOnly": setting.is_read_only,
         "sensitive": setting.is_sensitive,
         "synonyms": synonyms,
@@ -446,8 +459,9 @@ mod tests {
         assert_eq!("group:a=b".parse(), target(Target::Group("a=b".to_owned())));
         assert_eq!("broker".parse(), target(Target::AllBrokers));
         assert_eq!("retention.ms".parse(), Ok(Argument::Key("retention.ms".to_owned())));
-        let change =
-            |key: &str, operation, value: &str| Ok(Argument::Change(key.to_owned(), operation, value.to_owned()));
+        let change = |key: &str, operation, value: &str| {
+            Ok(Argument::Change { key: key.to_owned(), operation, value: value.to_owned() })
+        };
         assert_eq!("a=1".parse(), change("a", SET_OPERATION, "1"));
         assert_eq!("a=".parse(), change("a", SET_OPERATION, ""));
         assert_eq!("a+=b=c".parse(), change("a", APPEND_OPERATION, "b=c"));

@@ -10,14 +10,12 @@ mod queue_end;
 mod queue_order;
 mod schedule;
 
-use crate::connect::{self, Connect};
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::format::{FORMAT_HELP, Format, json_line};
-use crate::interrupt::{INTERRUPTED, on_interrupt};
-use crate::offset_spec::{OffsetSpec, now_ms};
-use crate::output::{Output, OutputError, notice};
-use crate::schemas::DecodeOptions;
-use crate::stall::{StallAction, StallMonitor};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use clap::{Args, ValueEnum};
 use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
 use corelog_client::driver::Driver;
@@ -26,12 +24,16 @@ use corelog_client::offsets::{Offsets, offsets};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::Record;
-use schedule::NotDue;
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::os::fd::AsFd;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+
+use self::schedule::NotDue;
+use crate::connect::{self, Connect};
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::format::{FORMAT_HELP, Format, json_line};
+use crate::interrupt::{INTERRUPTED, on_interrupt};
+use crate::offset_spec::{OffsetSpec, timestamp_ago};
+use crate::output::{Output, OutputError, notice};
+use crate::schemas::DecodeOptions;
+use crate::stall::{StallAction, StallMonitor};
 
 /// Maximum poll duration before checking for stalls and new partitions.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -130,14 +132,42 @@ pub(crate) struct Consume {
 /// A record, or a whole batch, that cannot be printed. All earlier ones can.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-struct Fault {
+struct Unprintable {
     offset: i64,
     message: String,
 }
 
-impl From<RecordsError> for Fault {
+impl From<RecordsError> for Unprintable {
     fn from(error: RecordsError) -> Self {
         Self { offset: error.offset, message: error.to_string() }
+    }
+}
+
+/// The reason that printing ends early.
+enum ConsumeError {
+    Output(OutputError),
+    Failed(Failure),
+}
+
+impl ConsumeError {
+    /// Converts to the command's result. A closed pipe is not a failure.
+    fn result(self) -> Result<(), Failure> {
+        match self {
+            Self::Output(error) => error.result(),
+            Self::Failed(failure) => Err(failure),
+        }
+    }
+}
+
+impl From<OutputError> for ConsumeError {
+    fn from(error: OutputError) -> Self {
+        Self::Output(error)
+    }
+}
+
+impl From<Failure> for ConsumeError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
     }
 }
 
@@ -156,13 +186,16 @@ impl Consume {
         if self.count == Some(0) {
             return Ok(());
         }
+
         // PID 1 in a container has no default signal actions, so it must exit explicitly.
         if self.group.is_none() && self.queue.is_none() && std::process::id() == 1 {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
         }
+
         let mut config = self.connect.config();
         config.consumer.read_committed = self.isolation == Isolation::ReadCommitted;
         let mut driver = self.connect.connect_with(config)?;
+
         let mut counts = PartitionCounts::new();
         for topic in &self.topics {
             counts.insert(topic, connect::partitions(&mut driver, topic, false, self.connect.timeout())?);
@@ -170,8 +203,11 @@ impl Consume {
                 self.filters.insert(topic.clone(), NotDue::describe(&mut driver, topic)?);
             }
         }
+
+        // On an idle topic, no failed write would show that the pipe was closed.
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
+
         if let Some(group) = &self.group {
             return self.run_in_group(&mut driver, group, &counts);
         }
@@ -181,15 +217,13 @@ impl Consume {
             }
             return self.run_in_queue(&mut driver, group, &counts);
         }
+
         let mut ends = Ends::new();
         for (topic, count) in &counts {
             let partitions = connect::select_partitions(topic, &self.partition, *count)?;
             ends.extend(with_topic(topic, self.assign(&mut driver, topic, &partitions)?));
         }
-        match self.show(&mut driver, ends, counts) {
-            Ok(result) => result,
-            Err(end) => end.result(),
-        }
+        self.print_assigned(&mut driver, ends, counts).or_else(ConsumeError::result)
     }
 
     /// Assigns the partitions at `--from`. Returns the offsets to stop at, which are empty without `--exit`.
@@ -198,33 +232,19 @@ impl Consume {
         let needs_range = matches!(self.from, OffsetSpec::Offset(_) | OffsetSpec::Last(_));
         let starts = if needs_range { list_offsets(driver, Position::Beginning)? } else { Offsets::new() };
         let ends = if needs_range || self.exit { list_offsets(driver, Position::End)? } else { Offsets::new() };
+
         let (client, _) = driver.client_mut();
         for partition in partitions {
-            let range = || (starts[partition], ends[partition]);
             let position = match self.from {
                 OffsetSpec::Beginning => Position::Beginning,
                 OffsetSpec::End => Position::End,
                 OffsetSpec::Timestamp(timestamp) => Position::Timestamp(timestamp),
-                OffsetSpec::Ago(ago) => Position::Timestamp((now_ms() - ago.as_millis() as i64).max(0)),
+                OffsetSpec::Ago(age) => Position::Timestamp(timestamp_ago(age)),
                 OffsetSpec::Last(count) => {
-                    let (begin, end) = range();
-                    Position::Offset((end.saturating_sub_unsigned(count)).max(begin))
+                    Position::Offset(ends[partition].saturating_sub_unsigned(count).max(starts[partition]))
                 }
                 OffsetSpec::Offset(offset) => {
-                    let (begin, end) = range();
-                    if offset < begin || offset > end {
-                        return Err(Failure::new(match begin == end {
-                            true => format!(
-                                "offset {offset} is out of range: partition {partition} of topic {topic} \
-                                 is empty and its next offset is {end}"
-                            ),
-                            false => format!(
-                                "partition {partition} of topic {topic}: offset {offset} is out of range \
-                                 ({begin} to {})",
-                                end - 1
-                            ),
-                        }));
-                    }
+                    check_in_range(topic, *partition, offset, starts[partition], ends[partition])?;
                     Position::Offset(offset)
                 }
             };
@@ -253,6 +273,7 @@ impl Consume {
             }
             _ => {}
         }
+
         let began = Instant::now();
         driver.poll(wait_max);
         stall_monitor.advance(began.elapsed());
@@ -280,6 +301,7 @@ impl Consume {
         if self.exit || !self.partition.is_empty() {
             return;
         }
+
         let (client, _) = driver.client_mut();
         for (topic, known) in counts {
             let count = client.metadata().partition_count(topic).unwrap_or(0).max(*known);
@@ -290,18 +312,20 @@ impl Consume {
         }
     }
 
-    fn show(
+    /// Prints the records of the assigned partitions until `--count` or `--exit` stops it.
+    fn print_assigned(
         &self,
         driver: &mut Driver,
         mut ends: Ends,
         mut counts: PartitionCounts<'_>,
-    ) -> Result<Result<(), Failure>, OutputError> {
+    ) -> Result<(), ConsumeError> {
         let mut out = Output::new();
         let mut stall_monitor = self.stall_monitor();
         let ids: BTreeMap<_, _> =
             counts.keys().map(|topic| (*topic, driver.client().metadata().topic_id(topic))).collect();
         let mut remaining = self.count.unwrap_or(u64::MAX);
         let mut text = Vec::new();
+
         while remaining > 0 && !(self.exit && ends.is_empty()) {
             let Some(event) = driver.client_mut().0.take_read() else {
                 out.flush()?;
@@ -312,22 +336,18 @@ impl Consume {
                     break;
                 }
                 if driver.is_reader_closed() {
-                    return Err(OutputError::Closed);
+                    return Err(OutputError::Closed.into());
                 }
                 self.follow_new_partitions(driver, &mut counts);
-                if let Err(failure) = self.wait(driver, &mut stall_monitor) {
-                    return Ok(Err(failure));
-                }
+                self.wait(driver, &mut stall_monitor)?;
                 continue;
             };
+
             let fetched = match event {
                 ReadEvent::Fetched(fetched) => fetched,
                 ReadEvent::Failed { topic, partition, error: ReadError::OutOfRange(offset) } => {
                     out.flush()?;
-                    let end = match self.reset_out_of_range(driver, &topic, partition, offset, ids[&*topic]) {
-                        Ok(end) => end,
-                        Err(failure) => return Ok(Err(failure)),
-                    };
+                    let end = self.reset_out_of_range(driver, &topic, partition, offset, ids[&*topic])?;
                     // After truncation, the original end offset may never be reached.
                     if let Some(at) = ends.get_mut(&(topic, partition)) {
                         *at = end.min(*at);
@@ -336,9 +356,10 @@ impl Consume {
                 }
                 ReadEvent::Failed { topic, partition, error } => {
                     out.flush()?;
-                    return Ok(Err(unreadable(&topic, partition, &error)));
+                    return Err(unreadable(&topic, partition, &error).into());
                 }
             };
+
             let key = (fetched.topic.clone(), fetched.partition);
             let end = ends.get(&key).copied().unwrap_or(i64::MAX);
             text.clear();
@@ -347,18 +368,18 @@ impl Consume {
             if let Err(fault) = formatted {
                 out.flush()?;
                 let location = format!("partition {} of topic {}", fetched.partition, fetched.topic);
-                return Ok(Err(Failure::new(format!(
-                    "{location}: {fault}; use --from {} to skip it",
-                    fault.offset + 1
-                ))));
+                let next = fault.offset + 1;
+                return Err(Failure::new(format!("{location}: {fault}; use --from {next} to skip it")).into());
             }
+
             if fetched.next >= end {
                 ends.remove(&key);
                 driver.client_mut().0.unassign(&fetched.topic, fetched.partition);
             }
         }
+
         out.flush()?;
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Repositions a partition after OFFSET_OUT_OF_RANGE and returns its log end offset. `id` is the topic id at
@@ -373,6 +394,7 @@ impl Consume {
     ) -> Result<i64, Failure> {
         let begin = self.offsets(driver, topic, &[partition], Position::Beginning)?[&partition];
         let end = self.offsets(driver, topic, &[partition], Position::End)?[&partition];
+
         let (client, _) = driver.client_mut();
         // A recreated topic has a new id and is read from the beginning.
         if offset >= begin && client.metadata().topic_id(topic) == id {
@@ -406,9 +428,9 @@ impl Consume {
             .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
 
-    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) -> Result<(), Fault> {
+    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) -> Result<(), Unprintable> {
         let offset = record.offset;
-        let fault = |reason| Fault { offset, message: format!("the record at offset {offset}: {reason}") };
+        let fault = |reason| Unprintable { offset, message: format!("the record at offset {offset}: {reason}") };
         let [key, value] = self.schemas.decode(record).map_err(fault)?;
 
         if self.json {
@@ -431,7 +453,7 @@ impl Consume {
         remaining: &mut u64,
         text: &mut Vec<u8>,
         mut after_record: impl FnMut(&mut Vec<u8>, i64),
-    ) -> Result<i64, Fault> {
+    ) -> Result<i64, Unprintable> {
         let filter = self.filters.get(&*fetched.topic);
         let flow = fetched.records(|record| {
             if *remaining == 0 || record.offset >= end {
@@ -440,6 +462,7 @@ impl Consume {
             if filter.is_some_and(|filter| !filter.matches(record)) {
                 return ControlFlow::Continue(());
             }
+
             *remaining -= 1;
             if let Err(fault) = self.format_record(fetched, record, text) {
                 return ControlFlow::Break(Err(fault));
@@ -449,6 +472,20 @@ impl Consume {
         })?;
         flow.break_value().unwrap_or(Ok(fetched.next))
     }
+}
+
+/// Fails unless `offset` is between the log start offset and the log end offset, both included.
+fn check_in_range(topic: &str, partition: i32, offset: i64, start: i64, end: i64) -> Result<(), Failure> {
+    if (start..=end).contains(&offset) {
+        return Ok(());
+    }
+
+    let location = format!("partition {partition} of topic {topic}");
+    Err(Failure::new(if start == end {
+        format!("offset {offset} is out of range: {location} is empty and its next offset is {end}")
+    } else {
+        format!("{location}: offset {offset} is out of range ({start} to {})", end - 1)
+    }))
 }
 
 fn with_topic(topic: &str, offsets: Offsets) -> Ends {

@@ -81,7 +81,7 @@ pub(crate) struct Dev {
     set: Vec<(String, String)>,
 }
 
-enum Notice {
+enum Event {
     /// A node printed this ready line.
     Ready(u16, String),
     /// A node closed its output.
@@ -96,21 +96,34 @@ impl Dev {
         if let Some(action) = &self.action {
             return action.send();
         }
+
         let last_port = self.listen.port.checked_add(PORT_OFFSET_MAX + self.nodes - 1);
         if !self.listen.is_loopback() || self.listen.port == 0 || last_port.is_none() {
             let highest = u16::MAX - PORT_OFFSET_MAX - self.nodes + 1;
             return Err(Failure::new(format!("--listen needs a loopback host and a port from 1 to {highest}")));
         }
+
         let failed = |error: io::Error| Failure::new(format!("cannot start the nodes: {error}"));
-        let (sender, notices) = mpsc::channel();
+        let (sender, events) = mpsc::channel();
         forward_signals(sender.clone()).map_err(failed)?;
         let _control = Control::listen(&self.data_dir, sender.clone())?;
 
         // Chosen once, so that a restarted node has the addresses of the ready line.
         let services: BTreeMap<_, _> = (1..=self.nodes).map(|node| (node, self.service_options(node))).collect();
         let spawn = |node| self.spawn(node, &services[&node], log_filter, &sender);
-        let nodes = (1..=self.nodes).map(|node| Ok((node, spawn(node)?))).collect::<io::Result<_>>().map_err(failed)?;
-        self.supervise(nodes, &notices, spawn)
+        let mut supervisor = Supervisor {
+            options: &self,
+            spawn: &spawn,
+            nodes: BTreeMap::new(),
+            ready_lines: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            stopping_since: None,
+            result: Ok(()),
+        };
+        for node in 1..=self.nodes {
+            supervisor.nodes.insert(node, spawn(node).map_err(failed)?);
+        }
+        supervisor.run(&events)
     }
 
     fn address(&self, node: u16, offset: u16) -> String {
@@ -138,10 +151,14 @@ impl Dev {
         node: u16,
         services: &[String],
         log_filter: Option<&str>,
-        notices: &Sender<Notice>,
+        events: &Sender<Event>,
     ) -> io::Result<Child> {
         // The nodes share a terminal, on which their info lines would hide the ready line.
-        let log_filter = log_filter.or(std::env::var_os("RUST_LOG").is_none().then_some(log::LOG_DEFAULT));
+        let log_filter = match log_filter {
+            None if std::env::var_os("RUST_LOG").is_none() => Some(log::LOG_DEFAULT),
+            given => given,
+        };
+
         let mut child = Command::new(std::env::current_exe()?)
             .args(["start", "--cores=1", "--data-dir"])
             .arg(self.data_dir.join(format!("node-{node}")))
@@ -165,128 +182,130 @@ impl Dev {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-        let on_ready = notices.clone();
-        let on_exit = notices.clone();
-        // Sending fails only after the supervisor has returned.
-        thread::Builder::new().spawn(move || {
-            if let Some(line) = BufReader::new(stdout).lines().next() {
-                let _ = on_ready.send(Notice::Ready(node, line.unwrap_or_default()));
-            }
-        })?;
-        thread::Builder::new().spawn(move || {
-            for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
-                let _ = writeln!(io::stderr(), "node {node}: {}", String::from_utf8_lossy(&line));
-            }
-            let _ = on_exit.send(Notice::Exited(node));
-        })?;
+
+        forward_output(node, &mut child, events)?;
         Ok(child)
     }
+}
 
+/// The running cluster.
+struct Supervisor<'a> {
+    options: &'a Dev,
+    spawn: &'a dyn Fn(u16) -> io::Result<Child>,
+    /// The processes that have not exited, by node id.
+    nodes: BTreeMap<u16, Child>,
+    /// The first ready line of each node.
+    ready_lines: BTreeMap<u16, String>,
+    /// The requests that wait for a node to exit or to become ready.
+    requests: BTreeMap<u16, Request>,
+    stopping_since: Option<Instant>,
+    result: Result<(), Failure>,
+}
+
+impl Supervisor<'_> {
     /// Serves requests until all nodes have exited, unless a request has stopped the last one. Stops them on a signal, or
     /// if one exits before the cluster is ready.
-    fn supervise(
-        &self,
-        mut nodes: BTreeMap<u16, Child>,
-        notices: &Receiver<Notice>,
-        spawn: impl Fn(u16) -> io::Result<Child>,
-    ) -> Result<(), Failure> {
-        let mut starting = self.nodes;
-        let mut stopping_since = None::<Instant>;
-        let mut result = Ok(());
-        let mut ready_lines = BTreeMap::new();
-        // The requests that wait for a node to exit or to become ready.
-        let mut requests = BTreeMap::<u16, Request>::new();
-        while !nodes.is_empty() || stopping_since.is_none() {
-            match notices.recv().expect("the caller holds a sender") {
-                Notice::Ready(node, line) if starting > 0 => {
-                    ready_lines.insert(node, line);
-                    starting -= 1;
-                    if starting == 0 {
-                        self.print_ready_line(&nodes, &ready_lines);
-                    }
-                    continue;
-                }
-                Notice::Ready(node, _) => {
-                    if let Entry::Occupied(waiting) = requests.entry(node)
-                        && waiting.get().signal.is_none()
-                    {
-                        waiting.remove().respond(Ok(()));
-                    }
-                    continue;
-                }
-                Notice::Request(request) => {
-                    let node = request.node;
-                    let begun = match (stopping_since, starting) {
-                        (None, 0) => self.begin(&request, &mut nodes, &spawn),
-                        _ => Err("the cluster is starting or stopping".to_owned()),
-                    };
-                    if begun.is_err() {
-                        request.respond(begun);
-                    } else if let Some(earlier) = requests.insert(node, request) {
-                        earlier.respond(Err(format!("node {node} has received another command")));
-                    }
-                    continue;
-                }
-                Notice::Exited(node) => {
-                    let status = nodes.remove(&node).expect("a node exits once").wait();
-                    let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                    let message = format!("node {node} exited ({status})");
-                    if let Some(request) = requests.remove(&node) {
-                        let outcome = if request.signal.is_some() { Ok(()) } else { Err(message) };
-                        request.respond(outcome);
-                        continue;
-                    }
-                    match (stopping_since, starting, nodes.len()) {
-                        (Some(_), ..) => continue,
-                        (None, 0, 1..) => {
-                            tracing::warn!("{message}; `corelog dev start {node}` starts it again");
-                            continue;
-                        }
-                        (None, ..) => result = Err(Failure::new(message)),
-                    }
-                }
-                Notice::Signal => {}
-            }
-            let is_repeat = stopping_since.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_DEBOUNCE;
-            for child in nodes.values() {
-                send_signal(child, if is_repeat { Signal::SIGKILL } else { Signal::SIGTERM });
+    fn run(mut self, events: &Receiver<Event>) -> Result<(), Failure> {
+        while !self.nodes.is_empty() || self.stopping_since.is_none() {
+            match events.recv().expect("the caller holds a sender") {
+                Event::Ready(node, line) => self.handle_ready(node, line),
+                Event::Request(request) => self.handle_request(request),
+                Event::Exited(node) => self.handle_exit(node),
+                Event::Signal => self.stop(),
             }
         }
-        result
+        self.result
+    }
+
+    fn is_starting(&self) -> bool {
+        self.ready_lines.len() < usize::from(self.options.nodes)
+    }
+
+    fn handle_ready(&mut self, node: u16, line: String) {
+        if self.is_starting() {
+            self.ready_lines.insert(node, line);
+            if !self.is_starting() {
+                self.print_ready_line();
+            }
+        } else if let Entry::Occupied(waiting) = self.requests.entry(node)
+            && waiting.get().signal.is_none()
+        {
+            waiting.remove().respond(Ok(()));
+        }
+    }
+
+    fn handle_request(&mut self, request: Request) {
+        let node = request.node;
+        if let Err(message) = self.begin(&request) {
+            request.respond(Err(message));
+        } else if let Some(earlier) = self.requests.insert(node, request) {
+            earlier.respond(Err(format!("node {node} has received another command")));
+        }
+    }
+
+    fn handle_exit(&mut self, node: u16) {
+        let mut child = self.nodes.remove(&node).expect("a node exits once");
+        let message = match child.wait() {
+            Ok(status) => format!("node {node} exited ({status})"),
+            Err(error) => format!("node {node} exited ({error})"),
+        };
+
+        if let Some(request) = self.requests.remove(&node) {
+            let outcome = if request.signal.is_some() { Ok(()) } else { Err(message) };
+            request.respond(outcome);
+            return;
+        }
+        if self.stopping_since.is_some() {
+            return;
+        }
+
+        if self.is_starting() || self.nodes.is_empty() {
+            self.result = Err(Failure::new(message));
+            self.stop();
+        } else {
+            tracing::warn!("{message}; `corelog dev start {node}` starts it again");
+        }
+    }
+
+    /// Shuts all nodes down, or kills them if that was requested before.
+    fn stop(&mut self) {
+        let is_repeat = self.stopping_since.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_DEBOUNCE;
+        for child in self.nodes.values() {
+            send_signal(child, if is_repeat { Signal::SIGKILL } else { Signal::SIGTERM });
+        }
     }
 
     /// Signals or starts the node of a request.
-    fn begin(
-        &self,
-        request: &Request,
-        nodes: &mut BTreeMap<u16, Child>,
-        spawn: impl Fn(u16) -> io::Result<Child>,
-    ) -> Result<(), String> {
-        let node = request.node;
-        if !(1..=self.nodes).contains(&node) {
-            return Err(format!("there is no node {node}; the nodes are 1 to {}", self.nodes));
+    fn begin(&mut self, request: &Request) -> Result<(), String> {
+        if self.is_starting() || self.stopping_since.is_some() {
+            return Err("the cluster is starting or stopping".to_owned());
         }
-        match (request.signal, nodes.get(&node)) {
+        let node = request.node;
+        if !(1..=self.options.nodes).contains(&node) {
+            return Err(format!("there is no node {node}; the nodes are 1 to {}", self.options.nodes));
+        }
+
+        match (request.signal, self.nodes.get(&node)) {
             (Some(signal), Some(child)) => send_signal(child, signal),
             (Some(_), None) => return Err(format!("node {node} is not running")),
             (None, Some(_)) => return Err(format!("node {node} is already running")),
             (None, None) => {
-                nodes.insert(node, spawn(node).map_err(|error| format!("cannot start node {node}: {error}"))?);
+                let child = (self.spawn)(node).map_err(|error| format!("cannot start node {node}: {error}"))?;
+                self.nodes.insert(node, child);
             }
         }
         Ok(())
     }
 
-    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, ready_lines: &BTreeMap<u16, String>) {
-        let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
-        let servers = self.addresses(0);
+    fn print_ready_line(&self) {
+        let processes: Vec<_> = self.nodes.values().map(|child| child.id().to_string()).collect();
+        let servers = self.options.addresses(0);
         let processes = processes.join(",");
-        let data = self.data_dir.display();
+        let data = self.options.data_dir.display();
 
         let mut urls = String::new();
         for (label, plural) in URL_LABELS {
-            let parts = ready_lines.values().flat_map(|line| line.split("; "));
+            let parts = self.ready_lines.values().flat_map(|line| line.split("; "));
             let found: Vec<_> = parts.filter_map(|part| part.strip_prefix(label)).collect();
             if !found.is_empty() {
                 urls += &format!("; {plural} at {}", found.join(" "));
@@ -298,15 +317,37 @@ impl Dev {
     }
 }
 
+/// Starts the threads that report a node's ready line, copy its log, and report its exit.
+fn forward_output(node: u16, child: &mut Child, events: &Sender<Event>) -> io::Result<()> {
+    let stdout = child.stdout.take().expect("it is piped");
+    let stderr = child.stderr.take().expect("it is piped");
+    let on_ready = events.clone();
+    let on_exit = events.clone();
+
+    // Sending fails only after the supervisor has returned.
+    thread::Builder::new().spawn(move || {
+        if let Some(line) = BufReader::new(stdout).lines().next() {
+            let _ = on_ready.send(Event::Ready(node, line.unwrap_or_default()));
+        }
+    })?;
+    thread::Builder::new().spawn(move || {
+        for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
+            let _ = writeln!(io::stderr(), "node {node}: {}", String::from_utf8_lossy(&line));
+        }
+        let _ = on_exit.send(Event::Exited(node));
+    })?;
+    Ok(())
+}
+
 fn send_signal(child: &Child, signal: Signal) {
     // The child has not been reaped, so its id is still valid.
     let _ = kill(Pid::from_raw(child.id() as i32), signal);
 }
 
 /// Blocks the shutdown signals and reports them from a thread. Must precede the creation of other threads.
-fn forward_signals(notices: Sender<Notice>) -> io::Result<()> {
+fn forward_signals(events: Sender<Event>) -> io::Result<()> {
     let set = signals();
     set.thread_block()?;
-    thread::Builder::new().spawn(move || while set.wait().is_ok() && notices.send(Notice::Signal).is_ok() {})?;
+    thread::Builder::new().spawn(move || while set.wait().is_ok() && events.send(Event::Signal).is_ok() {})?;
     Ok(())
 }

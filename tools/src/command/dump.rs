@@ -1,11 +1,13 @@
 //! `corelog dump`: prints and verifies data files.
 
+use std::io::{BufWriter, ErrorKind, Write};
+use std::path::PathBuf;
+
+use clap::Args;
+
 use crate::dump::{DumpError, Options, Report, dump};
 use crate::exit::{CORRUPT, FAILED, Failure, HELP};
 use crate::output::notice;
-use clap::Args;
-use std::io::{BufWriter, ErrorKind, Write};
-use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -36,6 +38,7 @@ impl Dump {
         let options = Options { records: self.records, summary: self.summary };
         let mut corrupt = 0;
         let mut unreadable = 0;
+
         for path in &self.files {
             let mut report = Report::new(&mut out);
             let result =
@@ -47,21 +50,24 @@ impl Dump {
                 Err(error @ DumpError::Output(_)) => return Err(Failure::new(error)),
                 Err(error) => error,
             };
+
             unreadable += 1;
+            // Keeps the order of both streams on a terminal.
             let _ = out.flush();
             notice(format_args!("{} {problem}", path.display()));
         }
-        match out.flush() {
-            Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-                return Err(Failure::new(format!("cannot write the output: {error}")));
-            }
-            _ => {}
+
+        if let Err(error) = out.flush()
+            && error.kind() != ErrorKind::BrokenPipe
+        {
+            return Err(Failure::new(format!("cannot write the output: {error}")));
         }
-        let files = |count: u64| if count == 1 { "1 file is".to_owned() } else { format!("{count} files are") };
-        match (corrupt, unreadable) {
-            (0, 0) => Ok(()),
-            (0, _) => Err(Failure { status: FAILED, message: String::new() }),
-            _ => Err(Failure::with_status(CORRUPT, format!("{} corrupt", files(corrupt)))),
+
+        match corrupt {
+            0 if unreadable == 0 => Ok(()),
+            0 => Err(Failure { status: FAILED, message: String::new() }),
+            1 => Err(Failure::with_status(CORRUPT, "1 file is corrupt")),
+            _ => Err(Failure::with_status(CORRUPT, format!("{corrupt} files are corrupt"))),
         }
     }
 }

@@ -26,6 +26,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::notice;
+use crate::requests::{describe_brokers, request};
 
 /// Retry backoff while a coordinator is loading.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -90,21 +91,22 @@ impl FromStr for TopicAndPartitions {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (topic, partitions) = match text.split_once(':') {
-            None => (text, None),
-            Some((topic, numbers)) => (topic, Some(numbers)),
-        };
         let invalid = || format!("\"{text}\" is not TOPIC or TOPIC:PARTITION,PARTITION, such as orders:0,3");
-        let number = |text: &str| text.parse().ok().filter(|number: &i32| *number >= 0);
-        let mut partitions: Option<Vec<i32>> = match partitions {
-            None => None,
-            Some(numbers) => Some(numbers.split(',').map(number).collect::<Option<_>>().ok_or_else(invalid)?),
-        };
-        if let Some(partitions) = &mut partitions {
-            partitions.sort_unstable();
-            partitions.dedup();
+        if text.is_empty() || text.starts_with(':') {
+            return Err(invalid());
         }
-        if topic.is_empty() { Err(invalid()) } else { Ok(Self { topic: topic.to_owned(), partitions }) }
+        let Some((topic, numbers)) = text.split_once(':') else {
+            return Ok(Self { topic: text.to_owned(), partitions: None });
+        };
+
+        let mut partitions: Vec<i32> = Vec::new();
+        for number in numbers.split(',') {
+            let Ok(partition @ 0..) = number.parse() else { return Err(invalid()) };
+            partitions.push(partition);
+        }
+        partitions.sort_unstable();
+        partitions.dedup();
+        Ok(Self { topic: topic.to_owned(), partitions: Some(partitions) })
     }
 }
 
@@ -118,7 +120,7 @@ struct GroupAdmin {
 impl GroupAdmin {
     /// Sends a request and decodes its response.
     fn request<T>(&mut self, call: Call, read: impl FnOnce(&Response) -> Result<T, DecodeError>) -> Result<T, Failure> {
-        super::topic::request(&mut self.driver, call, read)
+        request(&mut self.driver, call, read)
     }
 
     /// Sends a request to the group's coordinator.
@@ -135,30 +137,32 @@ impl GroupAdmin {
 
     /// Lists the groups of all brokers, sorted by id and filtered by `states` unless that is empty.
     fn list(&mut self, states: &[String]) -> Result<Vec<ListedGroup>, Failure> {
-        let cluster = self.request(admin::describe_cluster(), admin::decode_describe_cluster)?;
-        let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
+        let brokers = describe_brokers(&mut self.driver)?;
         let deadline = Instant::now() + self.timeout;
         let mut all = Vec::new();
-        for broker in cluster.brokers {
-            let listed = loop {
-                let (error, listed) =
-                    self.request(groups::list_groups(broker.id, states.to_vec()), groups::decode_list_groups)?;
-                match error {
-                    ErrorCode::NONE => break listed,
-                    error if error.is_retriable() && Instant::now() < deadline => {
-                        self.driver.until(RETRY_BACKOFF, |_| None::<()>);
-                    }
-                    error => {
-                        return Err(Failure::new(format!("cannot list groups on broker {}: {error}", broker.id)));
-                    }
-                }
-            };
-            all.extend(listed);
+        for broker in brokers {
+            all.extend(self.list_on(broker.id, states, deadline)?);
         }
+
+        // Older brokers ignore the filter, and a group whose coordinator moves can be listed twice.
         all.retain(|group| states.is_empty() || states.contains(&group.state));
         all.sort();
         all.dedup_by(|a, b| a.id == b.id);
         Ok(all)
+    }
+
+    fn list_on(&mut self, broker: i32, states: &[String], deadline: Instant) -> Result<Vec<ListedGroup>, Failure> {
+        loop {
+            let call = groups::list_groups(broker, states.to_vec());
+            let (error, listed) = self.request(call, groups::decode_list_groups)?;
+            if error.is_none() {
+                return Ok(listed);
+            }
+            if !error.is_retriable() || Instant::now() >= deadline {
+                return Err(Failure::new(format!("cannot list groups on broker {broker}: {error}")));
+            }
+            self.driver.until(RETRY_BACKOFF, |_| None::<()>);
+        }
     }
 
     /// Describes a group, or returns `None` if it does not exist. Members are not listed for unknown group types.
@@ -166,6 +170,8 @@ impl GroupAdmin {
         if let Some(classic) = self.describe_as(group, groups::describe_group, groups::decode_describe_group)? {
             return Ok(Some(classic));
         }
+
+        // Each other type has its own request, and only the listing tells the type.
         let Some(listed) = self.list(&[])?.into_iter().find(|listed| *listed.id == **group) else { return Ok(None) };
         match &*listed.kind.to_lowercase() {
             "consumer" => {
@@ -181,6 +187,7 @@ impl GroupAdmin {
             _ if listed.state == "Empty" => {}
             kind => notice(format_args!("group {group} uses the {kind} protocol; its members are not shown")),
         }
+
         Ok(Some(GroupDescription {
             id: listed.id,
             error: ErrorCode::NONE,
@@ -201,15 +208,17 @@ impl GroupAdmin {
         decode: fn(&Response) -> Result<Option<GroupDescription>, DecodeError>,
     ) -> Result<Option<GroupDescription>, Failure> {
         let error = |described: &Option<GroupDescription>| described.as_ref().map_or(ErrorCode::NONE, |it| it.error);
-        match self.request_coordinator(group, |broker| call(broker, group.clone()), decode, error)? {
-            Some(described) if described.error.is_none() && described.state != "Dead" => Ok(Some(described)),
-            Some(GroupDescription { error, message, .. })
-                if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND =>
-            {
-                let detail = message.map_or(String::new(), |message| format!(": {message}"));
+        let described = self.request_coordinator(group, |broker| call(broker, group.clone()), decode, error)?;
+        let Some(described) = described else { return Ok(None) };
+
+        match described.error {
+            // Older versions of the response report a missing group as dead.
+            ErrorCode::NONE if described.state != "Dead" => Ok(Some(described)),
+            ErrorCode::NONE | ErrorCode::GROUP_ID_NOT_FOUND => Ok(None),
+            error => {
+                let detail = described.message.map_or(String::new(), |message| format!(": {message}"));
                 Err(Failure::new(format!("cannot describe group {group}{detail} ({error})")))
             }
-            _ => Ok(None),
         }
     }
 
@@ -232,9 +241,13 @@ impl GroupAdmin {
         if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND {
             return Err(Failure::new(format!("cannot fetch offsets of group {group}: {error}")));
         }
+
         let mut committed: BTreeMap<String, Offsets> = BTreeMap::new();
         for entry in partitions {
-            if let (TopicRef::Name(topic), true, true) = (entry.topic, entry.error.is_none(), entry.offset >= 0) {
+            if let TopicRef::Name(topic) = entry.topic
+                && entry.error.is_none()
+                && entry.offset >= 0
+            {
                 committed.entry(topic).or_default().insert(entry.partition, entry.offset);
             }
         }
@@ -246,6 +259,7 @@ impl GroupAdmin {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let topics = self.request(admin::describe_topics(Some(names)), admin::decode_describe_topics)?;
         if let Some(topic) = topics.iter().find(|topic| topic.error == ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
             return Err(Failure::new(format!("cannot describe topic {}: {}", topic.name, topic.error)));
@@ -260,10 +274,6 @@ impl GroupAdmin {
         offsets(&mut self.driver, topic, partitions, position, false, self.timeout)
             .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
-}
-
-fn or_dash(number: Option<impl ToString>) -> String {
-    number.map_or("-".to_owned(), |number| number.to_string())
 }
 
 fn text_or_dash(text: &str) -> String {

@@ -1,8 +1,10 @@
 //! `corelog man`: generates manual pages.
 
-use crate::exit::Failure;
-use clap::{Args, Command};
 use std::path::PathBuf;
+
+use clap::{Args, Command};
+
+use crate::exit::Failure;
 
 #[derive(Debug, Args)]
 #[command(

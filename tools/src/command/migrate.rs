@@ -9,16 +9,16 @@
 
 mod copy;
 mod cutover;
+mod end_offsets;
 mod groups;
 mod remote;
+mod reporter;
 mod settings;
 mod topics;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
@@ -26,16 +26,17 @@ use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::log_copy::Partition;
 
+use self::copy::{Copiers, Totals};
+use self::groups::Group;
+use self::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, warn_if_lasting};
+use self::reporter::Reporter;
+use self::settings::{Acls, Settings};
+use self::topics::{Pair, Plan, Planner, State, partitions_of};
 use crate::connect::{CommandConfig, Connect, seconds};
 use crate::denial::{MIGRATION_SOURCE, MIGRATION_TARGET};
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Progress, Table, count, notice, show};
+use crate::output::{Table, count, notice, show};
 use crate::size;
-use copy::{Copiers, Totals};
-use groups::Group;
-use remote::{Bounds, Error, RETRY_AFTER, Remote, Result, warn_if_lasting};
-use settings::{Acls, Settings};
-use topics::{Pair, Plan, Planner, State, partitions_of};
 
 /// The least time between two comparisons of topics, ACLs and group offsets.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,8 +45,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A periodic step pauses for this multiple of its duration, which limits the load on a large source.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// The time between progress lines if stderr is not a terminal.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Arguments of `corelog migrate`.
 #[derive(Debug, Args)]
@@ -107,11 +106,15 @@ impl Migrate {
         let security = self.from_config.clone().map(|file| file.security).unwrap_or_default();
         let config = ClientConfig { bootstrap: self.from.clone(), security, ..self.connect.config() };
         let mut source = Remote::new("source", MIGRATION_SOURCE, config);
-        source.driver.connect(self.connect.timeout()).map_err(|error| match error.0.is_empty() {
-            true => Failure::new("source: no broker responded (see --from and --timeout)"),
-            false => Failure::new(format!("source: {error} (see --from and --from-config)")),
+        source.driver.connect(self.connect.timeout()).map_err(|error| {
+            if error.0.is_empty() {
+                Failure::new("source: no broker responded (see --from and --timeout)")
+            } else {
+                Failure::new(format!("source: {error} (see --from and --from-config)"))
+            }
         })?;
         self.connect.connect().map_err(|failure| Failure::new(format!("target: {failure}")))?;
+
         let planner = Planner {
             included: self.topic.clone(),
             excluded: self.exclude.clone(),
@@ -130,6 +133,8 @@ impl Migrate {
             totals: Arc::default(),
             reporter: Reporter::new(),
             verified: BTreeMap::new(),
+            verify_goal: BTreeMap::new(),
+            unchanged: None,
         };
         migration.run().map_err(Failure::new)
     }
@@ -138,8 +143,13 @@ impl Migrate {
 /// The offsets of every copied partition in the source and, read later, in the target.
 type Offsets = Vec<(Bounds, Bounds)>;
 
-/// The state of the source that must not change during a cutover: the end offsets and the groups.
-type Snapshot = (Vec<i64>, Vec<Group>);
+/// The state of the source that must not change during a cutover.
+#[derive(Clone, PartialEq, Eq)]
+struct Snapshot {
+    /// The end offset of every copied partition.
+    ends: Vec<i64>,
+    groups: Vec<Group>,
+}
 
 struct Migration<'a> {
     options: &'a Migrate,
@@ -155,6 +165,10 @@ struct Migration<'a> {
     reporter: Reporter,
     /// The offset below which each target partition was verified.
     verified: BTreeMap<Partition, i64>,
+    /// For `--verify`: the end offset that each source partition had when it was first seen.
+    verify_goal: BTreeMap<Partition, i64>,
+    /// For `--cutover`: the state of the source, and the time since which it is unchanged.
+    unchanged: Option<(Snapshot, Instant)>,
 }
 
 fn print(lines: impl IntoIterator<Item = String>) -> Result<()> {
@@ -171,6 +185,7 @@ impl Migration<'_> {
         if !self.options.dry_run {
             self.copy()?;
         }
+
         self.retry(Self::check_left_behind)?;
         if self.pairs.is_empty() && self.plan.is_finished() {
             print(["all topics are cut over".to_owned()])?;
@@ -193,8 +208,7 @@ impl Migration<'_> {
     fn copy(&mut self) -> Result<()> {
         self.reporter = Reporter::new();
         let mut sync_at = Instant::now();
-        let mut goal = None;
-        let mut quiet = None;
+
         loop {
             let is_due = sync_at <= Instant::now() || !self.plan.is_prepared();
             let mut started = Instant::now();
@@ -203,29 +217,39 @@ impl Migration<'_> {
                 sync_at = Instant::now() + pause_after(started, SYNC_INTERVAL);
                 started = Instant::now();
             }
+
             if self.plan.is_finished() {
                 return Ok(());
             }
-            let is_done = self.plan.is_prepared()
-                && self.retry(|it| {
-                    let offsets = it.offsets().or_else(|error| it.sync().and(Err(error)))?;
-                    it.reporter.show(&offsets, &it.totals);
-                    if it.options.cutover {
-                        return it.poll_cutover(&offsets, &mut quiet);
-                    }
-                    if it.options.verify {
-                        return it.poll_verify(&offsets, &mut goal);
-                    }
-                    if is_due {
-                        it.follow_groups(&offsets)?;
-                    }
-                    Ok(false)
-                })?;
-            if is_done {
+            if self.plan.is_prepared() && self.retry(|migration| migration.poll(is_due))? {
                 return Ok(());
             }
             std::thread::sleep(if is_due { POLL_INTERVAL } else { pause_after(started, POLL_INTERVAL) });
         }
+    }
+
+    /// Measures the lag and takes the next step of the mode. Returns whether the command is done.
+    fn poll(&mut self, is_sync_due: bool) -> Result<bool> {
+        let offsets = match self.offsets() {
+            Ok(offsets) => offsets,
+            Err(error) => {
+                // A retry with the same plan would fail forever if a topic was deleted.
+                self.sync()?;
+                return Err(error);
+            }
+        };
+        self.reporter.show(&offsets, &self.totals);
+
+        if self.options.cutover {
+            return self.poll_cutover(&offsets);
+        }
+        if self.options.verify {
+            return self.poll_verify(&offsets);
+        }
+        if is_sync_due {
+            self.follow_groups(&offsets)?;
+        }
+        Ok(false)
     }
 
     /// Repeats a step until it has no transient error.
@@ -239,6 +263,7 @@ impl Migration<'_> {
                 Err(Error::Transient(message)) => warn_if_lasting(started, &message),
                 result => return result,
             }
+
             self.source.pause(RETRY_AFTER);
             self.target.pause(RETRY_AFTER);
         }
@@ -248,22 +273,27 @@ impl Migration<'_> {
         if self.options.skip_acls { Ok(Acls::default()) } else { Acls::read(&mut self.source, &mut self.target) }
     }
 
-    fn show_plan(&mut self) -> Result<()> {
-        let plan = self.planner.plan(&mut self.source, &mut self.target)?;
+    /// Fails if `--topic` names a topic that the plan lacks, or if there is nothing to verify or cut over.
+    fn check_selection(&self, plan: &Plan) -> Result<()> {
         // While following, a pattern may be meant for topics that are created later.
         let needs_topics = self.options.cutover || self.options.verify;
-        let is_unused = |pattern: &&String| !plan.topics.iter().any(|it| topics::matches(pattern, &it.source.name));
-        if let Some(name) = self.options.topic.iter().filter(is_unused).find(|it| needs_topics || !it.ends_with('*')) {
-            return Err(self.source.fatal(format_args!("topic {name} does not exist, or is internal or excluded")));
+        for name in &self.options.topic {
+            let is_used = plan.topics.iter().any(|topic| topics::matches(name, &topic.source.name));
+            if !is_used && (needs_topics || !name.ends_with('*')) {
+                return Err(self.source.fatal(format_args!("topic {name} does not exist, or is internal or excluded")));
+            }
         }
+
         if needs_topics && plan.topics.is_empty() {
             return Err(self.source.fatal("it has no topics, or all are internal or excluded"));
         }
-        let acls = self.read_acls()?;
-        let settings = Settings::read(&mut self.source)?;
-        let groups = groups::read(&mut self.source, &plan.topics.iter().map(|it| &*it.source.name).collect(), false)?;
+        Ok(())
+    }
+
+    fn topic_table(&mut self, plan: &Plan) -> Result<Table> {
         let partitions: Vec<_> = plan.topics.iter().flat_map(|topic| partitions_of(&topic.source)).collect();
         let mut bounds = self.source.bounds(&partitions)?.into_iter();
+
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "OFFSETS", "ACTION", "CONFIGS"]);
         for topic in &plan.topics {
             let count = topic.source.partitions.len();
@@ -279,10 +309,26 @@ impl Migration<'_> {
             let replicas = topic.replication_factor.to_string();
             table.row([name, count.to_string(), replicas, offsets.to_string(), action.to_owned(), configs.join(" ")]);
         }
+        Ok(table)
+    }
+
+    fn show_plan(&mut self) -> Result<()> {
+        let plan = self.planner.plan(&mut self.source, &mut self.target)?;
+        self.check_selection(&plan)?;
+
+        let acls = self.read_acls()?;
+        let settings = Settings::read(&mut self.source)?;
+        let groups = groups::read(&mut self.source, &plan.topics.iter().map(|it| &*it.source.name).collect(), false)?;
+        let table = self.topic_table(&plan)?;
+
         let mut omitted: Vec<_> = plan.omitted.iter().cloned().chain(settings::not_copied(&mut self.source)?).collect();
-        omitted.extend(self.options.skip_acls.then(|| "ACLs (--skip-acls)".to_owned()));
-        let shares = groups.iter().filter(|group| group.is_share);
-        omitted.extend(shares.map(|it| format!("acknowledgements above the start offsets of share group {}", it.id)));
+        if self.options.skip_acls {
+            omitted.push("ACLs (--skip-acls)".to_owned());
+        }
+        for group in groups.iter().filter(|group| group.is_share) {
+            omitted.push(format!("acknowledgements above the start offsets of share group {}", group.id));
+        }
+
         let summary = format!(
             "also copied: the offsets of {}, {} and, at cutover, {} and {}",
             count(groups.len() as u64, "group"),
@@ -291,6 +337,7 @@ impl Migration<'_> {
             count(settings.configs.len() as u64, "group or client metrics config"),
         );
         show(|out| out.table(&table)).map_err(|failure| Error::Fatal(failure.message))?;
+
         // Later plans report only new omissions.
         self.plan = plan;
         print([summary].into_iter().chain(omitted.into_iter().map(|it| format!("not copied: {it}"))))
@@ -306,6 +353,7 @@ impl Migration<'_> {
             self.acls = acls;
             plan.apply(&mut self.target)?;
         }
+
         let pairs = plan.pairs();
         if pairs != self.pairs {
             // The new clients do not ask for topics that were deleted.
@@ -315,6 +363,7 @@ impl Migration<'_> {
             self.copiers = Some(Copiers::start(&self.source, &mut self.target, &pairs, jobs, &self.totals)?);
             self.pairs = pairs;
         }
+
         let previous = std::mem::replace(&mut self.plan, plan);
         print(self.plan.omitted.difference(&previous.omitted).map(|it| format!("not copied: {it}")))
     }
@@ -349,26 +398,29 @@ impl Migration<'_> {
 
     /// Verifies the partitions that have changed since they were last verified.
     fn verify(&mut self, offsets: &Offsets) -> Result<()> {
-        let all = self.pairs.iter().zip(offsets).map(|(pair, (_, copy))| (pair, copy.stable));
-        // Compaction can remove tombstones and markers before they are copied, also after an earlier --verify.
-        let all = all.filter(|(pair, _)| pair.is_compacted || !self.options.skip_verify);
-        let changed: Vec<_> = all.filter(|(pair, end)| self.verified.get(&pair.target) != Some(end)).collect();
+        let mut changed = Vec::new();
+        for (pair, (_, copy)) in self.pairs.iter().zip(offsets) {
+            // Compaction can remove tombstones and markers before they are copied, also after an earlier --verify.
+            let is_needed = pair.is_compacted || !self.options.skip_verify;
+            if is_needed && self.verified.get(&pair.target) != Some(&copy.stable) {
+                changed.push((pair, copy.stable));
+            }
+        }
         if changed.is_empty() {
             return Ok(());
         }
+
         self.reporter.announce(format!("verifying {}", count(changed.len() as u64, "partition")));
         let bytes = verify::verify(&self.source, &self.target, &changed, self.options.jobs.into())?;
         self.verified.extend(changed.iter().map(|(pair, end)| (pair.target.clone(), *end)));
         print([format!("verified {}, {}", count(changed.len() as u64, "partition"), size::show(bytes))])
     }
 
-    /// Verifies once the target is stable up to `goal`, the source's end offsets at the first call. Returns whether it
-    /// did.
-    fn poll_verify(&mut self, offsets: &Offsets, goal: &mut Option<BTreeMap<Partition, i64>>) -> Result<bool> {
-        let goal = goal.get_or_insert_default();
+    /// Verifies once the target is stable up to `verify_goal`. Returns whether it did.
+    fn poll_verify(&mut self, offsets: &Offsets) -> Result<bool> {
         let mut undecided = None;
         for (pair, (source, copy)) in self.pairs.iter().zip(offsets) {
-            let end = *goal.entry(pair.source.clone()).or_insert(source.end);
+            let end = *self.verify_goal.entry(pair.source.clone()).or_insert(source.end);
             if copy.end < end {
                 return Ok(false);
             }
@@ -386,19 +438,21 @@ impl Migration<'_> {
 
         self.verify(offsets)?;
         let offsets = self.offsets()?;
-        self.follow_groups(&offsets).map(|()| true)
+        self.follow_groups(&offsets)?;
+        Ok(true)
     }
 
     /// Returns the reason that the logs do not allow a cutover yet.
     fn unfinished_log(&self, offsets: &Offsets) -> Option<String> {
-        self.pairs.iter().zip(offsets).find_map(|(Pair { source: partition, .. }, (source, copy))| {
+        for (Pair { source: partition, .. }, (source, copy)) in self.pairs.iter().zip(offsets) {
             if copy.end != source.end || copy.start < source.start {
-                Some("the copy to catch up; the producers must be stopped".to_owned())
-            } else {
-                (source.stable < source.end)
-                    .then(|| format!("an open transaction in {partition} of the source; see `corelog txn describe`"))
+                return Some("the copy to catch up; the producers must be stopped".to_owned());
             }
-        })
+            if source.stable < source.end {
+                return Some(format!("an open transaction in {partition} of the source; see `corelog txn describe`"));
+            }
+        }
+        None
     }
 
     /// Fails if a transaction stays open in a complete copy although it has ended in the source.
@@ -423,52 +477,81 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Cuts over if the source has been idle for long enough, and returns whether it did. `quiet` is the state of the
-    /// source and the time since which it is unchanged.
-    fn poll_cutover(&mut self, offsets: &Offsets, quiet: &mut Option<(Snapshot, Instant)>) -> Result<bool> {
-        let ends = |bounds: &mut dyn Iterator<Item = Bounds>| bounds.map(|it| it.end).collect::<Vec<_>>();
+    /// Returns the state of the source if it is copied completely and has been idle for long enough.
+    fn poll_idle_source(&mut self, offsets: &Offsets) -> Result<Option<Snapshot>> {
         if let Some(reason) = self.unfinished_log(offsets) {
-            return Ok(self.reporter.wait_for(reason));
+            self.reporter.announce_wait(&reason);
+            return Ok(None);
         }
-        let snapshot = (ends(&mut offsets.iter().map(|(source, _)| *source)), self.read_groups(true)?);
-        if let Some(group) = snapshot.1.iter().find(|group| group.has_members && !self.options.allow_members) {
-            return Ok(self
-                .reporter
-                .wait_for(format!("the members of group {} to stop (see --allow-members)", group.id)));
+
+        let ends = offsets.iter().map(|(source, _)| source.end).collect();
+        let snapshot = Snapshot { ends, groups: self.read_groups(true)? };
+        if !self.options.allow_members
+            && let Some(group) = snapshot.groups.iter().find(|group| group.has_members)
+        {
+            self.reporter.announce_wait(&format!("the members of group {} to stop (see --allow-members)", group.id));
+            return Ok(None);
         }
-        quiet.take_if(|(earlier, _)| *earlier != snapshot);
-        if quiet.get_or_insert_with(|| (snapshot.clone(), Instant::now())).1.elapsed() < self.options.idle {
+
+        self.unchanged.take_if(|(earlier, _)| *earlier != snapshot);
+        let (_, since) = self.unchanged.get_or_insert_with(|| (snapshot.clone(), Instant::now()));
+        if since.elapsed() < self.options.idle {
             let idle = humantime::format_duration(self.options.idle);
-            return Ok(self.reporter.wait_for(format!("the source to have no new records or commits for {idle}")));
+            self.reporter.announce_wait(&format!("the source to have no new records or commits for {idle}"));
+            return Ok(None);
         }
+        Ok(Some(snapshot))
+    }
+
+    /// Cuts over if the source has been idle for long enough, and returns whether it did.
+    fn poll_cutover(&mut self, offsets: &Offsets) -> Result<bool> {
+        let Some(snapshot) = self.poll_idle_source(offsets)? else { return Ok(false) };
         self.check_markers(offsets)?;
         self.verify(offsets)?;
+
+        // The source may have gained topics or partitions during the verification.
         let pairs = self.pairs.clone();
         self.sync()?;
         if self.plan.has_offline_groups {
-            return Ok(self.reporter.wait_for("the offline partitions of the source's __consumer_offsets".to_owned()));
+            self.reporter.announce_wait("the offline partitions of the source's __consumer_offsets");
+            return Ok(false);
         }
         if self.pairs != pairs || !self.plan.is_prepared() {
             return Ok(false);
         }
-        if let Some(group) = self.write_groups(&snapshot.1, offsets, true)?.in_use {
+
+        if let Some(group) = self.write_groups(&snapshot.groups, offsets, true)?.in_use {
             let reason =
                 format!("the members of group {group} on the target to stop; its offsets differ from the source's");
-            return Ok(self.reporter.wait_for(reason));
-        }
-        // The second pass reads the offsets back.
-        let written = self.write_groups(&snapshot.1, offsets, true)?;
-        let acls = self.read_acls()?;
-        if written.has_differed || !acls.source.is_subset(&acls.target) {
-            return Ok(self.reporter.wait_for("the target to return the copied offsets and ACLs".to_owned()));
-        }
-        if snapshot != (ends(&mut self.source_bounds()?.into_iter()), self.read_groups(true)?) {
+            self.reporter.announce_wait(&reason);
             return Ok(false);
         }
+
+        // The second pass reads the offsets back.
+        let written = self.write_groups(&snapshot.groups, offsets, true)?;
+        let acls = self.read_acls()?;
+        if written.has_differed || !acls.source.is_subset(&acls.target) {
+            self.reporter.announce_wait("the target to return the copied offsets and ACLs");
+            return Ok(false);
+        }
+
+        // All of the above holds only if the source has not changed meanwhile.
+        let ends = self.source_bounds()?.iter().map(|bounds| bounds.end).collect();
+        let current = Snapshot { ends, groups: self.read_groups(true)? };
+        if current != snapshot {
+            return Ok(false);
+        }
+
+        self.cut_over(&snapshot, &acls)?;
+        Ok(true)
+    }
+
+    /// Copies the remaining settings, makes the topics writable, and prints the result.
+    fn cut_over(&mut self, snapshot: &Snapshot, acls: &Acls) -> Result<()> {
         let omitted = Settings::read(&mut self.source)?.apply(&mut self.target)?;
-        let topics = self.retry(|it| it.plan.cut_over(&mut it.target, &snapshot.0))?;
+        let topics = self.retry(|migration| migration.plan.cut_over(&mut migration.target, &snapshot.ends))?;
         self.copiers = None;
-        self.reporter.progress.clear();
+        self.reporter.clear();
 
         let extra = acls.target.difference(&acls.source).count() as u64;
         if extra > 0 {
@@ -477,80 +560,10 @@ impl Migration<'_> {
                 count(extra, "ACL")
             ));
         }
+
         let topics = count(topics as u64, "topic");
-        let groups = count(snapshot.1.len() as u64, "group");
+        let groups = count(snapshot.groups.len() as u64, "group");
         print(omitted.into_iter().map(|it| format!("not copied: {it}")))?;
-        print([format!(
-            "cut over {topics} and {groups}; start the clients with {}",
-            self.options.connect.addresses()
-        )])?;
-        Ok(true)
-    }
-}
-
-/// Shows progress on stderr: one updated line on a terminal, and otherwise a line from time to time.
-struct Reporter {
-    progress: Progress,
-    started: Instant,
-    has_caught_up: bool,
-    /// The time and byte count at which the rate was last measured.
-    sample: (Instant, u64),
-    bytes_per_second: u64,
-    /// The announcements of the last interval.
-    announced: BTreeMap<String, Instant>,
-}
-
-impl Reporter {
-    fn new() -> Self {
-        let started = Instant::now();
-        let announced = BTreeMap::new();
-        Self {
-            progress: Progress::new(true),
-            started,
-            has_caught_up: false,
-            sample: (started, 0),
-            bytes_per_second: 0,
-            announced,
-        }
-    }
-
-    fn show(&mut self, offsets: &Offsets, totals: &Totals) {
-        let lags = || offsets.iter().map(|(source, copy)| (source.end - copy.end.max(source.start)).max(0) as u64);
-        let bytes = totals.bytes.load(Ordering::Relaxed);
-        let is_terminal = std::io::stderr().is_terminal();
-        let elapsed = self.sample.0.elapsed();
-        let is_sampled = elapsed >= if is_terminal { Duration::from_secs(1) } else { REPORT_INTERVAL };
-        if is_sampled {
-            self.bytes_per_second = ((bytes - self.sample.1) as f64 / elapsed.as_secs_f64()) as u64;
-            self.sample = (Instant::now(), bytes);
-        }
-        let copied = size::show(bytes);
-        let rate = size::show(self.bytes_per_second);
-        let lag = lags().sum::<u64>();
-        let lagging = lags().filter(|lag| *lag > 0).count();
-        let all = offsets.len();
-        let line = format!("copied {copied}, {rate}/s; lag {} in {lagging} of {all} partitions", count(lag, "offset"));
-        if is_sampled && !is_terminal {
-            notice(&line);
-        }
-        self.progress.show(|_| line);
-        if lag == 0 && !std::mem::replace(&mut self.has_caught_up, true) {
-            self.announce(format!("caught up after {:.2} s", self.started.elapsed().as_secs_f64()));
-        }
-    }
-
-    /// Prints a message unless it was printed recently.
-    fn announce(&mut self, message: String) {
-        self.announced.retain(|_, at| at.elapsed() < 6 * REPORT_INTERVAL);
-        if !self.announced.contains_key(&message) {
-            self.progress.suspend(|| notice(&message));
-            self.announced.insert(message, Instant::now());
-        }
-    }
-
-    /// Announces the reason that the cutover is postponed, and returns false.
-    fn wait_for(&mut self, reason: String) -> bool {
-        self.announce(format!("cutover is waiting for {reason}"));
-        false
+        print([format!("cut over {topics} and {groups}; start the clients with {}", self.options.connect.addresses())])
     }
 }

@@ -116,9 +116,10 @@ impl Create {
         }
 
         // The profile is used from any directory.
-        for (key, value) in properties.iter_mut().filter(|(key, value)| key.ends_with(".location") && !value.is_empty())
-        {
-            *value = path::absolute(&*value).map_err(|error| format!("{key}: {error}"))?.display().to_string();
+        for (key, value) in &mut properties {
+            if key.ends_with(".location") && !value.is_empty() {
+                *value = path::absolute(&*value).map_err(|error| format!("{key}: {error}"))?.display().to_string();
+            }
         }
 
         profiles::bootstrap(&properties).map_err(|error| format!("{error}; use --bootstrap HOST:PORT"))?;
@@ -137,7 +138,11 @@ fn list(profiles: &Profiles, json: bool) -> Result<(), Failure> {
         let protocol = properties.get("security.protocol").map_or("PLAINTEXT", String::as_str);
         table.row([name.as_str(), if is_current { "yes" } else { "no" }, bootstrap, protocol].map(str::to_owned));
         entries.push(json!({
-            "profile": name, "current": is_current, "bootstrap": bootstrap, "protocol": protocol, "file": profiles.path(&name).to_string_lossy(),
+            "profile": name,
+            "current": is_current,
+            "bootstrap": bootstrap,
+            "protocol": protocol,
+            "file": profiles.path(&name).to_string_lossy(),
         }));
     }
     show(|out| if json { out.json(&entries.into()) } else { out.table(&table) })
@@ -146,6 +151,8 @@ fn list(profiles: &Profiles, json: bool) -> Result<(), Failure> {
 fn print(properties: &Properties, json: bool) -> Result<(), Failure> {
     let shown: Properties = properties.iter().map(|(key, value)| (key.clone(), redact::setting(key, value))).collect();
     let mut table = Table::new(&["KEY", "VALUE"]);
-    shown.iter().for_each(|(key, value)| table.row([key.clone(), value.clone()]));
+    for (key, value) in &shown {
+        table.row([key.clone(), value.clone()]);
+    }
     show(|out| if json { out.json(&json!(shown)) } else { out.table(&table) })
 }

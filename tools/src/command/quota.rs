@@ -7,10 +7,10 @@ use corelog_client::driver::Driver;
 use corelog_client::quotas::{self, ENTITY_TYPES, Entity, Quota, entity_name, sort_entity};
 use serde_json::{Map, Value, json};
 
-use super::topic::request;
 use crate::connect::Connect;
-use crate::exit::{CLIENT_HELP, Failure, USAGE};
+use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Table, show};
+use crate::requests::request;
 use crate::units;
 
 #[derive(Debug, Args)]
@@ -68,7 +68,10 @@ impl FromStr for Word {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // The name of a user can be a distinguished name, with `=`.
-        let (kind, name) = text.split_once(':').map_or((text, None), |(kind, name)| (kind, Some(name.to_owned())));
+        let (kind, name) = match text.split_once(':') {
+            Some((kind, name)) => (kind, Some(name.to_owned())),
+            None => (text, None),
+        };
         if ENTITY_TYPES.contains(&kind) && name.as_deref() != Some("") {
             return Ok(Self::Entity(kind.to_owned(), name));
         }
@@ -102,8 +105,9 @@ impl Words {
                 Word::Value(key, value) => sorted.values.push((key, value)),
             }
         }
+
         if sorted.entity.is_empty() {
-            return Err(Failure::with_status(USAGE, "missing entity, such as user:alice; see `corelog help quota`"));
+            return Err(Failure::usage("missing entity, such as user:alice; see `corelog help quota`"));
         }
         sort_entity(&mut sorted.entity);
         Ok(sorted)
@@ -112,40 +116,45 @@ impl Words {
 
 impl Quotas {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        match self.command {
-            QuotaCommand::List => print(&list(&mut self.connect.connect()?)?, self.json),
-            QuotaCommand::Set { word } => {
-                let Words { entity, keys, values } = Words::sort(word)?;
-                if values.is_empty() || !keys.is_empty() {
-                    return Err(Failure::with_status(USAGE, "expected KEY=VALUE, such as producer_byte_rate=10MiB"));
-                }
-                let quota = Quota { entity, values };
-                alter(&mut self.connect.connect()?, quota.clone(), Vec::new())?;
-                print(&[quota], self.json)
-            }
-            QuotaCommand::Delete { word } => {
-                let Words { entity, keys, values } = Words::sort(word)?;
-                if !values.is_empty() {
-                    return Err(Failure::with_status(USAGE, "`delete` takes keys without values"));
-                }
-
-                let mut driver = self.connect.connect()?;
-                let existing = list(&mut driver)?.into_iter().filter(|quota| quota.entity == entity);
-                let mut values: Vec<_> = existing.flat_map(|quota| quota.values).collect();
-                values.retain(|(key, _)| keys.is_empty() || keys.contains(key));
-                if values.is_empty() {
-                    return Err(Failure::new(format!(
-                        "{} has no such quota; see `corelog quota list`",
-                        entity_name(&entity)
-                    )));
-                }
-
-                let removed = values.iter().map(|(key, _)| key.clone()).collect();
-                alter(&mut driver, Quota { entity: entity.clone(), values: Vec::new() }, removed)?;
-                print(&[Quota { entity, values }], self.json)
-            }
-        }
+        let quotas = match self.command {
+            QuotaCommand::List => list(&mut self.connect.connect()?)?,
+            QuotaCommand::Set { word } => vec![set(&self.connect, word)?],
+            QuotaCommand::Delete { word } => vec![delete(&self.connect, word)?],
+        };
+        print(&quotas, self.json)
     }
+}
+
+/// Returns the values that were set.
+fn set(connect: &Connect, words: Vec<Word>) -> Result<Quota, Failure> {
+    let Words { entity, keys, values } = Words::sort(words)?;
+    if values.is_empty() || !keys.is_empty() {
+        return Err(Failure::usage("expected KEY=VALUE, such as producer_byte_rate=10MiB"));
+    }
+
+    let quota = Quota { entity, values };
+    alter(&mut connect.connect()?, quota.clone(), Vec::new())?;
+    Ok(quota)
+}
+
+/// Returns the values that were removed.
+fn delete(connect: &Connect, words: Vec<Word>) -> Result<Quota, Failure> {
+    let Words { entity, keys, values } = Words::sort(words)?;
+    if !values.is_empty() {
+        return Err(Failure::usage("`delete` takes keys without values"));
+    }
+
+    let mut driver = connect.connect()?;
+    let existing = list(&mut driver)?.into_iter().filter(|quota| quota.entity == entity);
+    let mut values: Vec<_> = existing.flat_map(|quota| quota.values).collect();
+    values.retain(|(key, _)| keys.is_empty() || keys.contains(key));
+    if values.is_empty() {
+        return Err(Failure::new(format!("{} has no such quota; see `corelog quota list`", entity_name(&entity))));
+    }
+
+    let removed = values.iter().map(|(key, _)| key.clone()).collect();
+    alter(&mut driver, Quota { entity: entity.clone(), values: Vec::new() }, removed)?;
+    Ok(Quota { entity, values })
 }
 
 fn list(driver: &mut Driver) -> Result<Vec<Quota>, Failure> {
@@ -163,7 +172,9 @@ fn print(all: &[Quota], json: bool) -> Result<(), Failure> {
     let mut table = Table::new(&["ENTITY", "KEY", "VALUE"]);
     let mut entries = Vec::new();
     for Quota { entity, values } in all {
-        values.iter().for_each(|(key, value)| table.row([entity_name(entity), key.clone(), value.to_string()]));
+        for (key, value) in values {
+            table.row([entity_name(entity), key.clone(), value.to_string()]);
+        }
         let entity: Map<_, _> = entity.iter().map(|(kind, name)| (kind.clone(), json!(name))).collect();
         let values: Map<_, _> = values.iter().map(|(key, value)| (key.clone(), Value::from(*value))).collect();
         entries.push(json!({ "entity": entity, "quotas": values }));

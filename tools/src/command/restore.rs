@@ -174,8 +174,8 @@ impl TopicRestore<'_> {
     }
 
     fn write_plans(&self, source: &SavedTopic, existing_partitions: i32) -> Result<(), Failure> {
-        self.store
-            .write((0..source.partition_count().max(existing_partitions)).map(|index| source.plan(index)).collect())
+        let count = source.partition_count().max(existing_partitions);
+        self.store.write((0..count).map(|index| source.plan(index)).collect())
     }
 
     /// Returns the overrides that give the topic the effective configs of `source`, and start its restore.
@@ -293,6 +293,7 @@ impl TopicRestore<'_> {
                 || unfinished(name, format_args!("partition {index} has written no manifest")),
             )?;
         }
+
         let timeout = cluster.timeout;
         let has_all_offsets = || {
             let ends = cluster.offsets(name, count, Position::End)?;
@@ -322,6 +323,7 @@ fn expired_offsets(topic: &SavedTopic, configs: &Configs) -> i64 {
     if configs.get("cleanup.policy").is_some_and(String::is_empty) {
         return 0;
     }
+
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let oldest_ms = now.saturating_sub(Duration::from_millis(retention_ms)).as_millis() as i64;
 

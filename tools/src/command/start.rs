@@ -12,7 +12,6 @@ use clap::Args;
 use corelog_base::config::{
     BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, NamedEndpoint, SecurityProtocol,
 };
-use corelog_base::types::SHARDS_MAX;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, LOG_FORMAT_KEY, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
@@ -57,7 +56,7 @@ pub(crate) struct Start {
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     advertise: Option<Endpoint>,
     /// Number of cores, each running one shard [default: all, limited to one per 64 MiB of memory]
-    #[arg(long, value_name = "N", value_parser = cores)]
+    #[arg(long, value_name = "N", value_parser = check::cores)]
     cores: Option<u32>,
     /// I/O backend: auto, io-uring or epoll. `auto` falls back to epoll where io_uring is unavailable
     #[arg(long, value_name = "BACKEND", env = BACKEND_VARIABLE, default_value = "auto")]
@@ -188,6 +187,7 @@ impl ClusterOptions {
             let rejected = |error: ConfigError| Failure::new(format!("{source}: the secret {}", error.kind));
             config.set(PEER_SECRET_KEY, &secret).map_err(rejected)?;
         }
+
         let host_name =
             config::host_name().map_err(|error| Failure::new(format!("cannot read the host name: {error}")))?;
         config.derive_cluster(&host_name).map_err(|error| Failure::new(format!("invalid configuration: {error}")))?;
@@ -210,10 +210,12 @@ fn read_secret(path: &Path) -> Result<String, Failure> {
 fn exit_with_parent(parent: u32) -> Result<(), Failure> {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
         .map_err(|errno| Failure::new(format!("cannot watch the parent process: {errno}")))?;
-    match std::os::unix::process::parent_id() == parent {
-        true => Ok(()),
-        false => Err(Failure::new("the parent process has exited")),
+
+    // No signal comes if the parent has exited before the call above.
+    if std::os::unix::process::parent_id() != parent {
+        return Err(Failure::new("the parent process has exited"));
     }
+    Ok(())
 }
 
 /// Replaces this process by a new run of the same command, with the `cpus` that it had at first. Returns only on failure.
@@ -256,6 +258,7 @@ fn print_ready_line(ready: &Ready, summary: &str) {
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
         (false, false) => format!("recovered in {recovery:.1?} after a crash: {} journal entries read", report.entries),
     };
+
     let cluster = &report.cluster_id;
     let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
@@ -264,6 +267,7 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     let listeners: Vec<_> = listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let listeners = if listeners.len() > 1 { format!("; listeners {}", listeners.join(",")) } else { String::new() };
     let peers = peer_address.map(|address| format!("; peer listener {address}")).unwrap_or_default();
+
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
@@ -325,6 +329,32 @@ fn warn_about_unreachable_listeners(config: &BrokerConfig) {
     }
 }
 
+fn warn_about_memory_budget(config: &BrokerConfig) {
+    let Some(machine) = config::machine_memory() else { return };
+    if config.memory.total + config::MEMORY_OVERHEAD > machine {
+        tracing::warn!(
+            "the memory budget of {} is too close to the system limit of {}; leave {} of headroom, or \
+             the broker may be OOM-killed",
+            size::show(config.memory.total),
+            size::show(machine),
+            size::show(config::MEMORY_OVERHEAD)
+        );
+    }
+}
+
+fn warn_about_ineffective_settings(config: &BrokerConfig) {
+    let bounds = config.topic_defaults.bounds;
+    let configured = bounds.socket_request_bytes_max;
+    if config.explicit("socket.request.max.bytes").is_some() && configured > config.request_bytes_max as u64 {
+        tracing::warn!("socket.request.max.bytes: {}", bounds.requirement(configured));
+    }
+
+    let unused: Vec<&str> = config.unused().collect();
+    if !unused.is_empty() {
+        tracing::warn!("ignoring Kafka settings that have no effect: {}", unused.join(", "));
+    }
+}
+
 /// Applies `--advertise` to the only listener, whatever its name.
 fn advertise(config: &mut BrokerConfig, address: &Endpoint) -> Result<(), Failure> {
     let [listener] = config.listeners.iter().collect::<Vec<_>>()[..] else {
@@ -334,16 +364,6 @@ fn advertise(config: &mut BrokerConfig, address: &Endpoint) -> Result<(), Failur
     config.set("advertised.listeners", &entry).map_err(|error| Failure::new(format!("--advertise: {}", error.kind)))
 }
 
-/// Parses `--cores`.
-pub(super) fn cores(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(0) => Err("at least 1 core is required".to_owned()),
-        Ok(cores) if cores > SHARDS_MAX => Err(format!("at most {SHARDS_MAX} cores are supported")),
-        Ok(cores) => Ok(cores),
-        Err(_) => Err("expected a number of cores".to_owned()),
-    }
-}
-
 impl Start {
     /// Returns whether `--log-format` or its variable selects JSON.
     pub(crate) fn has_json_option(&self) -> bool {
@@ -351,24 +371,18 @@ impl Start {
     }
 
     pub(crate) fn run(self, loggers: Arc<Loggers>) -> Result<(), Failure> {
-        self.exit_with_parent.map_or(Ok(()), exit_with_parent)?;
+        if let Some(parent) = self.exit_with_parent {
+            exit_with_parent(parent)?;
+        }
         let mut config = self.configuration()?;
         config.loggers = loggers;
         check::require(&config, self.cores, self.io_backend)?;
+
         warn_about_unreachable_listeners(&config);
         warn_about_exposed_listeners(&config);
         warn_about_open_internal_listeners(&config);
-        if let Some(machine) =
-            config::machine_memory().filter(|all| config.memory.total + config::MEMORY_OVERHEAD > *all)
-        {
-            tracing::warn!(
-                "the memory budget of {} is too close to the system limit of {}; leave {} of headroom, or \
-                 the broker may be OOM-killed",
-                size::show(config.memory.total),
-                size::show(machine),
-                size::show(config::MEMORY_OVERHEAD)
-            );
-        }
+        warn_about_memory_budget(&config);
+
         // Must run before any thread is spawned: threads inherit the signal mask.
         let stop =
             Stop::on_signals().map_err(|error| Failure::new(format!("cannot set up signal handling: {error}")))?;
@@ -378,6 +392,7 @@ impl Start {
             config.log_dirs().collect::<Vec<_>>().join(" and "),
             size::show(config.memory.total)
         );
+
         let is_metrics_port_optional = self.metrics.is_none();
         let metrics = match self.metrics {
             None => Some(Endpoint::parse(METRICS_ADDRESS).expect("the default is an address")),
@@ -397,6 +412,7 @@ impl Start {
             services: services.servers,
             io_backend: self.io_backend,
         };
+
         let cpus = sched_getaffinity(Pid::from_raw(0)).ok();
         match broker::run(options, stop, |ready| print_ready_line(ready, &summary)) {
             Ok(Exit::Stopped(_)) => {
@@ -418,8 +434,8 @@ impl Start {
         }
     }
 
-    /// Merges the properties file, the environment, `--set` and the dedicated options.
-    fn configuration(&self) -> Result<BrokerConfig, Failure> {
+    /// Returns `--set`, followed by the settings that the dedicated options stand for.
+    fn settings(&self) -> Vec<(String, String)> {
         let mut settings = self.set.clone();
         let mut option = |key: &str, value: String| settings.push((key.to_owned(), value));
         if let Some(listen) = &self.listen {
@@ -431,8 +447,15 @@ impl Start {
         if let Some(format) = &self.log_format {
             option(LOG_FORMAT_KEY, format.clone());
         }
-        self.cluster.settings().chain(self.format.settings()).for_each(|(key, value)| option(key, value));
-        // These keys are ignored in the file and the environment. The security protocol of their listeners is still validated.
+        for (key, value) in self.cluster.settings().chain(self.format.settings()) {
+            option(key, value);
+        }
+        settings
+    }
+
+    /// Returns the keys that are ignored in the file and the environment. The security protocol of their listeners is
+    /// still validated.
+    fn replaced_keys(&self) -> Vec<&str> {
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
         if self.data_dir.is_some() {
             replaced.extend(["log.dir", "log.dirs", "metadata.log.dir"]);
@@ -444,8 +467,17 @@ impl Start {
         if self.listen.is_some() {
             replaced.push("inter.broker.listener.name");
         }
+        replaced
+    }
+
+    /// Merges the properties file, the environment, `--set` and the dedicated options.
+    fn configuration(&self) -> Result<BrokerConfig, Failure> {
+        let settings = self.settings();
+        let replaced = self.replaced_keys();
         let environment = config::process_environment();
         let loaded = config::load_with_environment(self.config.as_deref(), &environment, &settings, &replaced);
+
+        // An invalid configuration is reported in the log format that it selects.
         let log_format = match &loaded {
             Ok((config, _)) => config.explicit(LOG_FORMAT_KEY),
             Err(_) => config::raw_value(LOG_FORMAT_KEY, self.config.as_deref(), &environment, &settings),
@@ -453,10 +485,12 @@ impl Start {
         if log_format.as_deref().map(str::trim) == Some("json") {
             log::use_json();
         }
+
         let (mut config, unknown) = loaded.map_err(|error| Failure::new(error.to_string()))?;
         if !unknown.is_empty() {
             tracing::warn!("ignoring unknown settings: {}", unknown.join(", "));
         }
+
         if let Some(address) = &self.advertise {
             advertise(&mut config, address)?;
         }
@@ -468,15 +502,8 @@ impl Start {
             config.other_log_dirs = Vec::new();
         }
         self.cluster.finish(&mut config)?;
-        let bounds = config.topic_defaults.bounds;
-        let configured = bounds.socket_request_bytes_max;
-        if config.explicit("socket.request.max.bytes").is_some() && configured > config.request_bytes_max as u64 {
-            tracing::warn!("socket.request.max.bytes: {}", bounds.requirement(configured));
-        }
-        let unused: Vec<&str> = config.unused().collect();
-        if !unused.is_empty() {
-            tracing::warn!("ignoring Kafka settings that have no effect: {}", unused.join(", "));
-        }
+
+        warn_about_ineffective_settings(&config);
         Ok(config)
     }
 }

@@ -18,13 +18,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
-use super::topic::request;
 use crate::connect::Connect;
 use crate::denial::is_denial;
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::offset_spec::now_ms;
 use crate::output::{count, notice, show};
 use crate::redact;
+use crate::requests::describe_brokers;
 
 /// The files of a bundle, and the commands that print them.
 const COMMANDS: [(&str, &str); 9] = [
@@ -93,6 +93,7 @@ impl SupportBundle {
         let errors = bundle.errors.iter().map(|error| format!("{error}\n")).collect::<String>();
         bundle.add("errors.txt", errors.as_bytes()).map_err(failed)?;
         bundle.archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
+
         for denial in bundle.errors.iter().filter(|error| is_denial(error)).take(DENIALS_SHOWN_MAX) {
             notice(denial);
         }
@@ -108,15 +109,10 @@ impl SupportBundle {
             Ok(brokers) => {
                 self.collect_cluster(bundle, brokers.iter().map(|broker| broker.id))?;
                 if listeners.is_empty() {
-                    let address = |broker: &admin::BrokerDescription| Address::new(&*broker.address.host, ADMIN_PORT);
-                    listeners =
-                        brokers.iter().map(|it| AdminListener { address: address(it), is_tls: false }).collect();
-                    listeners.sort_by(|a, b| a.address.host.cmp(&b.address.host));
-                    listeners.dedup();
+                    listeners = default_listeners(&brokers);
                     if listeners.len() < brokers.len() {
-                        bundle
-                            .errors
-                            .push("metrics: several brokers share a host; name their ports in --metrics".into());
+                        let error = "metrics: several brokers share a host; name their ports in --metrics";
+                        bundle.errors.push(error.to_owned());
                     }
                 }
             }
@@ -136,8 +132,7 @@ impl SupportBundle {
     }
 
     fn brokers(&self) -> Result<Vec<admin::BrokerDescription>, Failure> {
-        let cluster = request(&mut self.connect.connect()?, admin::describe_cluster(), admin::decode_describe_cluster)?;
-        Ok(cluster.map_err(|error| Failure::new(format!("cannot describe the cluster: {error}")))?.brokers)
+        describe_brokers(&mut self.connect.connect()?)
     }
 
     fn collect_cluster(&self, bundle: &mut Bundle, brokers: impl Iterator<Item = i32>) -> io::Result<()> {
@@ -145,10 +140,10 @@ impl SupportBundle {
         for (name, line) in COMMANDS {
             let Some(output) = self.capture(bundle, line, &[])? else { continue };
             bundle.add_json(&format!("{name}.json"), &output)?;
-            if name == "groups" {
-                groups.extend(
-                    output.as_array().into_iter().flatten().filter_map(|it| Some(it["group"].as_str()?.to_owned())),
-                );
+            if name == "groups"
+                && let Some(listed) = output.as_array()
+            {
+                groups.extend(listed.iter().filter_map(|entry| entry["group"].as_str()).map(str::to_owned));
             }
         }
 
@@ -184,6 +179,14 @@ impl SupportBundle {
         bundle.errors.extend(errors.map(|error| format!("{line}: {}", error.trim_start_matches("corelog: "))));
         Ok(serde_json::from_slice(&output.stdout).ok())
     }
+}
+
+/// Returns the default admin listener of each host that has a broker.
+fn default_listeners(brokers: &[admin::BrokerDescription]) -> Vec<AdminListener> {
+    let mut hosts: Vec<&str> = brokers.iter().map(|broker| &*broker.address.host).collect();
+    hosts.sort_unstable();
+    hosts.dedup();
+    hosts.into_iter().map(|host| AdminListener { address: Address::new(host, ADMIN_PORT), is_tls: false }).collect()
 }
 
 /// Removes secrets and documentation from every setting and synonym in the output of `corelog config get`.
@@ -276,6 +279,7 @@ impl AdminListener {
         let mut stream = security.wrap(socket, &self.address.host)?;
         stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", self.address).as_bytes())?;
         stream.flush()?;
+
         let mut response = String::new();
         stream.take(FILE_BYTES_MAX).read_to_string(&mut response)?;
         match response.split_once("\r\n\r\n") {

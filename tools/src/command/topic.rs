@@ -2,22 +2,22 @@
 
 mod delete_records;
 
-use crate::connect::{Connect, no_such_topic};
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Output, OutputError, Table, count, is_internal, notice, show};
-use crate::units;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use corelog_client::admin::{
-    self, ApiError, ConfigChange, ConfigEntry, CreatedTopic, NewTopic, Resource, TopicDescription,
-};
+use corelog_client::admin::{self, ApiError, ConfigEntry, CreatedTopic, NewTopic, TopicDescription};
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::offsets::{Offsets, offsets};
-use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
-use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use corelog_wire::api::describe_configs::TOPIC_SOURCE;
 use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
-use std::time::Duration;
+
+use crate::connect::Connect;
+use crate::exit::{CLIENT_HELP, Failure, fail_if_any};
+use crate::output::{Output, OutputError, Table, count, is_internal, notice, or_dash, show};
+use crate::requests::{config_change, describe_named, request, topic_failure, topic_resource};
+use crate::units;
 
 /// Time limit for listing offsets in `describe`, unless `--timeout` is lower.
 const OFFSETS_WAIT: Duration = Duration::from_secs(5);
@@ -141,8 +141,9 @@ impl Topic {
                 "nothing to change in {}; specify --partitions, --replication-factor, --config or --unset",
                 alter.name
             );
-            return Err(Failure::with_status(2, message));
+            return Err(Failure::usage(message));
         }
+
         let mut driver = self.connect.connect()?;
         match &self.command {
             TopicCommand::Create(create) => create.run(&mut driver, self.json),
@@ -155,40 +156,6 @@ impl Topic {
             TopicCommand::Delete(delete) => delete.run(&mut driver, self.json),
             TopicCommand::DeleteRecords(delete) => delete.run(&mut driver, self.connect.timeout(), self.json),
         }
-    }
-}
-
-/// Sends a request and decodes its response.
-pub(crate) fn request<T>(
-    driver: &mut Driver,
-    call: corelog_client::call::Call,
-    read: impl FnOnce(&corelog_client::connection::Response) -> Result<T, corelog_wire::decoder::DecodeError>,
-) -> Result<T, Failure> {
-    let api = call.api;
-    let response = driver.call(call).map_err(|error| Failure::new(error.to_string()))?;
-    read(&response).map_err(|error| Failure::new(format!("malformed {api} response: {error}")))
-}
-
-/// Converts a broker error into a user-facing failure. `action` is a past participle, such as "created".
-fn topic_failure(topic: &str, action: &str, cause: &ApiError) -> Failure {
-    Failure::new(match cause.error {
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => no_such_topic(topic),
-        ErrorCode::TOPIC_ALREADY_EXISTS => {
-            format!("topic {topic} already exists; use --if-not-exists to ignore this")
-        }
-        ErrorCode::TOPIC_DELETION_DISABLED => {
-            format!("topic {topic} was not {action}: deletion is disabled (delete.topic.enable=false)")
-        }
-        _ => format!("topic {topic} was not {action}: {cause}"),
-    })
-}
-
-/// Describes topics, all of which must exist.
-pub(crate) fn describe_named(driver: &mut Driver, names: &[String]) -> Result<Vec<TopicDescription>, Failure> {
-    let topics = request(driver, admin::describe_topics(Some(names.to_vec())), admin::decode_describe_topics)?;
-    match topics.iter().find(|topic| !topic.error.is_none()) {
-        Some(topic) => Err(topic_failure(&topic.name, "described", &ApiError { error: topic.error, message: None })),
-        None => Ok(topics),
     }
 }
 
@@ -210,6 +177,7 @@ impl Create {
         };
         let call = admin::create_topics(vec![topic], self.validate_only);
         let created = single(request(driver, call, admin::decode_create_topics)?, &self.name)?;
+
         match &created.result {
             Ok(()) => show(|out| self.show(out, &created, json)),
             Err(error) if error.error == ErrorCode::TOPIC_ALREADY_EXISTS && self.if_not_exists => {
@@ -234,25 +202,23 @@ impl Create {
                 "replicationFactor": created.replication_factor,
             }));
         }
+
         let partitions = created.partitions.or(self.partitions);
         let replicas = created.replication_factor.or(self.replication_factor);
         if out.is_terminal() {
             let done = if self.validate_only { "can be created" } else { "was created" };
-            let details = partitions.map_or(String::new(), |partitions| {
-                let replicas =
-                    replicas.map_or(String::new(), |replicas| format!(" of {}", count(replicas as u64, "replica")));
-                format!(": {}{replicas}", count(partitions as u64, "partition"))
-            });
+            let mut details = String::new();
+            if let Some(partitions) = partitions {
+                details += &format!(": {}", count(partitions as u64, "partition"));
+                if let Some(replicas) = replicas {
+                    details += &format!(" of {}", count(replicas as u64, "replica"));
+                }
+            }
             return out.line(format_args!("topic {} {done}{details}", created.name));
         }
+
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "ID"]);
-        let number = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
-        table.row([
-            created.name.clone(),
-            number(partitions.map(i64::from)),
-            number(replicas.map(i64::from)),
-            id.unwrap_or_else(|| "-".to_owned()),
-        ]);
+        table.row([created.name.clone(), or_dash(partitions), or_dash(replicas), or_dash(id)]);
         out.table(&table)
     }
 }
@@ -269,6 +235,7 @@ impl List {
             if topics.is_empty() && out.is_terminal() {
                 return out.line("no topics found; `corelog topic create NAME` creates one");
             }
+
             let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS"]);
             for topic in &topics {
                 table.row([topic.name.clone(), topic.partitions.len().to_string(), replicas(topic).to_string()]);
@@ -303,15 +270,22 @@ struct TopicDetails {
 
 impl Describe {
     fn run(&self, driver: &mut Driver, json: bool, wait: Duration) -> Result<(), Failure> {
-        let mut topics = match self.name.is_empty() {
-            true => request(driver, admin::describe_topics(None), admin::decode_describe_topics)?,
-            false => describe_named(driver, &self.name)?,
+        let mut topics = if self.name.is_empty() {
+            request(driver, admin::describe_topics(None), admin::decode_describe_topics)?
+        } else {
+            describe_named(driver, &self.name)?
         };
         topics.retain(|topic| topic.error.is_none() && (!topic.is_internal || !self.name.is_empty()));
+
         // Fetch metadata for all topics in one request.
-        topics.iter().for_each(|topic| driver.client_mut().0.track_topic(&topic.name));
-        let described =
-            topics.into_iter().map(|topic| described(driver, topic, wait)).collect::<Result<Vec<_>, _>>()?;
+        for topic in &topics {
+            driver.client_mut().0.track_topic(&topic.name);
+        }
+        let mut described = Vec::new();
+        for topic in topics {
+            described.push(read_details(driver, topic, wait)?);
+        }
+
         show(|out| {
             if json {
                 let topics: Vec<_> = described.iter().map(TopicDetails::json).collect();
@@ -319,9 +293,12 @@ impl Describe {
             }
             if !out.is_terminal() {
                 let mut table = Table::new(PARTITION_HEADINGS);
-                described.iter().for_each(|topic| topic.rows(&mut table));
+                for topic in &described {
+                    topic.add_rows(&mut table);
+                }
                 return out.table(&table);
             }
+
             for (index, topic) in described.iter().enumerate() {
                 if index > 0 {
                     out.line("")?;
@@ -336,7 +313,7 @@ impl Describe {
 const PARTITION_HEADINGS: &[&str] =
     &["TOPIC", "PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "FIRST OFFSET", "NEXT OFFSET"];
 
-fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<TopicDetails, Failure> {
+fn read_details(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<TopicDetails, Failure> {
     let with_leader: Vec<i32> =
         topic.partitions.iter().filter(|entry| entry.leader.is_some()).map(|entry| entry.index).collect();
     // Describe the topic even if its offsets are unavailable.
@@ -346,7 +323,8 @@ fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Re
         notice(format_args!("cannot list offsets of topic {}: {error}", topic.name));
         Default::default()
     });
-    let resource = Resource { kind: TOPIC_RESOURCE, name: topic.name.clone() };
+
+    let resource = topic_resource(&topic.name);
     let call = admin::describe_configs(vec![resource], None, false);
     let (_, settings) = single(request(driver, call, admin::decode_describe_configs)?, &topic.name)?;
     let mut settings = settings.map_err(|error| topic_failure(&topic.name, "described", &error))?;
@@ -360,18 +338,17 @@ fn ids(ids: &[i32]) -> String {
 }
 
 impl TopicDetails {
-    fn rows(&self, table: &mut Table) {
-        let number = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
+    fn add_rows(&self, table: &mut Table) {
         for partition in &self.topic.partitions {
             table.row([
                 self.topic.name.clone(),
                 partition.index.to_string(),
-                number(partition.leader.map(i64::from)),
+                or_dash(partition.leader),
                 partition.leader_epoch.to_string(),
                 ids(&partition.replicas),
                 ids(&partition.isr),
-                number(self.starts.get(&partition.index).copied()),
-                number(self.ends.get(&partition.index).copied()),
+                or_dash(self.starts.get(&partition.index)),
+                or_dash(self.ends.get(&partition.index)),
             ]);
         }
     }
@@ -384,28 +361,26 @@ impl TopicDetails {
             let value = setting.value.as_deref().unwrap_or("(secret)");
             out.line(format_args!("  {} = {value}", setting.name))?;
         }
+
         let mut table = Table::new(PARTITION_HEADINGS);
-        self.rows(&mut table);
+        self.add_rows(&mut table);
         out.table(&table)
     }
 
     fn json(&self) -> Value {
-        let partitions: Vec<_> = self
-            .topic
-            .partitions
-            .iter()
-            .map(|partition| {
-                json!({
-                    "partition": partition.index,
-                    "leader": partition.leader,
-                    "leaderEpoch": partition.leader_epoch,
-                    "replicas": partition.replicas,
-                    "isr": partition.isr,
-                    "firstOffset": self.starts.get(&partition.index),
-                    "nextOffset": self.ends.get(&partition.index),
-                })
-            })
-            .collect();
+        let mut partitions = Vec::new();
+        for partition in &self.topic.partitions {
+            partitions.push(json!({
+                "partition": partition.index,
+                "leader": partition.leader,
+                "leaderEpoch": partition.leader_epoch,
+                "replicas": partition.replicas,
+                "isr": partition.isr,
+                "firstOffset": self.starts.get(&partition.index),
+                "nextOffset": self.ends.get(&partition.index),
+            }));
+        }
+
         let configs: serde_json::Map<_, _> =
             self.settings.iter().map(|setting| (setting.name.clone(), setting.value.clone().into())).collect();
         let mut value = summary(&self.topic);
@@ -417,21 +392,18 @@ impl TopicDetails {
 
 impl Alter {
     fn run(&self, driver: &mut Driver, connect: &Connect, json: bool) -> Result<(), Failure> {
-        let set = self.config.iter().map(|(name, value)| ConfigChange {
-            name: name.clone(),
-            operation: SET_OPERATION,
-            value: Some(value.clone()),
-        });
-        let unset =
-            self.unset.iter().map(|name| ConfigChange { name: name.clone(), operation: DELETE_OPERATION, value: None });
+        let set = self.config.iter().map(|(key, value)| config_change(key, Some(value)));
+        let unset = self.unset.iter().map(|key| config_change(key, None));
         let changes: Vec<_> = set.chain(unset).collect();
-        let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.clone() };
+        let resource = topic_resource(&self.name);
+
         // Alter settings first: that step is atomic, whereas adding partitions cannot be undone.
         if !changes.is_empty() {
             let call = admin::alter_configs(vec![(resource, changes)], false);
             let (_, result) = single(request(driver, call, admin::decode_alter_configs)?, &self.name)?;
             result.map_err(|error| topic_failure(&self.name, "changed", &error))?;
         }
+
         // New partitions take the replication factor of the existing ones.
         if let Some(factor) = self.replication_factor {
             super::cluster::replicate(connect, &self.name, factor as usize)?;
@@ -441,6 +413,7 @@ impl Alter {
             let outcome = single(request(driver, call, admin::decode_create_partitions)?, &self.name)?;
             outcome.result.map_err(|error| topic_failure(&self.name, "given more partitions", &error))?;
         }
+
         show(|out| match (json, out.is_terminal()) {
             (true, _) => {
                 let set: serde_json::Map<_, _> =
@@ -477,26 +450,29 @@ impl Delete {
         let is_missing = |error: &ApiError| {
             matches!(error.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
         };
-        let deleted: Vec<&str> =
-            outcomes.iter().filter(|entry| entry.result.is_ok()).map(|entry| entry.name.as_str()).collect();
+        let mut deleted = Vec::new();
+        let mut failures = Vec::new();
+        for outcome in &outcomes {
+            match &outcome.result {
+                Ok(()) => deleted.push(outcome.name.as_str()),
+                Err(error) if self.if_exists && is_missing(error) => {}
+                Err(error) => failures.push(topic_failure(&outcome.name, "deleted", error).message),
+            }
+        }
+
         show(|out| {
             if json {
                 return out.json(&json!({ "deleted": deleted }));
             }
             for name in &deleted {
-                match out.is_terminal() {
-                    true => out.line(format_args!("topic {name} was deleted"))?,
-                    false => out.line(name)?,
+                if out.is_terminal() {
+                    out.line(format_args!("topic {name} was deleted"))?;
+                } else {
+                    out.line(name)?;
                 }
             }
             Ok(())
         })?;
-        let failures: Vec<_> = outcomes
-            .iter()
-            .filter_map(|entry| Some((&entry.name, entry.result.as_ref().err()?)))
-            .filter(|(_, error)| !(self.if_exists && is_missing(error)))
-            .map(|(name, error)| topic_failure(name, "deleted", error).message)
-            .collect();
-        if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
+        fail_if_any(&failures)
     }
 }

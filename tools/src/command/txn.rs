@@ -1,11 +1,9 @@
 //! `corelog txn`: inspects transactions and aborts hanging ones (KIP-664).
 
-use super::topic::request;
-use crate::connect::{self, Connect};
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Table, show};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use clap::{Args, Subcommand};
-use corelog_client::admin;
 use corelog_client::call::Call;
 use corelog_client::connection::Response;
 use corelog_client::driver::Driver;
@@ -17,8 +15,11 @@ use corelog_wire::api::find_coordinator::TRANSACTION_KEY;
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+
+use crate::connect::{self, Connect};
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::output::{Table, show};
+use crate::requests::{describe_brokers, request};
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -116,35 +117,32 @@ impl TxnAdmin {
         }
     }
 
-    /// Prints `value` as JSON, or `rows` as a table.
-    fn show<const N: usize>(
-        &self,
-        value: &Value,
-        headings: &'static [&'static str; N],
-        rows: impl IntoIterator<Item = [String; N]>,
-    ) -> Result<(), Failure> {
-        let mut table = Table::new(headings);
-        rows.into_iter().for_each(|row| table.row(row));
-        show(|out| if self.json { out.json(value) } else { out.table(&table) })
+    fn show(&self, value: &Value, table: &Table) -> Result<(), Failure> {
+        show(|out| if self.json { out.json(value) } else { out.table(table) })
     }
 
     fn list(&mut self, states: &[String]) -> Result<(), Failure> {
-        let cluster = request(&mut self.driver, admin::describe_cluster(), admin::decode_describe_cluster)?;
-        let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
         let mut all = Vec::new();
-        for broker in cluster.brokers.iter().map(|broker| broker.id) {
+        for broker in describe_brokers(&mut self.driver)?.iter().map(|broker| broker.id) {
             let action = format!("list transactions on broker {broker}");
             let call = || transactions::list_transactions(broker, states.to_vec());
             let listed = self.query(&action, call, transactions::decode_list_transactions)?;
             all.extend(listed.into_iter().map(|listed| (listed, broker)));
         }
         all.sort();
-        let value = all.iter().map(|(it, broker)| {
-            json!({ "transactionalId": it.id, "state": it.state, "producerId": it.producer_id, "coordinator": broker })
-        });
-        let rows =
-            all.iter().map(|(it, by)| [it.id.clone(), it.state.clone(), it.producer_id.to_string(), by.to_string()]);
-        self.show(&value.collect(), &["ID", "STATE", "PRODUCER", "COORDINATOR"], rows)
+
+        let mut table = Table::new(&["ID", "STATE", "PRODUCER", "COORDINATOR"]);
+        let mut entries = Vec::new();
+        for (listed, broker) in all {
+            entries.push(json!({
+                "transactionalId": listed.id,
+                "state": listed.state,
+                "producerId": listed.producer_id,
+                "coordinator": broker,
+            }));
+            table.row([listed.id, listed.state, listed.producer_id.to_string(), broker.to_string()]);
+        }
+        self.show(&entries.into(), &table)
     }
 
     fn describe(&mut self, id: &Arc<str>) -> Result<(), Failure> {
@@ -156,35 +154,40 @@ impl TxnAdmin {
             transactions::decode_describe_transaction,
             |reply| reply.as_ref().err().copied().unwrap_or(ErrorCode::NONE),
         );
-        let it = reply.map_err(|error| Failure::new(format!("transactional id {id}: {error}")))?.map_err(|error| {
-            Failure::new(match error {
-                ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => {
-                    format!("transactional id {id} does not exist; see `corelog txn list`")
-                }
-                error => format!("cannot describe transactional id {id}: {error}"),
-            })
-        })?;
-        let partitions = it.partitions.iter().map(|(topic, index)| json!({ "topic": topic, "partition": index }));
+        let reply = reply.map_err(|error| Failure::new(format!("transactional id {id}: {error}")))?;
+        let transaction = match reply {
+            Ok(transaction) => transaction,
+            Err(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND) => {
+                return Err(Failure::new(format!("transactional id {id} does not exist; see `corelog txn list`")));
+            }
+            Err(error) => return Err(Failure::new(format!("cannot describe transactional id {id}: {error}"))),
+        };
+
+        let partitions =
+            transaction.partitions.iter().map(|(topic, index)| json!({ "topic": topic, "partition": index }));
         let value = json!({
             "transactionalId": &**id,
-            "state": it.state,
-            "producerId": it.producer_id,
-            "producerEpoch": it.producer_epoch,
-            "timeoutMs": it.timeout_ms,
-            "startTimeMs": (it.start_time_ms >= 0).then_some(it.start_time_ms),
+            "state": transaction.state,
+            "producerId": transaction.producer_id,
+            "producerEpoch": transaction.producer_epoch,
+            "timeoutMs": transaction.timeout_ms,
+            "startTimeMs": (transaction.start_time_ms >= 0).then_some(transaction.start_time_ms),
             "partitions": partitions.collect::<Value>(),
         });
-        let partitions: Vec<_> = it.partitions.iter().map(|(topic, index)| format!("{topic}-{index}")).collect();
-        let row = [
+
+        let partitions: Vec<_> =
+            transaction.partitions.iter().map(|(topic, index)| format!("{topic}-{index}")).collect();
+        let mut table = Table::new(&["ID", "STATE", "PRODUCER", "EPOCH", "TIMEOUT-MS", "STARTED", "PARTITIONS"]);
+        table.row([
             id.to_string(),
-            it.state,
-            it.producer_id.to_string(),
-            it.producer_epoch.to_string(),
-            it.timeout_ms.to_string(),
-            time(it.start_time_ms),
+            transaction.state,
+            transaction.producer_id.to_string(),
+            transaction.producer_epoch.to_string(),
+            transaction.timeout_ms.to_string(),
+            time(transaction.start_time_ms),
             if partitions.is_empty() { "-".to_owned() } else { partitions.join(",") },
-        ];
-        self.show(&value, &["ID", "STATE", "PRODUCER", "EPOCH", "TIMEOUT-MS", "STARTED", "PARTITIONS"], [row])
+        ]);
+        self.show(&value, &table)
     }
 
     /// Returns the producers with an open transaction in a partition, oldest first.
@@ -210,6 +213,7 @@ impl TxnAdmin {
         if partition as usize >= count {
             return Err(connect::no_such_partition(topic, partition, count));
         }
+
         let open = self.open_in(topic, partition)?;
         let Some(producer) = open.into_iter().find(|producer| producer.current_txn_start_offset == start_offset) else {
             return Err(Failure::new(format!(
@@ -217,6 +221,7 @@ impl TxnAdmin {
                  describe --topic {topic}`"
             )));
         };
+
         let call = transactions::abort_transaction(topic.clone(), partition, producer);
         request(&mut self.driver, call, transactions::decode_abort_transaction)?.map_err(|error| {
             Failure::new(format!("cannot abort the transaction of producer {}: {error}", producer.producer_id))
@@ -225,28 +230,31 @@ impl TxnAdmin {
     }
 
     fn show_open(&self, open: &[(i32, ProducerState)]) -> Result<(), Failure> {
-        let value = open.iter().map(|(partition, it)| {
-            json!({
+        let mut table = Table::new(&["PARTITION", "START-OFFSET", "PRODUCER", "EPOCH", "LAST-WRITE"]);
+        let mut entries = Vec::new();
+        for (partition, producer) in open {
+            entries.push(json!({
                 "partition": partition,
-                "startOffset": it.current_txn_start_offset,
-                "producerId": it.producer_id,
-                "producerEpoch": it.producer_epoch,
-                "lastTimestampMs": it.last_timestamp,
-            })
-        });
-        let rows = open.iter().map(|(partition, it)| {
-            let start = it.current_txn_start_offset;
-            let id = it.producer_id;
-            let epoch = it.producer_epoch;
-            [partition.to_string(), start.to_string(), id.to_string(), epoch.to_string(), time(it.last_timestamp)]
-        });
-        self.show(&value.collect(), &["PARTITION", "START-OFFSET", "PRODUCER", "EPOCH", "LAST-WRITE"], rows)
+                "startOffset": producer.current_txn_start_offset,
+                "producerId": producer.producer_id,
+                "producerEpoch": producer.producer_epoch,
+                "lastTimestampMs": producer.last_timestamp,
+            }));
+            table.row([
+                partition.to_string(),
+                producer.current_txn_start_offset.to_string(),
+                producer.producer_id.to_string(),
+                producer.producer_epoch.to_string(),
+                time(producer.last_timestamp),
+            ]);
+        }
+        self.show(&entries.into(), &table)
     }
 }
 
 /// Formats Unix milliseconds in UTC, or as `-` if the time is absent or has no four-digit year.
 fn time(ms: i64) -> String {
     const YEAR_10000_MS: u64 = 253_402_300_800_000;
-    let since = u64::try_from(ms).ok().filter(|ms| *ms < YEAR_10000_MS).map(Duration::from_millis);
-    since.map_or("-".to_owned(), |since| humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since).to_string())
+    let Ok(ms @ ..YEAR_10000_MS) = u64::try_from(ms) else { return "-".to_owned() };
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }

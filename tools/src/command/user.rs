@@ -1,9 +1,8 @@
 //! `corelog user`: manages SCRAM users (KIP-554).
 
-use super::topic::request;
-use crate::connect::Connect;
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Table, show};
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
 use clap::{Args, Subcommand};
 use corelog_client::call::Call;
 use corelog_client::driver::Driver;
@@ -13,8 +12,11 @@ use corelog_wire::sasl::Mechanism;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramHash};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use serde_json::json;
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+
+use crate::connect::Connect;
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::output::{Table, show};
+use crate::requests::request;
 
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
@@ -79,6 +81,7 @@ impl User {
         let all = request(&mut driver, users::list_users(), users::decode_list_users)?;
         let all = all.map_err(|error| Failure::new(format!("cannot list users: {error}")))?;
         let existing = |name: &str| all.iter().filter(|it| it.user == name).map(|it| it.hash).collect::<Vec<_>>();
+
         match self.command {
             UserCommand::List { json } => list(&all, json),
             UserCommand::Create { name, replace: false, .. } if !existing(&name).is_empty() => {
@@ -93,12 +96,10 @@ impl User {
                 let mut calls = Vec::new();
                 for hash in hashes.iter().copied() {
                     let credential = UserCredential { user: name.clone(), hash, iterations };
-                    calls.push(users::set_credential(
-                        credential,
-                        password.as_bytes(),
-                        entropy().map_err(Failure::new)?,
-                    ));
+                    let salt = entropy().map_err(Failure::new)?;
+                    calls.push(users::set_credential(credential, password.as_bytes(), salt));
                 }
+
                 // The old password must not remain valid for another mechanism.
                 let obsolete = existing(&name).into_iter().filter(|hash| !hashes.contains(hash));
                 calls.extend(obsolete.map(|hash| users::delete_credential(name.clone(), hash)));
@@ -162,9 +163,16 @@ fn prompt() -> io::Result<String> {
     let mut hidden = original.clone();
     hidden.local_flags = (hidden.local_flags - LocalFlags::ECHO) | LocalFlags::ECHONL;
     tcsetattr(&stdin, SetArg::TCSANOW, &hidden)?;
-    let [first, second] = ["Password: ", "Repeat the password: "]
-        .map(|text| io::stderr().write_all(text.as_bytes()).and_then(|()| first_line(stdin.lock())));
+
+    // Errors wait until the echo is restored.
+    let ask = |text: &str| {
+        io::stderr().write_all(text.as_bytes())?;
+        first_line(stdin.lock())
+    };
+    let first = ask("Password: ");
+    let second = ask("Repeat the password: ");
     tcsetattr(&stdin, SetArg::TCSANOW, &original)?;
+
     match (first?, second?) {
         (first, second) if first == second => Ok(first),
         _ => Err(io::Error::other("the two entries differ")),

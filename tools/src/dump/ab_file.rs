@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use corelog_base::types::Offset;
 use corelog_storage::ab_file::{CONTENT_BYTES_MAX, HEADER_BYTES, Kind, Slot};
-use corelog_storage::checkpoint::{self, Checkpoint};
+use corelog_storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
 use corelog_wire::ids::TopicId;
 
 use super::{DumpError, Options, Report};
@@ -27,12 +27,14 @@ pub(super) fn first_ordinal_needed(dir: &Path) -> Option<u64> {
 fn newest(kind: &Kind, dir: &Path) -> Option<Slot> {
     let read = |generation| {
         let file = File::open(Path::new(&kind.path(dir.to_str()?, generation))).ok()?;
-        kind.decode(&bytes(&file, file.metadata().ok()?.len()).ok()?).ok()?
+        let len = file.metadata().ok()?.len();
+        let bytes = read_file(&file, len).ok()?;
+        kind.decode(&bytes).ok()?
     };
     [read(0), read(1)].into_iter().flatten().max_by_key(|slot| slot.generation)
 }
 
-fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
+fn read_file(file: &File, len: u64) -> std::io::Result<Bytes> {
     let len = len.min(CONTENT_BYTES_MAX + HEADER_BYTES as u64);
     let mut bytes = vec![0; usize::try_from(len).expect("length is bounded")];
     file.read_exact_at(&mut bytes, 0)?;
@@ -40,8 +42,8 @@ fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
 }
 
 /// Prints a slot's header and returns the slot if it is valid.
-fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Slot>, DumpError> {
-    let bytes = bytes(file, len).map_err(DumpError::Unreadable)?;
+fn show_header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Slot>, DumpError> {
+    let bytes = read_file(file, len).map_err(DumpError::Unreadable)?;
     match kind.decode(&bytes) {
         Ok(Some(slot)) => {
             report.line(format_args!(
@@ -70,67 +72,18 @@ pub(super) fn dump_checkpoint(
     options: Options,
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
-    let Some(slot) = header(&checkpoint::KIND, file, len, report)? else { return Ok(()) };
+    let Some(slot) = show_header(&checkpoint::KIND, file, len, report)? else { return Ok(()) };
     let content = match Checkpoint::from_slot(&slot) {
         Ok(content) => content,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
+
     if !options.summary {
-        for p in &content.partitions {
-            report.line(format_args!(
-                "  {}-{} (topic id {}): log start {}, flushed to offset {} (byte {} of segment {}, batch at byte {})",
-                p.topic,
-                p.index,
-                TopicId(p.topic_id),
-                p.log_start,
-                p.flushed_offset,
-                p.flushed_position,
-                p.flushed_segment,
-                p.flushed_offset_position
-            ))?;
-            if p.assigned_at > 0 || p.high_watermark_hint.0 > 0 {
-                report.line(format_args!(
-                    "    assigned at metadata offset {}, high watermark hint {}",
-                    p.assigned_at, p.high_watermark_hint
-                ))?;
-            }
-            for s in &p.sealed {
-                report.line(format_args!(
-                    "    {} segment {}: {} bytes, offsets to {}, largest timestamp {}",
-                    if s.cleaned > 0 { "cleaned" } else { "sealed" },
-                    s.base_offset,
-                    s.len,
-                    s.next_offset - 1,
-                    s.max_timestamp_ms
-                ))?;
-            }
-            if p.first_dirty > Offset(0) {
-                report.line(format_args!(
-                    "    compacted up to offset {}, last replacement number {}",
-                    p.first_dirty, p.cleanings
-                ))?;
-            }
-            for (epoch, offset) in &p.epochs {
-                report.line(format_args!("    leader epoch {epoch} from offset {offset}"))?;
-            }
-            for producer in &p.producers {
-                let last = producer.batches.last().map_or(-1, |batch| batch.1);
-                report.line(format_args!(
-                    "    producer {} epoch {}: last sequence {last}",
-                    producer.id, producer.epoch
-                ))?;
-                if producer.transaction_first_offset != Offset::NONE {
-                    report.line(format_args!(
-                        "      open transaction from offset {}",
-                        producer.transaction_first_offset
-                    ))?;
-                }
-            }
-            for (segment, index) in &p.transactions.indexes {
-                report.line(format_args!("    segment {segment} has {} aborted transactions", index.count))?;
-            }
+        for partition in &content.partitions {
+            show_partition(partition, report)?;
         }
     }
+
     report.line(format_args!(
         "  {} partitions, metadata applied up to offset {}",
         content.partitions.len(),
@@ -138,12 +91,66 @@ pub(super) fn dump_checkpoint(
     ))
 }
 
+fn show_partition(partition: &PartitionCheckpoint, report: &mut Report<'_>) -> Result<(), DumpError> {
+    report.line(format_args!(
+        "  {}-{} (topic id {}): log start {}, flushed to offset {} (byte {} of segment {}, batch at byte {})",
+        partition.topic,
+        partition.index,
+        TopicId(partition.topic_id),
+        partition.log_start,
+        partition.flushed_offset,
+        partition.flushed_position,
+        partition.flushed_segment,
+        partition.flushed_offset_position
+    ))?;
+    if partition.assigned_at > 0 || partition.high_watermark_hint.0 > 0 {
+        report.line(format_args!(
+            "    assigned at metadata offset {}, high watermark hint {}",
+            partition.assigned_at, partition.high_watermark_hint
+        ))?;
+    }
+
+    for segment in &partition.sealed {
+        report.line(format_args!(
+            "    {} segment {}: {} bytes, offsets to {}, largest timestamp {}",
+            if segment.cleaned > 0 { "cleaned" } else { "sealed" },
+            segment.base_offset,
+            segment.len,
+            segment.next_offset - 1,
+            segment.max_timestamp_ms
+        ))?;
+    }
+    if partition.first_dirty > Offset(0) {
+        report.line(format_args!(
+            "    compacted up to offset {}, last replacement number {}",
+            partition.first_dirty, partition.cleanings
+        ))?;
+    }
+
+    for (epoch, offset) in &partition.epochs {
+        report.line(format_args!("    leader epoch {epoch} from offset {offset}"))?;
+    }
+
+    for producer in &partition.producers {
+        let last = producer.batches.last().map_or(-1, |batch| batch.1);
+        report.line(format_args!("    producer {} epoch {}: last sequence {last}", producer.id, producer.epoch))?;
+        if producer.transaction_first_offset != Offset::NONE {
+            report.line(format_args!("      open transaction from offset {}", producer.transaction_first_offset))?;
+        }
+    }
+    for (segment, index) in &partition.transactions.indexes {
+        report.line(format_args!("    segment {segment} has {} aborted transactions", index.count))?;
+    }
+    Ok(())
+}
+
 pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
-    let Some(slot) = header(&corelog_control::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
+    let Some(slot) = show_header(&corelog_control::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
     let image = match corelog_control::metadata::RecoveredLog::new(Some(&slot), Default::default()) {
         Ok(log) => log.image,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
+
     if !options.summary {
         for topic in image.topics() {
             let name = topic.name();
@@ -155,6 +162,7 @@ pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mu
             }
         }
     }
+
     report.line(format_args!(
         "  {} topics, {} partitions; metadata up to offset {}, term {}; next producer id {}",
         image.topics().len(),

@@ -23,15 +23,20 @@ pub(super) fn dump(
     if len > INDEX_BYTES_MAX {
         return report.fault(INDEX_BYTES_MAX, format_args!("file too large for an index ({len} bytes)"));
     }
+
     let mut bytes = vec![0; usize::try_from(len).expect("at most 1 GiB")];
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
+
     let summary = aborted_summary(path);
-    if let Some(summary) = summary.filter(|summary| summary.verify(&bytes).is_none()) {
+    if let Some(summary) = summary
+        && summary.verify(&bytes).is_none()
+    {
         report.fault(
             0,
             format_args!("the checkpoint expects {} entries with CRC {:#010x}", summary.count, summary.crc),
         )?;
     }
+
     let mut previous = Offset::NONE;
     let mut count = 0;
     for chunk in bytes.chunks(ENTRY_BYTES) {
@@ -39,12 +44,14 @@ pub(super) fn dump(
         let is_valid = |it: &AbortedTransaction| it.first_offset < it.last_offset && previous < it.last_offset;
         let Some(entry) = entry.filter(is_valid) else {
             let at = count * ENTRY_BYTES;
-            match summary.is_some_and(|summary| at >= summary.bytes()) {
-                true => report.line(format_args!("  from byte {at} on: a torn write beyond the checkpoint"))?,
-                false => report.fault(at as u64, format_args!("the entry is incomplete, invalid or out of order"))?,
+            if summary.is_some_and(|summary| at >= summary.bytes()) {
+                report.line(format_args!("  from byte {at} on: a torn write beyond the checkpoint"))?;
+            } else {
+                report.fault(at as u64, format_args!("the entry is incomplete, invalid or out of order"))?;
             }
             break;
         };
+
         if !options.summary {
             report.line(format_args!(
                 "  producer {} aborted offsets {} to {}, last stable offset {}",

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use corelog_base::types::Offset;
-use corelog_storage::checkpoint::PartitionCheckpoint;
+use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use corelog_storage::compaction::Replacement;
 use corelog_storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
 use corelog_storage::journal::inspect::{Part, inspect};
@@ -15,6 +15,7 @@ use corelog_storage::paths::{parse_cleaned_name, parse_name};
 use corelog_storage::superblock::BLOCK_MIN;
 
 use super::ab_file::newest_checkpoint;
+use crate::data_dir::entries_with_prefix;
 
 /// The part of a segment that must be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,12 +75,15 @@ impl Extent {
 /// Returns the extent of the `len`-byte segment at `path`.
 pub(super) fn extent_of(path: &Path, len: u64, base: Option<Offset>) -> Extent {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let Some((dir, base)) = path.parent().zip(base) else { return Extent::Last };
-    let number = path.file_name().and_then(|name| Some(parse_cleaned_name(name.to_str()?)?.2));
-    by_checkpoint(dir, base, number, len).unwrap_or_else(|| match is_last(dir, base) {
-        true => Extent::Last,
-        false => Extent::Earlier { len },
-    })
+    let (Some(dir), Some(base)) = (path.parent(), base) else { return Extent::Last };
+    let cleaned_name = path.file_name().and_then(|name| parse_cleaned_name(name.to_str()?));
+    let number = cleaned_name.map(|(_, _, number)| number);
+
+    match by_checkpoint(dir, base, number, len) {
+        Some(extent) => extent,
+        None if is_last(dir, base) => Extent::Last,
+        None => Extent::Earlier { len },
+    }
 }
 
 /// Looks the segment up in the shard checkpoints. `number` is set for compaction output that has not been renamed yet,
@@ -87,26 +91,21 @@ pub(super) fn extent_of(path: &Path, len: u64, base: Option<Offset>) -> Extent {
 fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Option<Extent> {
     let name = dir.file_name()?.to_str()?;
     let topics = dir.parent().filter(|topics| topics.file_name().is_some_and(|name| name == "topics"))?;
-    let mut known = None;
-    for entry in topics.parent()?.read_dir().ok()?.flatten() {
-        if !entry.file_name().to_string_lossy().starts_with("shard-") {
-            continue;
-        }
-        let Some(checkpoint) = newest_checkpoint(&entry.path()) else { continue };
-        known = known.or(Some(Extent::Unknown));
-        let mut partitions = checkpoint.partitions.iter();
-        let Some(partition) = partitions.find(|p| format!("{}-{}", p.topic, p.index) == name) else { continue };
+
+    let mut has_checkpoint = false;
+    for shard in entries_with_prefix(topics.parent()?, "shard-") {
+        let Some(checkpoint) = newest_checkpoint(&shard) else { continue };
+        has_checkpoint = true;
+        let Some(partition) = find_partition(&checkpoint, name) else { continue };
+
         // Read the journal only if the file's length may be the result of a truncation.
-        let is_unchanged = partition.sealed.iter().any(|s| (s.base_offset, s.len) == (base, len))
-            || partition.flushed_segment == base && partition.flushed_position <= len;
-        let truncated =
-            if is_unchanged { None } else { newest_state(&entry.path(), partition, checkpoint.journal_end) };
+        let is_unchanged = partition.sealed.iter().any(|segment| segment.base_offset == base && segment.len == len)
+            || (partition.flushed_segment == base && partition.flushed_position <= len);
+        let truncated = if is_unchanged { None } else { newest_state(&shard, partition, checkpoint.journal_end) };
         let partition = truncated.as_ref().unwrap_or(partition);
+
         if let Some(number) = number {
-            let current = partition.sealed.iter().find(|s| (s.base_offset, s.cleaned) == (base, number)).cloned();
-            let newer = || newest_replacement(&entry.path(), partition, base).filter(|r| r.number == number);
-            let current = current.or_else(|| newer().map(|newer| newer.segment));
-            return Some(current.map_or(Extent::Unknown, |s| Extent::Sealed { len: s.len, cleaned: true }));
+            return Some(compaction_output(&shard, partition, base, number));
         }
         if partition.flushed_segment == base {
             return Some(Extent::Flushed {
@@ -116,12 +115,30 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
             });
         }
         if let Some(sealed) = partition.sealed.iter().find(|segment| segment.base_offset == base) {
-            let newer = if sealed.len == len { None } else { newest_replacement(&entry.path(), partition, base) };
+            let newer = if sealed.len == len { None } else { newest_replacement(&shard, partition, base) };
             let current = newer.as_ref().map_or(sealed, |newer| &newer.segment);
             return Some(Extent::Sealed { len: current.len, cleaned: current.cleaned > 0 || current.has_gaps });
         }
     }
-    known
+    has_checkpoint.then_some(Extent::Unknown)
+}
+
+/// Returns the extent of replacement `number` of the segment at `base`.
+fn compaction_output(shard: &Path, partition: &PartitionCheckpoint, base: Offset, number: u64) -> Extent {
+    for segment in &partition.sealed {
+        if segment.base_offset == base && segment.cleaned == number {
+            return Extent::Sealed { len: segment.len, cleaned: true };
+        }
+    }
+
+    match newest_replacement(shard, partition, base) {
+        Some(newer) if newer.number == number => Extent::Sealed { len: newer.segment.len, cleaned: true },
+        Some(_) | None => Extent::Unknown,
+    }
+}
+
+fn find_partition<'a>(checkpoint: &'a Checkpoint, dir_name: &str) -> Option<&'a PartitionCheckpoint> {
+    checkpoint.partitions.iter().find(|partition| format!("{}-{}", partition.topic, partition.index) == dir_name)
 }
 
 /// Returns the entries that the transaction index at `path` must have, if its partition is in a shard checkpoint.
@@ -130,16 +147,21 @@ pub(super) fn aborted_summary(path: &Path) -> Option<AbortedSummary> {
     let (base, "txnindex") = parse_name(path.file_name()?.to_str()?)? else { return None };
     let dir = path.parent()?;
     let name = dir.file_name()?.to_str()?;
-    let entries = dir.parent()?.parent()?.read_dir().ok()?.flatten();
-    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("shard-")).find_map(|shard| {
-        let checkpoint = newest_checkpoint(&shard.path())?;
-        let partition = checkpoint.partitions.iter().find(|p| format!("{}-{}", p.topic, p.index) == name)?;
-        let truncated = newest_state(&shard.path(), partition, checkpoint.journal_end);
+    let data_dir = dir.parent()?.parent()?;
+
+    for shard in entries_with_prefix(data_dir, "shard-") {
+        let Some(checkpoint) = newest_checkpoint(&shard) else { continue };
+        let Some(partition) = find_partition(&checkpoint, name) else { continue };
+        let truncated = newest_state(&shard, partition, checkpoint.journal_end);
         let partition = truncated.as_ref().unwrap_or(partition);
+
+        if let Some(newer) = newest_replacement(&shard, partition, base) {
+            return Some(newer.aborted);
+        }
         let saved = partition.transactions.indexes.iter().find(|(segment, _)| *segment == base);
-        let replaced = newest_replacement(&shard.path(), partition, base).map(|newer| newer.aborted);
-        Some(replaced.or(saved.map(|(_, summary)| *summary)).unwrap_or(AbortedSummary::EMPTY))
-    })
+        return Some(saved.map_or(AbortedSummary::EMPTY, |(_, summary)| *summary));
+    }
+    None
 }
 
 /// Returns the latest compaction replacement at `base` journaled after the checkpoint.
@@ -147,14 +169,17 @@ fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offse
     let entries =
         journal_entries(shard, partition, |entry| entry.kind == EntryKind::Replaced && entry.base_offset == base);
     let replacements = entries.iter().filter_map(|(_, payload)| Replacement::decode(payload).ok());
-    replacements.filter(|r| r.number > partition.cleanings).max_by_key(|r| r.number)
+    replacements
+        .filter(|replacement| replacement.number > partition.cleanings)
+        .max_by_key(|replacement| replacement.number)
 }
 
 /// Returns the state from the latest truncate, reset, create or drop entry after the checkpoint's `journal_end`.
 fn newest_state(shard: &Path, partition: &PartitionCheckpoint, journal_end: (u64, u64)) -> Option<PartitionCheckpoint> {
     let commit = |entry: &EntryHeader| (entry.incarnation, entry.sequence);
     let entries = journal_entries(shard, partition, |entry| entry.kind.is_state() && commit(entry) > journal_end);
-    PartitionCheckpoint::decode(&entries.iter().max_by_key(|(entry, _)| commit(entry))?.1).ok()
+    let (_, payload) = entries.iter().max_by_key(|(entry, _)| commit(entry))?;
+    PartitionCheckpoint::decode(payload).ok()
 }
 
 /// Returns the partition's matching entries and their payloads, in no particular order.
@@ -164,16 +189,17 @@ fn journal_entries(
     is_match: impl Fn(&EntryHeader) -> bool,
 ) -> Vec<(EntryHeader, Vec<u8>)> {
     let mut found = Vec::new();
-    let files = shard.read_dir().into_iter().flatten().flatten();
-    for file in files.filter(|f| f.file_name().to_string_lossy().starts_with("journal-")) {
-        let Ok(bytes) = std::fs::read(file.path()) else { continue };
+    for file in entries_with_prefix(shard, "journal-") {
+        let Ok(bytes) = std::fs::read(file) else { continue };
         for part in inspect(&bytes, BLOCK_MIN) {
             let Part::Entry(offset, entry) = part else { continue };
-            if (entry.topic_id, entry.partition) == (partition.topic_id, partition.index) && is_match(&entry) {
-                let start = offset as usize + ENTRY_HEADER_LEN;
-                found.extend(
-                    bytes.get(start..start + entry.payload_len as usize).map(|payload| (entry, payload.to_vec())),
-                );
+            if entry.topic_id != partition.topic_id || entry.partition != partition.index || !is_match(&entry) {
+                continue;
+            }
+
+            let start = offset as usize + ENTRY_HEADER_LEN;
+            if let Some(payload) = bytes.get(start..start + entry.payload_len as usize) {
+                found.push((entry, payload.to_vec()));
             }
         }
     }

@@ -2,13 +2,15 @@
 //!
 //! Entries are verified against the segment if it exists. A corrupt index slows reads but loses no records.
 
-use super::extent::{base_offset, segment_of};
-use super::segment::read_batch;
-use super::{DumpError, Options, Report};
-use corelog_wire::record_batch::RecordBatch;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use corelog_wire::record_batch::RecordBatch;
+
+use super::extent::{base_offset, segment_of};
+use super::segment::read_batch;
+use super::{DumpError, Options, Report};
 
 const OFFSET_ENTRY_BYTES: usize = 8;
 const TIME_ENTRY_BYTES: usize = 12;
@@ -25,9 +27,10 @@ struct Batch {
 }
 
 /// Returns the readable batches of the index's segment, or `None` if the segment is missing.
-fn batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
+fn read_batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
     let Ok(file) = File::open(segment_of(path)) else { return Ok(None) };
     let len = file.metadata().map_err(DumpError::Unreadable)?.len();
+
     let mut position = 0;
     let mut found = Vec::new();
     let mut buffer = Vec::new();
@@ -45,13 +48,15 @@ fn batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
 }
 
 /// Reads the index entries, without the preallocated zeros that follow them.
-fn entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'_>) -> Result<Vec<u8>, DumpError> {
+fn read_entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'_>) -> Result<Vec<u8>, DumpError> {
     if len > INDEX_BYTES_MAX {
         report.fault(INDEX_BYTES_MAX, format_args!("file too large for an index ({len} bytes)"))?;
         return Ok(Vec::new());
     }
+
     let mut bytes = vec![0; usize::try_from(len).expect("at most 2 GiB")];
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
+
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| (last + 1).next_multiple_of(entry_bytes));
     if used > bytes.len() {
         let whole = bytes.len() / entry_bytes * entry_bytes;
@@ -66,10 +71,11 @@ fn entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'_>) -
 
 /// Returns the base offset and the segment's batches, printing a note if either is unavailable.
 fn context(path: &Path, report: &mut Report<'_>) -> Result<(i64, Option<Vec<Batch>>), DumpError> {
-    let batches = batches(path)?;
+    let batches = read_batches(path)?;
     if batches.is_none() {
         report.line(format_args!("  segment not found; checking only the order of entries"))?;
     }
+
     let base = base_offset(path);
     if base.is_none() {
         report.line(format_args!("  no base offset in the file name; offsets are relative"))?;
@@ -86,7 +92,8 @@ pub(super) fn dump_offsets(
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
     let (base, batches) = context(path, report)?;
-    let bytes = entries(file, len, OFFSET_ENTRY_BYTES, report)?;
+    let bytes = read_entries(file, len, OFFSET_ENTRY_BYTES, report)?;
+
     let mut last: Option<(i64, u64)> = None;
     for (number, entry) in bytes.chunks_exact(OFFSET_ENTRY_BYTES).enumerate() {
         let at = (number * OFFSET_ENTRY_BYTES) as u64;
@@ -95,6 +102,7 @@ pub(super) fn dump_offsets(
         if !options.summary {
             report.line(format_args!("  offset {offset} at position {position}"))?;
         }
+
         if last.is_some_and(|(last_offset, last_position)| offset <= last_offset || position <= last_position) {
             report.fault(at, format_args!("offset {offset} at {position} is out of order"))?;
         } else if let Some(batches) = &batches {
@@ -125,7 +133,8 @@ pub(super) fn dump_times(
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
     let (base, batches) = context(path, report)?;
-    let bytes = entries(file, len, TIME_ENTRY_BYTES, report)?;
+    let bytes = read_entries(file, len, TIME_ENTRY_BYTES, report)?;
+
     let mut last: Option<(i64, i64)> = None;
     for (number, entry) in bytes.chunks_exact(TIME_ENTRY_BYTES).enumerate() {
         let at = (number * TIME_ENTRY_BYTES) as u64;
@@ -134,6 +143,7 @@ pub(super) fn dump_times(
         if !options.summary {
             report.line(format_args!("  timestamp {timestamp} at offset {offset}"))?;
         }
+
         if last.is_some_and(|(last_timestamp, last_offset)| timestamp <= last_timestamp || offset < last_offset) {
             report.fault(at, format_args!("timestamp {timestamp} at {offset} is out of order"))?;
         } else if let Some(batches) = &batches {

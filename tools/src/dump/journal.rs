@@ -17,6 +17,7 @@ use corelog_wire::record_batch::RecordBatch;
 use super::ab_file::first_ordinal_needed;
 use super::segment::show_records;
 use super::{DumpError, Options, Report};
+use crate::data_dir::entries_with_prefix;
 
 /// Maximum configurable journal file size.
 const JOURNAL_BYTES_MAX: u64 = 4 << 30;
@@ -31,20 +32,18 @@ pub(super) fn dump(
     if len > JOURNAL_BYTES_MAX {
         return report.fault(JOURNAL_BYTES_MAX, format_args!("file too large for a journal ({len} bytes)"));
     }
+
     let bytes = read(file, len).map_err(DumpError::Unreadable)?;
     let parts = inspect(&bytes, BLOCK_MIN);
     let header = parts.iter().find_map(|part| if let Part::File(header) = part { Some(header) } else { None });
     let incarnation = header.map_or(u64::MAX, |header| header.incarnation);
-    // Without a file header, infer the first sequence from the recognizable commits.
-    let unchained = parts
-        .iter()
-        .filter_map(|part| if let Part::Unchained(_, commit) = part { Some(commit.sequence) } else { None });
-    let first = header.map_or(unchained.min().unwrap_or(0), |header| header.first_sequence);
-    let mut cursor = Cursor { next: first, commit: 0..0, sequence: 0 };
-    let needed = path.parent().and_then(first_ordinal_needed);
+    let first_needed = path.parent().and_then(first_ordinal_needed);
+    let mut cursor = Cursor { next: first_sequence(header, &parts), commit: 0..0, sequence: 0 };
+    // Finding the mark reads all files of the journal, so it waits for the first invalid part.
     let mut mark = None;
     let mut commits = 0_u64;
     let mut entries = 0_u64;
+
     for part in &parts {
         match part {
             Part::Commit(offset, commit) => {
@@ -52,46 +51,70 @@ pub(super) fn dump(
                 cursor.advance(*offset, commit.sequence, commit.body_len);
             }
             Part::Entry(..) => entries += 1,
+            Part::Corrupt(range, reason) => {
+                let sequence = cursor.sequence_at(range);
+                let mark = *mark.get_or_insert_with(|| durable_sequence(path, &parts, incarnation));
+                let at = range.start;
+                if sequence > mark {
+                    report.line(format_args!(
+                        "  torn write at byte {at} ({reason}); commit {sequence} was not known durable"
+                    ))?;
+                } else if let (Some(header), Some(first)) = (header, first_needed)
+                    && header.ordinal < first
+                {
+                    report.line(format_args!(
+                        "  invalid data at byte {at} ({reason}), but the file is obsolete: replay starts at \
+                         ordinal {first}"
+                    ))?;
+                } else {
+                    report.fault(at, format_args!("{reason}; commits up to {mark} were known durable"))?;
+                }
+                continue;
+            }
             _ => {}
         }
-        if let Part::Corrupt(range, reason) = part {
-            let sequence = cursor.sequence_at(range);
-            let mark = *mark.get_or_insert_with(|| durable_sequence(path, &parts, incarnation));
-            let at = range.start;
-            if sequence > mark {
-                report.line(format_args!(
-                    "  torn write at byte {at} ({reason}); commit {sequence} was not known durable"
-                ))?;
-            } else if let Some(first) = needed.filter(|first| header.is_some_and(|header| header.ordinal < *first)) {
-                report.line(format_args!(
-                    "  invalid data at byte {at} ({reason}), but the file is obsolete: replay starts at \
-                     ordinal {first}"
-                ))?;
-            } else {
-                report.fault(at, format_args!("{reason}; commits up to {mark} were known durable"))?;
-            }
-            continue;
-        }
-        let detail = matches!(part, Part::Entry(..) | Part::Commit(..) | Part::Unchained(..));
-        if !(detail && options.summary) {
-            report.line(format_args!("  {part}"))?;
-        }
-        if let Part::Entry(offset, entry) = part
-            && options.records
-            && entry.kind.is_records()
-        {
-            let start = *offset as usize + ENTRY_HEADER_LEN;
-            if let Some(Ok((batch, _))) = bytes.get(start..).map(RecordBatch::split_from) {
-                show_records(&batch, start as u64, options, report)?;
-            }
-        }
+        show_part(part, &bytes, options, report)?;
     }
+
     // A preallocated file has no header to state its length. An empty file may still be awaiting allocation.
-    if let Some(expected) = sibling_file_len(path).filter(|expected| header.is_none() && (1..*expected).contains(&len))
+    if header.is_none()
+        && let Some(expected) = sibling_file_len(path)
+        && (1..expected).contains(&len)
     {
         report.fault(len, format_args!("file is truncated; other journal files have {expected} bytes"))?;
     }
     report.line(format_args!("  {commits} commits with {entries} entries, {len} bytes"))
+}
+
+/// Returns the sequence of a file's first commit. Without a header, it is inferred from the recognizable commits.
+fn first_sequence(header: Option<&FileHeader>, parts: &[Part]) -> u64 {
+    if let Some(header) = header {
+        return header.first_sequence;
+    }
+
+    let unchained = parts
+        .iter()
+        .filter_map(|part| if let Part::Unchained(_, commit) = part { Some(commit.sequence) } else { None });
+    unchained.min().unwrap_or(0)
+}
+
+/// Prints a valid part of the file with the contents `bytes`.
+fn show_part(part: &Part, bytes: &[u8], options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
+    let is_detail = matches!(part, Part::Entry(..) | Part::Commit(..) | Part::Unchained(..));
+    if !(is_detail && options.summary) {
+        report.line(format_args!("  {part}"))?;
+    }
+
+    if let Part::Entry(offset, entry) = part
+        && options.records
+        && entry.kind.is_records()
+    {
+        let start = *offset as usize + ENTRY_HEADER_LEN;
+        if let Some(Ok((batch, _))) = bytes.get(start..).map(RecordBatch::split_from) {
+            show_records(&batch, start as u64, options, report)?;
+        }
+    }
+    Ok(())
 }
 
 fn read(file: &File, len: u64) -> std::io::Result<Vec<u8>> {
@@ -125,21 +148,22 @@ impl Cursor {
 
 /// Returns the highest sequence of `incarnation` that any file of the journal records as durable.
 fn durable_sequence(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
-    let mark_in = |parts: &[Part]| parts.iter().map(|part| mark_in(part, incarnation)).max().unwrap_or(0);
-    let mut mark = mark_in(parts);
+    let highest_mark = |parts: &[Part]| parts.iter().map(|part| mark_in(part, incarnation)).max().unwrap_or(0);
+    let mut mark = highest_mark(parts);
+
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let Some(Ok(dir)) = path.parent().map(Path::read_dir) else { return mark };
-    for entry in dir.flatten() {
-        let other = entry.path();
-        if other == path || !entry.file_name().to_string_lossy().starts_with("journal-") {
+    let Some(dir) = path.parent() else { return mark };
+    for other in entries_with_prefix(dir, "journal-") {
+        if other == path {
             continue;
         }
+
         let Ok(file) = File::open(&other) else { continue };
         let Ok(len) = file.metadata().map(|metadata| metadata.len()) else { continue };
         if let Ok(bytes) = read(&file, len.min(JOURNAL_BYTES_MAX))
             && FileHeader::decode(&bytes).is_ok()
         {
-            mark = mark.max(mark_in(&inspect(&bytes, BLOCK_MIN)));
+            mark = mark.max(highest_mark(&inspect(&bytes, BLOCK_MIN)));
         }
     }
     mark
@@ -148,14 +172,16 @@ fn durable_sequence(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
 /// Returns the journal file length recorded in a sibling file's header.
 fn sibling_file_len(path: &Path) -> Option<u64> {
     let path = std::path::absolute(path).ok()?;
-    path.parent()?.read_dir().ok()?.flatten().find_map(|entry| {
-        if !entry.file_name().to_string_lossy().starts_with("journal-") {
-            return None;
-        }
+    for sibling in entries_with_prefix(path.parent()?, "journal-") {
+        let Ok(file) = File::open(sibling) else { continue };
         let mut start = [0; FILE_HEADER_LEN];
-        File::open(entry.path()).ok()?.read_exact_at(&mut start, 0).ok()?;
-        FileHeader::decode(&start).ok().map(|header| header.file_len)
-    })
+        if file.read_exact_at(&mut start, 0).is_ok()
+            && let Ok(header) = FileHeader::decode(&start)
+        {
+            return Some(header.file_len);
+        }
+    }
+    None
 }
 
 fn mark_in(part: &Part, incarnation: u64) -> u64 {

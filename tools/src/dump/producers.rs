@@ -27,6 +27,7 @@ pub(super) fn dump(
     if len > SNAPSHOT_BYTES_MAX {
         return report.fault(SNAPSHOT_BYTES_MAX, format_args!("file too large for a snapshot ({len} bytes)"));
     }
+
     let mut bytes = vec![0; usize::try_from(len).expect("at most 1 GiB")];
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
     let producers = match decode(&bytes) {
@@ -40,37 +41,43 @@ pub(super) fn dump(
             return report.fault(at, format_args!("{error}"));
         }
     };
+
     let base = base_offset(path);
     if base.is_none() {
         report.line(format_args!("  no offset in the file name; last offsets are not checked"))?;
     }
+
     let mut previous_id = None;
-    for (number, p) in producers.iter().enumerate() {
+    for (number, producer) in producers.iter().enumerate() {
         if !options.summary {
             report.line(format_args!(
                 "  producer {} epoch {}, last sequence {}, last offset {} (delta {}), timestamp {}, coordinator epoch {}, \
                  transaction from {}",
-                p.producer_id,
-                p.producer_epoch,
-                p.last_sequence,
-                p.last_offset,
-                p.offset_delta,
-                p.timestamp_ms,
-                p.coordinator_epoch,
-                p.transaction_first_offset
+                producer.producer_id,
+                producer.producer_epoch,
+                producer.last_sequence,
+                producer.last_offset,
+                producer.offset_delta,
+                producer.timestamp_ms,
+                producer.coordinator_epoch,
+                producer.transaction_first_offset
             ))?;
         }
+
         let at = (HEADER_BYTES + number * PRODUCER_BYTES) as u64;
-        if base.is_some_and(|base| p.last_offset >= base) {
+        if base.is_some_and(|base| producer.last_offset >= base) {
             report.fault(
                 at,
-                format_args!("producer {} has last offset {} beyond the snapshot", p.producer_id, p.last_offset),
+                format_args!(
+                    "producer {} has last offset {} beyond the snapshot",
+                    producer.producer_id, producer.last_offset
+                ),
             )?;
         }
-        if p.producer_id < 0 || previous_id == Some(p.producer_id) {
-            report.fault(at, format_args!("invalid or duplicate producer id {}", p.producer_id))?;
+        if producer.producer_id < 0 || previous_id == Some(producer.producer_id) {
+            report.fault(at, format_args!("invalid or duplicate producer id {}", producer.producer_id))?;
         }
-        previous_id = Some(p.producer_id);
+        previous_id = Some(producer.producer_id);
     }
     report.line(format_args!("  {} producers", producers.len()))
 }

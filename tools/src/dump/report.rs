@@ -1,8 +1,9 @@
 //! Output sink of `corelog dump`.
 
-use super::DumpError;
 use std::fmt;
 use std::io::Write;
+
+use super::DumpError;
 
 /// Writes output lines and counts corruption reports.
 pub(crate) struct Report<'a> {

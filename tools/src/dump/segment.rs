@@ -4,15 +4,17 @@
 //! the file must be valid: all of a sealed segment, but the active segment only up to the checkpointed position, since
 //! the journal holds the rest.
 
-use super::extent::{Extent, base_offset, extent_of};
-use super::{DumpError, Options, Report};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
 use corelog_wire::record_batch::{
     ControlRecord, ControlType, HEADER_LEN, MalformedBatch, NO_PRODUCER_ID, RecordBatch, TimestampType,
 };
 use corelog_wire::schedule::CHECKPOINT_TYPE;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+
+use super::extent::{Extent, base_offset, extent_of};
+use super::{DumpError, Options, Report};
 
 /// Maximum decompressed size of one batch.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -31,16 +33,19 @@ pub(super) fn read_batch(
     let remaining = usize::try_from(len - position).unwrap_or(usize::MAX);
     buffer.resize(remaining.min(HEADER_LEN), 0);
     file.read_exact_at(buffer, position).map_err(DumpError::Unreadable)?;
+
     let size = match RecordBatch::split_from(buffer) {
         Ok(_) => return Ok(Ok(())),
         Err(MalformedBatch::Incomplete(size)) if size <= remaining && size > buffer.len() => size,
         Err(error) => return Ok(Err(error)),
     };
+
     buffer.resize(size, 0);
     file.read_exact_at(buffer, position).map_err(DumpError::Unreadable)?;
     Ok(RecordBatch::split_from(buffer).map(|_| ()))
 }
 
+/// The state of a pass over a segment, after the batches before byte `position`.
 struct Scan {
     position: u64,
     next_offset: Option<i64>,
@@ -50,6 +55,17 @@ struct Scan {
     may_have_gaps: bool,
     batches: u64,
     records: u64,
+}
+
+impl Scan {
+    fn advance(&mut self, batch: &RecordBatch<'_>) {
+        self.first_offset.get_or_insert(batch.base_offset());
+        self.next_offset = Some(batch.next_offset());
+        self.leader_epoch = batch.partition_leader_epoch();
+        self.batches += 1;
+        self.records += u64::try_from(batch.record_count()).unwrap_or(0);
+        self.position += batch.size() as u64;
+    }
 }
 
 pub(super) fn dump(
@@ -65,6 +81,7 @@ pub(super) fn dump(
     if next_offset.is_none() {
         report.line(format_args!("  no base offset in the file name; the first offset is not checked"))?;
     }
+
     let may_have_gaps = extent.may_have_gaps();
     let mut scan =
         Scan { position: 0, next_offset, first_offset: None, leader_epoch: -1, may_have_gaps, batches: 0, records: 0 };
@@ -77,6 +94,7 @@ pub(super) fn dump(
         }
         let (batch, _) = RecordBatch::split_from(&buffer).expect("the batch was just read");
         let size = batch.size() as u64;
+
         match find_fault(&batch, &scan) {
             None => {
                 show(&batch, scan.position, options, report)?;
@@ -91,13 +109,10 @@ pub(super) fn dump(
                 break;
             }
         }
-        scan.first_offset = scan.first_offset.or(Some(batch.base_offset()));
-        scan.next_offset = Some(batch.next_offset());
-        scan.leader_epoch = batch.partition_leader_epoch();
-        scan.batches += 1;
-        scan.records += u64::try_from(batch.record_count()).unwrap_or(0);
-        scan.position += size;
+
+        scan.advance(&batch);
     }
+
     if let Some(fault) = extent.length_mismatch(len) {
         report.fault(len, format_args!("{fault}"))?;
     }
@@ -120,12 +135,15 @@ fn find_fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
         let computed = batch.computed_crc();
         return Some(format!("the CRC is {stored:#010x}, computed {computed:#010x}"));
     }
+
     // Only compaction leaves gaps.
-    let follows =
-        |expected: i64| expected == batch.base_offset() || scan.may_have_gaps && expected < batch.base_offset();
-    if let Some(expected) = scan.next_offset.filter(|expected| !follows(*expected)) {
-        return Some(format!("base offset is {}, expected {expected}", batch.base_offset()));
+    if let Some(expected) = scan.next_offset {
+        let is_gap = scan.may_have_gaps && expected < batch.base_offset();
+        if batch.base_offset() != expected && !is_gap {
+            return Some(format!("base offset is {}, expected {expected}", batch.base_offset()));
+        }
     }
+
     if batch.last_offset_delta() < 0 {
         return Some(format!("the last offset delta is {}", batch.last_offset_delta()));
     }
@@ -149,10 +167,12 @@ fn report_unreadable(
     if extent.covers(position) {
         return report.fault(position, format_args!("{reason}; the rest of the file is unreadable"));
     }
+
     let data_end = zeros_from(file, position, len)?;
     if data_end == position {
         return report.line(format_args!("  from byte {position} on: {} reserved bytes, all zero", len - position));
     }
+
     // A partial write-back ends mid-batch on a block boundary. Round up, since valid data may end in zeros: every
     // record without headers does.
     let written_end = data_end.next_multiple_of(BLOCK_BYTES_MIN);
@@ -186,6 +206,7 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
     if options.summary {
         return Ok(());
     }
+
     let attributes = batch.attributes();
     let codec = attributes.compression().map_or("unknown codec", |compression| compression.name());
     let time = match attributes.timestamp_type() {
@@ -194,10 +215,12 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
     };
     let first_ms = batch.base_timestamp();
     let last_ms = batch.max_timestamp();
-    let times = match attributes.has_delete_horizon() {
-        true => format!("{time} up to {last_ms}, delete horizon {first_ms}"),
-        false => format!("{time} {first_ms}..{last_ms}"),
+    let times = if attributes.has_delete_horizon() {
+        format!("{time} up to {last_ms}, delete horizon {first_ms}")
+    } else {
+        format!("{time} {first_ms}..{last_ms}")
     };
+
     let mut extra = String::new();
     if batch.producer_id() != NO_PRODUCER_ID {
         let id = batch.producer_id();
@@ -209,18 +232,9 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
         extra.push_str(", transactional");
     }
     if attributes.is_control() {
-        let record = batch.records(batch.payload()).next().and_then(Result::ok);
-        extra += &match record.as_ref().and_then(ControlRecord::parse) {
-            Some(ControlRecord { control_type, coordinator_epoch: Some(epoch) }) => {
-                let outcome = if control_type == ControlType::Commit { "commit" } else { "abort" };
-                format!(", {outcome} marker of coordinator epoch {epoch}")
-            }
-            Some(ControlRecord { control_type: ControlType::Other(CHECKPOINT_TYPE), .. }) => {
-                ", schedule checkpoint".to_owned()
-            }
-            _ => ", control".to_owned(),
-        };
+        extra += &format!(", {}", describe_control(batch));
     }
+
     report.line(format_args!(
         "  {}..{} at {position}, {} bytes: {} records, {codec}, leader epoch {}, {times}{extra}",
         batch.base_offset(),
@@ -229,6 +243,20 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
         batch.record_count(),
         batch.partition_leader_epoch(),
     ))
+}
+
+fn describe_control(batch: &RecordBatch<'_>) -> String {
+    let record = batch.records(batch.payload()).next().and_then(Result::ok);
+    match record.as_ref().and_then(ControlRecord::parse) {
+        Some(ControlRecord { control_type, coordinator_epoch: Some(epoch) }) => {
+            let outcome = if control_type == ControlType::Commit { "commit" } else { "abort" };
+            format!("{outcome} marker of coordinator epoch {epoch}")
+        }
+        Some(ControlRecord { control_type: ControlType::Other(CHECKPOINT_TYPE), .. }) => {
+            "schedule checkpoint".to_owned()
+        }
+        _ => "control".to_owned(),
+    }
 }
 
 /// Prints the records of the batch at byte `position`, if `--records` is set.
@@ -241,10 +269,12 @@ pub(super) fn show_records(
     if !options.records {
         return Ok(());
     }
+
     let payload = match batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) {
         Ok(payload) => payload,
         Err(error) => return report.fault(position, format_args!("{error}")),
     };
+
     for record in batch.records(&payload) {
         let record = match record {
             Ok(record) => record,
@@ -266,11 +296,9 @@ pub(super) fn show_records(
 }
 
 fn quoted(bytes: Option<&[u8]>) -> String {
-    match bytes {
-        None => "null".to_owned(),
-        Some(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => format!("{text:?}"),
-            Err(_) => format!("\"{}\"", bytes.escape_ascii()),
-        },
+    let Some(bytes) = bytes else { return "null".to_owned() };
+    match std::str::from_utf8(bytes) {
+        Ok(text) => format!("{text:?}"),
+        Err(_) => format!("\"{}\"", bytes.escape_ascii()),
     }
 }

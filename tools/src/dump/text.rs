@@ -1,9 +1,11 @@
 //! Dumps Kafka's per-partition text files: `leader-epoch-checkpoint` and `partition.metadata`.
 
-use super::{DumpError, Report};
-use corelog_wire::ids::TopicId;
 use std::fs::File;
 use std::io::Read;
+
+use corelog_wire::ids::TopicId;
+
+use super::{DumpError, Report};
 
 /// Larger files are not read.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
@@ -15,6 +17,7 @@ fn read(mut file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Str
         report.fault(TEXT_BYTES_MAX, format_args!("file too large ({len} bytes)"))?;
         return Ok(None);
     }
+
     let mut bytes = Vec::new();
     file.take(len).read_to_end(&mut bytes).map_err(DumpError::Unreadable)?;
     match String::from_utf8(bytes) {
@@ -48,11 +51,13 @@ pub(super) fn dump_epochs(file: &File, len: u64, report: &mut Report<'_>) -> Res
         }
         Ok(number)
     };
+
     let Some(version) = header_field("version", report)? else { return Ok(()) };
     if version != 0 {
         return report.fault(0, format_args!("unsupported version {version}, expected 0"));
     }
     let Some(count) = header_field("number of leader epochs", report)? else { return Ok(()) };
+
     let mut last: Option<(i32, i64)> = None;
     let mut found = 0;
     for (at, line) in lines {
@@ -61,6 +66,7 @@ pub(super) fn dump_epochs(file: &File, len: u64, report: &mut Report<'_>) -> Res
             report.fault(at, format_args!("\"{line}\" is not a leader epoch and an offset"))?;
             continue;
         };
+
         report.line(format_args!("  leader epoch {epoch} from offset {offset}"))?;
         if last.is_some_and(|(last_epoch, last_offset)| epoch <= last_epoch || offset <= last_offset) {
             report.fault(at, format_args!("leader epoch {epoch} from {offset} is out of order"))?;
@@ -68,6 +74,7 @@ pub(super) fn dump_epochs(file: &File, len: u64, report: &mut Report<'_>) -> Res
         last = Some((epoch, offset));
         found += 1;
     }
+
     if found != count {
         report.fault(len, format_args!("expected {count} leader epochs, found {found}"))?;
     }
@@ -77,6 +84,7 @@ pub(super) fn dump_epochs(file: &File, len: u64, report: &mut Report<'_>) -> Res
 /// `partition.metadata`: the topic id of a partition directory (KIP-516).
 pub(super) fn dump_metadata(file: &File, len: u64, report: &mut Report<'_>) -> Result<(), DumpError> {
     let Some(text) = read(file, len, report)? else { return Ok(()) };
+
     let mut version = None;
     let mut topic = None;
     for (at, line) in lines(&text).filter(|(_, line)| !line.is_empty()) {
@@ -92,6 +100,7 @@ pub(super) fn dump_metadata(file: &File, len: u64, report: &mut Report<'_>) -> R
             _ => report.fault(at, format_args!("unexpected line \"{line}\""))?,
         }
     }
+
     match (version, topic) {
         (Some(_), Some(id)) => report.line(format_args!("  topic id {id}")),
         (None, _) => report.fault(len, format_args!("missing or invalid version")),

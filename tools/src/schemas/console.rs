@@ -118,10 +118,9 @@ impl RecordDecoder for PageDecoder<'_> {
         let mut connection = Connection { registry: self.registry, session };
         let part = if is_key { Part::Key } else { Part::Value };
         let decoded = super::decode_part(&mut self.decoder, &mut Client(&mut connection), record, part);
-        let field = |it: corelog_schema_client::Decoded| DecodedField {
-            schema: format!("{} schema {}", it.format.name(), it.id),
-            json: it.json,
-        };
-        Ok(decoded.map_err(convert)?.map(field))
+        let Some(decoded) = decoded.map_err(convert)? else { return Ok(None) };
+
+        let schema = format!("{} schema {}", decoded.format.name(), decoded.id);
+        Ok(Some(DecodedField { schema, json: decoded.json }))
     }
 }

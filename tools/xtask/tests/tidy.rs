@@ -155,7 +155,7 @@ const SHARD_LAYERS: &str =
     "epoch_bumps purgatory fetch_session quota security telemetry context handlers server shard node recovery";
 
 /// The files under these path prefixes must not form import cycles.
-const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/", "perf/", "tools/xtask/src/perf"];
+const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/", "perf/", "tools/"];
 
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
 const SANS_IO: &[&str] = &[

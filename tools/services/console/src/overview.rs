@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use askama::Template;
-use corelog_client::admin::{self, LogDir};
-use corelog_client::cluster_admin;
+use corelog_client::admin::{BrokerDescription, ClusterDescription, PartitionDescription, TopicDescription};
+use corelog_client::cluster_admin::Quorum;
 use corelog_client::health::PartitionState;
 use corelog_client::load::{self, Load};
+use corelog_client::{admin, cluster_admin};
 use corelog_wire::api::describe_cluster::LoadSample;
 
 use crate::charts::{self, Charts, Unit};
@@ -39,6 +40,12 @@ struct Node {
     disk: Option<f64>,
 }
 
+impl Node {
+    fn new(id: i32) -> Self {
+        Self { id, ..Self::default() }
+    }
+}
+
 fn node_table(query: &Query, nodes: &[Node], may_describe: bool) -> PageResult {
     let throughput =
         |rate: Option<f64>| Cell::formatted(rate.map(|it| it as i64), |rate| Unit::BytesPerSecond.format(rate as f64));
@@ -67,8 +74,15 @@ fn node_table(query: &Query, nodes: &[Node], may_describe: bool) -> PageResult {
 fn disks(session: &mut Session, brokers: &[i32]) -> BTreeMap<i32, f64> {
     let calls = brokers.iter().map(|id| admin::describe_volumes(*id));
     let responses = session.call_all(calls, admin::decode_describe_log_dirs);
-    let fullest = |dirs: Vec<LogDir>| dirs.iter().filter_map(used_fraction).reduce(f64::max);
-    brokers.iter().zip(responses).filter_map(|(id, dirs)| Some((*id, fullest(dirs?.ok()?)?))).collect()
+
+    let mut disks = BTreeMap::new();
+    for (id, response) in brokers.iter().zip(responses) {
+        let Some(Ok(dirs)) = response else { continue };
+        if let Some(fullest) = dirs.iter().filter_map(used_fraction).reduce(f64::max) {
+            disks.insert(*id, fullest);
+        }
+    }
+    disks
 }
 
 #[derive(Template)]
@@ -89,104 +103,180 @@ struct Overview<'a> {
 
 pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     let mut charts = Charts::new(query, "Cluster load")?;
-    let (cluster, may_describe) = session.cluster()?;
-
-    // Without a controller, a dead broker is not fenced. Only a request shows that it is up.
-    let unfenced: Vec<_> = cluster.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
-    let calls = unfenced.iter().map(|id| load::describe_load(*id, charts.window()));
-    let responses = session.call_all(calls, load::decode_describe_load);
-    let up: BTreeMap<i32, Load> = unfenced.iter().zip(responses).filter_map(|(id, load)| Some((*id, load?))).collect();
-    let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
-    let mut topics = session.topics(None).ok_or_else(PageError::no_response)?;
-
-    // This request waits for the controller, and would delay later ones on its connection.
-    let describe_quorum =
-        || session.call(cluster_admin::describe_quorum(), cluster_admin::decode_describe_quorum)?.ok();
-    let quorum = may_describe.then(describe_quorum).flatten();
-    let controller = quorum.as_ref().and_then(|quorum| quorum.leader);
-    if controller.is_none() {
-        session.remove_failed_brokers(&mut topics);
+    let state = ClusterState::read(session, &charts)?;
+    if state.lacks_controller() {
+        session.warn("Without an active controller, no leader is elected and no broker is fenced.");
     }
 
-    let mut nodes: BTreeMap<i32, Node> = BTreeMap::new();
-    for broker in &cluster.brokers {
-        let is_up = up.contains_key(&broker.id);
+    let nodes = state.nodes();
+    let health = Health::of(state.partitions().map(|(_, partition)| partition));
+    let unhealthy = unhealthy_table(query, &state)?;
+    if state.may_describe {
+        charts.remark = chart_remark(&nodes);
+        charts.draw(state.loads.values());
+    }
+
+    Ok(Markup::of(&Overview {
+        state: state.badge(&health),
+        brokers_up: state.loads.len(),
+        broker_count: state.cluster.brokers.len(),
+        controller: state.controller(),
+        cluster_id: state.cluster.id,
+        may_describe: state.may_describe,
+        topic_count: state.topics.len(),
+        health,
+        nodes: node_table(query, &nodes, state.may_describe)?,
+        unhealthy,
+        charts,
+    }))
+}
+
+/// Renders the partitions that are not healthy, the worst first, if there are any.
+fn unhealthy_table(query: &Query, cluster: &ClusterState) -> Result<Option<Markup>, PageError> {
+    let mut rows = Vec::new();
+    for state in [PartitionState::Offline, PartitionState::UnderMinIsr, PartitionState::UnderReplicated] {
+        rows.extend(cluster.partitions().filter(|(_, partition)| partition.state() == state));
+    }
+    if rows.is_empty() {
+        return Ok(None);
+    }
+
+    let table = Table::new("unhealthy", query, "").secondary().rows_per_page(UNHEALTHY_ROWS);
+    let table = with_replica_columns(table.name("Topic", |(topic, _): &(&str, _)| Cell::topic(topic)));
+    Ok(Some(table.render(&rows)?))
+}
+
+fn chart_remark(nodes: &[Node]) -> String {
+    let missing = nodes.iter().filter(|node| node.state.is_some() && node.load.is_none());
+    let ids = format::first_names(missing.map(|node| node.id));
+    if !ids.is_empty() {
+        format!("Incomplete: no samples from broker {ids}")
+    } else if nodes.iter().filter(|node| node.is_up).count() > 1 {
+        "The latency is that of the slowest broker".to_owned()
+    } else {
+        String::new()
+    }
+}
+
+/// The responses from which the page is made.
+struct ClusterState {
+    cluster: ClusterDescription,
+    /// Whether the user may describe the cluster. If not, the disks and the quorum are unknown.
+    may_describe: bool,
+    /// The load of each broker that has responded.
+    loads: BTreeMap<i32, Load>,
+    /// The used fraction of each broker's fullest volume.
+    disks: BTreeMap<i32, f64>,
+    topics: Vec<TopicDescription>,
+    quorum: Option<Quorum>,
+}
+
+impl ClusterState {
+    fn read(session: &mut Session, charts: &Charts<'_>) -> Result<Self, PageError> {
+        let (cluster, may_describe) = session.cluster()?;
+
+        // Without a controller, a dead broker is not fenced. Only a request shows that it is up.
+        let unfenced: Vec<_> = cluster.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
+        let calls = unfenced.iter().map(|id| load::describe_load(*id, charts.window()));
+        let responses = session.call_all(calls, load::decode_describe_load);
+        let mut loads = BTreeMap::new();
+        for (id, response) in unfenced.iter().zip(responses) {
+            if let Some(load) = response {
+                loads.insert(*id, load);
+            }
+        }
+
+        let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
+        let topics = session.topics(None).ok_or_else(PageError::no_response)?;
+        let mut state = Self { cluster, may_describe, loads, disks, topics, quorum: None };
+
+        // This request waits for the controller, and would delay later ones on its connection.
+        if may_describe {
+            let response = session.call(cluster_admin::describe_quorum(), cluster_admin::decode_describe_quorum);
+            state.quorum = response.and_then(Result::ok);
+        }
+        if state.controller().is_none() {
+            session.remove_failed_brokers(&mut state.topics);
+        }
+        Ok(state)
+    }
+
+    fn controller(&self) -> Option<i32> {
+        self.quorum.as_ref()?.leader
+    }
+
+    fn lacks_controller(&self) -> bool {
+        self.may_describe && self.controller().is_none()
+    }
+
+    /// Returns all partitions, each with the name of its topic.
+    fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionDescription)> {
+        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), partition)))
+    }
+
+    /// Returns the brokers, the quorum members and the unregistered nodes that have replicas, ordered by id.
+    fn nodes(&self) -> Vec<Node> {
+        let mut nodes = BTreeMap::new();
+        for broker in &self.cluster.brokers {
+            nodes.insert(broker.id, self.broker_node(broker));
+        }
+
+        for member in self.quorum.iter().flat_map(|quorum| &quorum.members) {
+            let node = nodes.entry(member.id).or_insert_with(|| Node::new(member.id));
+            if member.is_voter {
+                node.quorum_role = if self.controller() == Some(member.id) { "Active controller" } else { "Voter" };
+            } else if node.quorum_role.is_empty() {
+                // A replaced disk can appear as both an observer and a voter.
+                node.quorum_role = "Observer";
+            }
+        }
+
+        for (_, partition) in self.partitions() {
+            for id in &partition.replicas {
+                let node = nodes.entry(*id).or_insert_with(|| Node::new(*id));
+                node.state.get_or_insert(Badge::bad("Unregistered"));
+                node.replicas += 1;
+                node.leaders += usize::from(partition.leader == Some(*id));
+                node.out_of_sync += usize::from(!partition.isr.contains(id));
+            }
+        }
+        nodes.into_values().collect()
+    }
+
+    fn broker_node(&self, broker: &BrokerDescription) -> Node {
+        let load = self.loads.get(&broker.id);
+        let is_up = load.is_some();
         let state = match (broker.is_fenced, is_up) {
             (true, _) => Badge::bad("Fenced"),
             (false, false) => Badge::bad("Unreachable"),
             (false, true) => Badge::good("Up"),
         };
-        let address = broker.address.to_string();
-        let rack = broker.rack.clone().unwrap_or_default();
-        let load = up.get(&broker.id).and_then(|load| charts::sample_at(load, Duration::ZERO)).copied();
-        let disk = disks.get(&broker.id).copied();
-        nodes.insert(broker.id, Node { address, rack, state: Some(state), is_up, load, disk, ..Node::default() });
-    }
-    // A replaced disk can appear as both an observer and a voter.
-    for member in quorum.iter().flat_map(|quorum| &quorum.members) {
-        let role = &mut nodes.entry(member.id).or_default().quorum_role;
-        *role = match member.is_voter {
-            true if controller == Some(member.id) => "Active controller",
-            true => "Voter",
-            false if role.is_empty() => "Observer",
-            false => role,
-        };
-    }
-    let partitions = topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&*topic.name, it)));
-    for (_, partition) in partitions.clone() {
-        for id in &partition.replicas {
-            let node = nodes.entry(*id).or_default();
-            node.state.get_or_insert(Badge::bad("Unregistered"));
-            node.replicas += 1;
-            node.leaders += usize::from(partition.leader == Some(*id));
-            node.out_of_sync += usize::from(!partition.isr.contains(id));
+
+        Node {
+            address: broker.address.to_string(),
+            rack: broker.rack.clone().unwrap_or_default(),
+            state: Some(state),
+            is_up,
+            load: load.and_then(|load| charts::sample_at(load, Duration::ZERO)).copied(),
+            disk: self.disks.get(&broker.id).copied(),
+            ..Node::new(broker.id)
         }
     }
-    let nodes: Vec<_> = nodes.into_iter().map(|(id, node)| Node { id, ..node }).collect();
 
-    let health = Health::of(partitions.clone().map(|(_, it)| it));
-    let worst_first = [PartitionState::Offline, PartitionState::UnderMinIsr, PartitionState::UnderReplicated]
-        .map(|state| partitions.clone().filter(move |(_, it)| it.state() == state));
-    let unhealthy: Vec<_> = worst_first.into_iter().flatten().collect();
-    let table = Table::new("unhealthy", query, "").secondary().rows_per_page(UNHEALTHY_ROWS);
-    let table = with_replica_columns(table.name("Topic", |(topic, _): &(&str, _)| Cell::topic(topic)));
-    let unhealthy = if unhealthy.is_empty() { None } else { Some(table.render(&unhealthy)?) };
-
-    let state = if may_describe && controller.is_none() {
-        session.warn("Without an active controller, no leader is elected and no broker is fenced.");
-        Badge::bad("No active controller")
-    } else if health.offline > 0 {
-        Badge::bad("Partitions offline")
-    } else if health.under_min_isr > 0 {
-        Badge::bad("Partitions under min ISR")
-    } else if disks.values().any(|used| *used >= 1.0) {
-        Badge::bad("Disk full")
-    } else if health.under_replicated > 0 || up.len() < cluster.brokers.len() {
-        Badge::warning("Degraded")
-    } else {
-        Badge::good("Healthy")
-    };
-
-    if may_describe {
-        let missing = nodes.iter().filter(|node| node.state.is_some() && node.load.is_none());
-        charts.remark = match format::first_names(missing.map(|node| node.id)) {
-            ids if !ids.is_empty() => format!("Incomplete: no samples from broker {ids}"),
-            _ if up.len() > 1 => "The latency is that of the slowest broker".to_owned(),
-            _ => String::new(),
-        };
-        charts.draw(up.values());
+    /// Names the cluster's worst problem.
+    fn badge(&self, health: &Health) -> Badge {
+        if self.lacks_controller() {
+            Badge::bad("No active controller")
+        } else if health.offline > 0 {
+            Badge::bad("Partitions offline")
+        } else if health.under_min_isr > 0 {
+            Badge::bad("Partitions under min ISR")
+        } else if self.disks.values().any(|used| *used >= 1.0) {
+            Badge::bad("Disk full")
+        } else if health.under_replicated > 0 || self.loads.len() < self.cluster.brokers.len() {
+            Badge::warning("Degraded")
+        } else {
+            Badge::good("Healthy")
+        }
     }
-    Ok(Markup::of(&Overview {
-        state,
-        brokers_up: up.len(),
-        broker_count: cluster.brokers.len(),
-        cluster_id: cluster.id,
-        controller,
-        may_describe,
-        topic_count: topics.len(),
-        health,
-        nodes: node_table(query, &nodes, may_describe)?,
-        unhealthy,
-        charts,
-    }))
 }

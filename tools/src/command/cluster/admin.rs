@@ -1,21 +1,25 @@
 //! Cluster state and configuration, read and changed through Kafka's admin APIs.
 
-use crate::connect::Connect;
-use crate::denial::is_denial;
-use crate::exit::Failure;
-use crate::output::count;
-use corelog_client::admin::{self, ApiError, BrokerDescription, ConfigChange, LogDir, PartitionDescription, Resource};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use corelog_client::admin::{
+    self, ApiError, BrokerDescription, ClusterDescription, ConfigChange, LogDir, PartitionDescription, Resource,
+};
 use corelog_client::call::{Call, CallError, Target};
 use corelog_client::cluster_admin::{self, Decoded, Quorum, Reassignment, TopicPartition};
 use corelog_client::connection::Response;
 use corelog_client::driver::Driver;
 use corelog_client::limits::RETRY_BACKOFF;
-use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DYNAMIC_BROKER_SOURCE, TOPIC_RESOURCE, TOPIC_SOURCE};
-use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DYNAMIC_BROKER_SOURCE, TOPIC_SOURCE};
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+
+use crate::connect::Connect;
+use crate::denial::is_denial;
+use crate::exit::Failure;
+use crate::output::count;
+use crate::requests::{config_change, topic_resource};
 
 /// Partitions or topics per request. Kafka rejects requests that generate more than 10,000 metadata records.
 pub(super) const ENTRIES_PER_REQUEST: usize = 1_000;
@@ -53,6 +57,16 @@ pub(super) enum RequestError {
     Call(CallError),
 }
 
+impl RequestError {
+    fn is_retriable(&self) -> bool {
+        match self {
+            Self::Rejected(rejected) => rejected.error.is_retriable(),
+            Self::Malformed(_) => false,
+            Self::Call(error) => matches!(error, CallError::OutcomeUnknown(..)),
+        }
+    }
+}
+
 impl Admin {
     pub(super) fn connect(connect: &Connect) -> Result<Self, Failure> {
         Ok(Self { driver: connect.connect()?, timeout: connect.timeout() })
@@ -77,13 +91,16 @@ impl Admin {
         let deadline = Instant::now() + self.timeout;
         loop {
             let call = Call { timeout: Some(self.timeout), ..build() };
-            let (is_retriable, error) = match self.driver.call(call).map(|response| decode(&response)) {
-                Ok(Ok(Ok(value))) => return Ok(value),
-                Ok(Ok(Err(rejected))) => (rejected.error.is_retriable(), RequestError::Rejected(rejected)),
-                Ok(Err(error)) => (false, RequestError::Malformed(error)),
-                Err(error) => (matches!(error, CallError::OutcomeUnknown(..)), RequestError::Call(error)),
+            let error = match self.driver.call(call) {
+                Ok(response) => match decode(&response) {
+                    Ok(Ok(value)) => return Ok(value),
+                    Ok(Err(rejected)) => RequestError::Rejected(rejected),
+                    Err(error) => RequestError::Malformed(error),
+                },
+                Err(error) => RequestError::Call(error),
             };
-            if !is_retriable || Instant::now() >= deadline {
+
+            if !error.is_retriable() || Instant::now() >= deadline {
                 return Err(error);
             }
             self.sleep(RETRY_BACKOFF);
@@ -102,6 +119,11 @@ impl Admin {
     /// Waits while keeping the connections serviced.
     pub(super) fn sleep(&mut self, time: Duration) {
         self.driver.until(time, |_| None::<()>);
+    }
+
+    /// Describes the cluster without its fenced brokers.
+    pub(super) fn cluster(&mut self) -> Result<ClusterDescription, Failure> {
+        self.request("describe the cluster", admin::describe_cluster, admin::decode_describe_cluster)
     }
 
     /// Returns the cluster id and all registered brokers, including fenced ones.
@@ -191,36 +213,48 @@ impl Admin {
         may_change_factor: bool,
     ) -> Result<(), Failure> {
         let build = if may_change_factor { cluster_admin::change_replication_factor } else { cluster_admin::reassign };
-        targets
-            .chunks(ENTRIES_PER_REQUEST)
-            .try_for_each(|chunk| self.request("reassign", || build(chunk.to_vec()), cluster_admin::decode_reassign))
+        for chunk in targets.chunks(ENTRIES_PER_REQUEST) {
+            self.request("reassign", || build(chunk.to_vec()), cluster_admin::decode_reassign)?;
+        }
+        Ok(())
     }
 
     /// Returns the given settings of a running broker that have a value, with their config sources.
     fn broker_settings(&mut self, id: i32, keys: &[&str]) -> Result<Vec<(String, i8)>, Failure> {
-        let build = || admin::describe_configs(vec![broker(id)], Some(owned(keys)), false).to(Target::Broker(id));
+        let build =
+            || admin::describe_configs(vec![broker_resource(id)], Some(owned(keys)), false).to(Target::Broker(id));
         let decode = |response: &Response| {
             let resources = admin::decode_describe_configs(response)?.into_iter();
             Ok(resources.map(|(_, settings)| settings).collect::<Result<Vec<_>, ApiError>>())
         };
-        let settings = self.request(&format!("read the settings of broker {id}"), build, decode)?.into_iter().flatten();
-        Ok(settings
-            .filter_map(|setting| Some((setting.value.filter(|value| !value.is_empty())?, setting.source)))
-            .collect())
+        let resources = self.request(&format!("read the settings of broker {id}"), build, decode)?;
+
+        let mut values = Vec::new();
+        for setting in resources.into_iter().flatten() {
+            if let Some(value) = setting.value
+                && !value.is_empty()
+            {
+                values.push((value, setting.source));
+            }
+        }
+        Ok(values)
     }
 
     /// Returns whether a running broker has only cordoned log directories (KIP-1066).
     pub(super) fn is_cordoned(&mut self, id: i32) -> Result<bool, Failure> {
         let Some((cordoned, _)) = self.broker_settings(id, &[CORDON_KEY])?.pop() else { return Ok(false) };
-        let count = |dirs: &str| dirs.split(',').count();
-        Ok(cordoned == "*"
-            || self.broker_settings(id, &["log.dirs"])?.iter().all(|(all, _)| count(all) <= count(&cordoned)))
+        if cordoned == "*" {
+            return Ok(true);
+        }
+
+        let cordoned_count = cordoned.split(',').count();
+        let log_dirs = self.broker_settings(id, &["log.dirs"])?;
+        Ok(log_dirs.iter().all(|(dirs, _)| dirs.split(',').count() <= cordoned_count))
     }
 
     pub(super) fn set_cordoned(&mut self, id: i32, is_cordoned: bool) -> Result<(), Failure> {
         let action = format!("{} broker {id}", if is_cordoned { "cordon" } else { "uncordon" });
-        let change = change(CORDON_KEY, is_cordoned.then(|| "*".to_owned()));
-        self.alter(&action, &Target::Broker(id), &[(broker(id), vec![change])])
+        self.alter_broker(&action, id, &[CORDON_KEY], is_cordoned.then_some("*"))
     }
 
     /// Returns the replication throttle that is set on a running broker, in bytes per second.
@@ -231,30 +265,29 @@ impl Admin {
 
     /// Throttles the given reassignments, which must be sorted by partition, to `rate` bytes per second and broker.
     pub(super) fn set_throttle(&mut self, brokers: &[i32], moves: &[Reassignment], rate: u64) -> Result<(), Failure> {
-        let topics = moves.chunk_by(|a, b| a.partition.0 == b.partition.0).map(|moves| {
-            let list = |replicas: fn(&Reassignment) -> Vec<i32>| {
-                let entries = moves.iter().flat_map(|one| {
-                    replicas(one).into_iter().map(move |replica| format!("{}:{replica}", one.partition.1))
-                });
-                let list = entries.collect::<Vec<_>>().join(",");
-                Some(if list.len() > REPLICA_LIST_BYTES_MAX { "*".to_owned() } else { list })
-            };
-            let [leaders, followers] = REPLICA_KEYS;
+        let [leaders_key, followers_key] = REPLICA_KEYS;
+        let mut topics = Vec::new();
+        for moves in moves.chunk_by(|a, b| a.partition.0 == b.partition.0) {
+            // Any of the existing replicas may be the leader, but only the new ones copy.
+            let leaders = throttled_replicas(moves, Reassignment::original);
+            let followers = throttled_replicas(moves, |change| change.adding.clone());
             let changes =
-                [change(leaders, list(Reassignment::original)), change(followers, list(|one| one.adding.clone()))];
-            (topic(&moves[0].partition.0), changes.to_vec())
-        });
-        self.alter("set the throttle", &Target::Any, &topics.collect::<Vec<_>>())?;
-        brokers.iter().try_for_each(|id| {
-            let changes = RATE_KEYS.map(|key| change(key, Some(rate.to_string()))).to_vec();
-            self.alter(&format!("set the throttle of broker {id}"), &Target::Broker(*id), &[(broker(*id), changes)])
-        })
+                vec![config_change(leaders_key, Some(&leaders)), config_change(followers_key, Some(&followers))];
+            let (topic, _) = &moves[0].partition;
+            topics.push((topic_resource(topic), changes));
+        }
+        self.alter("set the throttle", &Target::Any, &topics)?;
+
+        for id in brokers {
+            self.alter_broker(&format!("set the throttle of broker {id}"), *id, &RATE_KEYS, Some(&rate.to_string()))?;
+        }
+        Ok(())
     }
 
     /// Removes the replication throttles of all topics and running brokers.
     pub(super) fn remove_throttles(&mut self) -> Result<(), Failure> {
         let names: BTreeSet<String> = self.partitions()?.into_keys().map(|(name, _)| name).collect();
-        let topics: Vec<Resource> = names.iter().map(|name| topic(name)).collect();
+        let topics: Vec<Resource> = names.iter().map(|name| topic_resource(name)).collect();
         let mut throttled = Vec::new();
         for chunk in topics.chunks(ENTRIES_PER_REQUEST) {
             let build = || admin::describe_configs(chunk.to_vec(), Some(owned(&REPLICA_KEYS)), false);
@@ -262,22 +295,25 @@ impl Admin {
             for (resource, settings) in self.request("read the topic settings", build, decode)? {
                 // A topic that was deleted meanwhile has an error instead of settings.
                 if settings.is_ok_and(|settings| settings.iter().any(|setting| setting.source == TOPIC_SOURCE)) {
-                    throttled.push((resource, REPLICA_KEYS.map(|key| change(key, None)).to_vec()));
+                    throttled.push((resource, REPLICA_KEYS.map(|key| config_change(key, None)).to_vec()));
                 }
             }
         }
         self.alter("remove the throttle", &Target::Any, &throttled)?;
-        for id in running(&self.brokers()?.1) {
+
+        let (_, brokers) = self.brokers()?;
+        for id in running(&brokers) {
             if self.throttle(id)?.is_some() {
-                let changes = RATE_KEYS.map(|key| change(key, None)).to_vec();
-                self.alter(
-                    &format!("remove the throttle of broker {id}"),
-                    &Target::Broker(id),
-                    &[(broker(id), changes)],
-                )?;
+                self.alter_broker(&format!("remove the throttle of broker {id}"), id, &RATE_KEYS, None)?;
             }
         }
         Ok(())
+    }
+
+    /// Gives each of `keys` the same value on one broker, or deletes them.
+    fn alter_broker(&mut self, action: &str, id: i32, keys: &[&str], value: Option<&str>) -> Result<(), Failure> {
+        let changes = keys.iter().map(|key| config_change(key, value)).collect();
+        self.alter(action, &Target::Broker(id), &[(broker_resource(id), changes)])
     }
 
     fn alter(
@@ -289,9 +325,10 @@ impl Admin {
         let decode = |response: &Response| {
             Ok(admin::decode_alter_configs(response)?.into_iter().try_for_each(|(_, result)| result))
         };
-        changes.chunks(ENTRIES_PER_REQUEST).try_for_each(|chunk| {
-            self.request(action, || admin::alter_configs(chunk.to_vec(), false).to(target.clone()), decode)
-        })
+        for chunk in changes.chunks(ENTRIES_PER_REQUEST) {
+            self.request(action, || admin::alter_configs(chunk.to_vec(), false).to(target.clone()), decode)?;
+        }
+        Ok(())
     }
 }
 
@@ -327,21 +364,22 @@ pub(super) fn no_such_node(id: i32) -> Failure {
     Failure::new(format!("node {id} is not in the cluster, or is not a broker; see `corelog cluster status`"))
 }
 
-fn broker(id: i32) -> Resource {
+fn broker_resource(id: i32) -> Resource {
     Resource { kind: BROKER_RESOURCE, name: id.to_string() }
 }
 
-fn topic(name: &str) -> Resource {
-    Resource { kind: TOPIC_RESOURCE, name: name.to_owned() }
-}
-
-/// Sets a key, or deletes it if there is no value.
-fn change(key: &str, value: Option<String>) -> ConfigChange {
-    ConfigChange {
-        name: key.to_owned(),
-        operation: if value.is_some() { SET_OPERATION } else { DELETE_OPERATION },
-        value,
+/// Formats the value of one of [`REPLICA_KEYS`] for the moves of a topic, as `PARTITION:BROKER,...`.
+fn throttled_replicas(moves: &[Reassignment], replicas: fn(&Reassignment) -> Vec<i32>) -> String {
+    let mut entries = Vec::new();
+    for change in moves {
+        let (_, index) = change.partition;
+        for replica in replicas(change) {
+            entries.push(format!("{index}:{replica}"));
+        }
     }
+
+    let list = entries.join(",");
+    if list.len() > REPLICA_LIST_BYTES_MAX { "*".to_owned() } else { list }
 }
 
 fn owned(keys: &[&str]) -> Vec<String> {

@@ -1,15 +1,16 @@
 //! `corelog cluster elect-leaders` (KIP-460).
 
-use super::admin::{Admin, Partitions};
-use super::reassign::{elect, elect_preferred_leaders};
-use crate::command::group::TopicAndPartitions;
-use crate::command::topic::describe_named;
-use crate::connect::select_partitions;
-use crate::exit::Failure;
-use crate::output::{Table, count, show};
 use clap::Args;
 use corelog_client::cluster_admin::{self, TopicPartition};
 use serde_json::json;
+
+use super::admin::{Admin, Partitions};
+use super::reassign::{elect, elect_preferred_leaders};
+use crate::command::group::TopicAndPartitions;
+use crate::connect::select_partitions;
+use crate::exit::Failure;
+use crate::output::{Table, count, or_dash, show};
+use crate::requests::describe_named;
 
 #[derive(Debug, Args)]
 #[command(
@@ -45,23 +46,9 @@ impl Elect {
             elect_preferred_leaders(admin, &before, is_selected)?
         };
         after.retain(|partition, _| is_selected(partition));
+        print_changes(&before, &after, json)?;
 
-        let mut table = Table::new(&["TOPIC", "PARTITION", "FORMER LEADER", "LEADER"]);
-        let mut elected = Vec::new();
-        for (partition @ (topic, index), state) in &after {
-            let former = before[partition].leader;
-            if let Some(leader) = state.leader.filter(|leader| Some(*leader) != former) {
-                let former_text = former.map_or("-".to_owned(), |id| id.to_string());
-                table.row([topic.clone(), index.to_string(), former_text, leader.to_string()]);
-                elected.push(json!({ "topic": topic, "partition": index, "formerLeader": former, "leader": leader }));
-            }
-        }
-        show(|out| match (json, elected.is_empty()) {
-            (true, _) => out.json(&json!({ "elected": elected })),
-            (false, true) => out.heading("no leader has changed"),
-            (false, false) => out.partition_table(table),
-        })?;
-
+        // Only the partitions whose election has failed remain.
         after.retain(|_, state| {
             state.leader.is_none() || (!self.unclean && state.leader != state.replicas.first().copied())
         });
@@ -87,4 +74,24 @@ impl Elect {
         }
         Ok(selected)
     }
+}
+
+fn print_changes(before: &Partitions, after: &Partitions, json: bool) -> Result<(), Failure> {
+    let mut table = Table::new(&["TOPIC", "PARTITION", "FORMER LEADER", "LEADER"]);
+    let mut elected = Vec::new();
+    for (partition @ (topic, index), state) in after {
+        let former = before[partition].leader;
+        if let Some(leader) = state.leader
+            && state.leader != former
+        {
+            table.row([topic.clone(), index.to_string(), or_dash(former), leader.to_string()]);
+            elected.push(json!({ "topic": topic, "partition": index, "formerLeader": former, "leader": leader }));
+        }
+    }
+
+    show(|out| match (json, elected.is_empty()) {
+        (true, _) => out.json(&json!({ "elected": elected })),
+        (false, true) => out.heading("no leader has changed"),
+        (false, false) => out.partition_table(table),
+    })
 }

@@ -1,15 +1,17 @@
 //! `corelog cluster health`. A cluster that cannot be examined completely does not count as healthy.
 
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use corelog_client::health::PartitionState;
+use serde_json::json;
+
 use super::admin::{Admin, OPTIONAL_TIMEOUT, single_replica_warning};
 use super::survey::Survey;
 use crate::connect::{Connect, seconds};
 use crate::denial::{explain, is_denial};
 use crate::exit::Failure;
 use crate::output::{count, is_internal, notice, show};
-use clap::Args;
-use corelog_client::health::PartitionState;
-use serde_json::json;
-use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -38,26 +40,7 @@ struct Report {
 
 impl Health {
     pub(super) fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
-        let started = Instant::now();
-        let mut announced = Vec::new();
-        let report = loop {
-            // Each attempt connects anew, because the broker of the last one may be gone or cut off.
-            let report = Report::read(connect)
-                .unwrap_or_else(|failure| Report { problems: vec![failure.message], ..Report::default() });
-            let may_wait = self.wait.is_some_and(|limit| limit.is_none_or(|limit| started.elapsed() < limit));
-            // Waiting neither grants a permission nor corrects a password.
-            let is_denied = report.problems.iter().any(|it| is_denial(it) || it.contains("authentication failed"));
-            if report.problems.is_empty() || !may_wait || is_denied {
-                break report;
-            }
-
-            if report.problems != announced {
-                notice(format_args!("waiting: {}", report.problems.join("; ")));
-                announced = report.problems;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        };
-
+        let report = self.wait_until_healthy(connect);
         let problems: Vec<_> = report.problems.iter().map(|problem| explain(problem)).collect();
         show(|out| {
             if json {
@@ -73,10 +56,38 @@ impl Health {
         if !json && let Some(warning) = report.warning {
             notice(warning);
         }
+
         if problems.is_empty() {
             return Ok(());
         }
         Err(Failure::new(format!("the health check found {}", count(problems.len() as u64, "problem"))))
+    }
+
+    /// Returns the first report without problems, or the last one that `--wait` allows.
+    fn wait_until_healthy(&self, connect: &Connect) -> Report {
+        let started = Instant::now();
+        let mut announced = Vec::new();
+        loop {
+            // Each attempt connects anew, because the broker of the last one may be gone or cut off.
+            let report = Report::read(connect)
+                .unwrap_or_else(|failure| Report { problems: vec![failure.message], ..Report::default() });
+            let may_wait = match self.wait {
+                None => false,
+                Some(None) => true,
+                Some(Some(limit)) => started.elapsed() < limit,
+            };
+            // Waiting neither grants a permission nor corrects a password.
+            let is_denied = report.problems.iter().any(|it| is_denial(it) || it.contains("authentication failed"));
+            if report.problems.is_empty() || !may_wait || is_denied {
+                return report;
+            }
+
+            if report.problems != announced {
+                notice(format_args!("waiting: {}", report.problems.join("; ")));
+                announced = report.problems;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 }
 
@@ -86,8 +97,14 @@ impl Report {
         let mut survey = Survey::read(&mut admin)?;
 
         let mut problems = Vec::new();
-        problems.extend(survey.quorum_loss.iter().map(|reason| format!("the metadata quorum is lost: {reason}")));
-        problems.extend(survey.nodes.iter().filter_map(|(id, node)| Some(format!("node {id} is {}", node.fault()?))));
+        if let Some(reason) = &survey.quorum_loss {
+            problems.push(format!("the metadata quorum is lost: {reason}"));
+        }
+        for (id, node) in &survey.nodes {
+            if let Some(fault) = node.fault() {
+                problems.push(format!("node {id} is {fault}"));
+            }
+        }
         for (state, label) in [
             (PartitionState::Offline, "offline"),
             (PartitionState::UnderMinIsr, "under min ISR, refusing writes with acks=all"),
@@ -95,14 +112,15 @@ impl Report {
         ] {
             let names: Vec<_> = survey.in_state(state).map(|((topic, index), _)| (topic.as_str(), *index)).collect();
             if !names.is_empty() {
-                problems.push(format!("{} {label}: {}", count(names.len() as u64, "partition"), some_of(names)));
+                problems.push(format!("{} {label}: {}", count(names.len() as u64, "partition"), first_names(names)));
             }
         }
+
         // A denial would only be repeated.
-        if survey.gaps.is_empty() {
+        if survey.failures.is_empty() {
             check_log_dirs(&mut admin, &mut survey, &mut problems);
         }
-        problems.append(&mut survey.gaps);
+        problems.append(&mut survey.failures);
 
         let summary = format!(
             "{}, {}",
@@ -115,7 +133,7 @@ impl Report {
 }
 
 /// Names the first partitions, preferring those that are not internal.
-fn some_of(mut partitions: Vec<(&str, i32)>) -> String {
+fn first_names(mut partitions: Vec<(&str, i32)>) -> String {
     partitions.sort_by_key(|(topic, _)| is_internal(topic));
     let names: Vec<_> = partitions.iter().take(NAMED_MAX).map(|(topic, index)| format!("{topic}-{index}")).collect();
     names.join(", ") + if partitions.len() > NAMED_MAX { ", ..." } else { "" }
@@ -135,6 +153,7 @@ fn check_log_dirs(admin: &mut Admin, survey: &mut Survey, problems: &mut Vec<Str
         }
     }
 
-    let checked = admin.within(OPTIONAL_TIMEOUT, |admin| admin.check_listed(&survey.partitions, stored));
-    problems.extend(checked.err().map(|failure| failure.message));
+    if let Err(failure) = admin.within(OPTIONAL_TIMEOUT, |admin| admin.check_listed(&survey.partitions, stored)) {
+        problems.push(failure.message);
+    }
 }

@@ -67,7 +67,13 @@ pub(super) fn plan(brokers: &[Broker], partitions: &[Partition], goal: Goal) -> 
     }
 
     // Each step lowers a sum of squares without raising those of the steps before it, so the loops end.
-    while planner.level_counts(Resource::Replicas) | planner.level_bytes() {}
+    loop {
+        let has_leveled_counts = planner.level_counts(Resource::Replicas);
+        let has_leveled_bytes = planner.level_bytes();
+        if !has_leveled_counts && !has_leveled_bytes {
+            break;
+        }
+    }
     planner.restore_order();
     while planner.level_counts(Resource::Leaders) {}
     Ok(planner.targets)
@@ -96,11 +102,15 @@ struct Holdings {
 
 impl Holdings {
     fn insert(&mut self, topic: usize, index: usize) {
-        self.total += usize::from(self.by_topic.entry(topic).or_default().insert(index));
+        if self.by_topic.entry(topic).or_default().insert(index) {
+            self.total += 1;
+        }
     }
 
     fn remove(&mut self, topic: usize, index: usize) {
-        self.total -= usize::from(self.by_topic.entry(topic).or_default().remove(&index));
+        if self.by_topic.entry(topic).or_default().remove(&index) {
+            self.total -= 1;
+        }
     }
 
     fn count(&self, scope: Scope) -> usize {
@@ -131,18 +141,17 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(brokers: &[Broker], partitions: &'a [Partition], goal: Goal) -> Self {
-        let rack = |(index, broker): (usize, &Broker)| {
+        let mut racks = BTreeMap::new();
+        let mut loads = BTreeMap::new();
+        for (index, broker) in brokers.iter().enumerate() {
             let first = brokers.iter().position(|other| other.rack.is_some() && other.rack == broker.rack);
-            (broker.id, first.unwrap_or(index))
-        };
-        let unfenced = brokers.iter().filter(|broker| !broker.is_fenced);
-        let mut planner = Self {
-            partitions,
-            goal,
-            racks: brokers.iter().enumerate().map(rack).collect(),
-            loads: unfenced.map(|broker| (broker.id, Load::default())).collect(),
-            targets: vec![Vec::new(); partitions.len()],
-        };
+            racks.insert(broker.id, first.unwrap_or(index));
+            if !broker.is_fenced {
+                loads.insert(broker.id, Load::default());
+            }
+        }
+
+        let mut planner = Self { partitions, goal, racks, loads, targets: vec![Vec::new(); partitions.len()] };
         for (index, partition) in partitions.iter().enumerate() {
             planner.assign(index, partition.replicas.clone());
         }
@@ -176,6 +185,7 @@ impl<'a> Planner<'a> {
                 load.bytes -= bytes;
             }
         }
+
         for (position, broker) in replicas.iter().enumerate() {
             if let Some(load) = self.loads.get_mut(broker) {
                 load.replicas.insert(topic, index);
@@ -262,8 +272,16 @@ impl<'a> Planner<'a> {
             let original = &self.partitions[index].replicas;
             let target = &self.targets[index];
             let mut added = target.iter().filter(|id| !original.contains(id));
-            let ordered = original.iter().filter_map(|id| if target.contains(id) { Some(id) } else { added.next() });
-            let mut ordered: Vec<i32> = ordered.copied().collect();
+
+            // A new replica takes the position of one that leaves.
+            let mut ordered = Vec::new();
+            for id in original {
+                if target.contains(id) {
+                    ordered.push(*id);
+                } else if let Some(replacement) = added.next() {
+                    ordered.push(*replacement);
+                }
+            }
             ordered.extend(added);
             self.assign(index, ordered);
         }
@@ -337,16 +355,18 @@ impl<'a> Planner<'a> {
                 sources.remove(&source);
                 continue;
             };
+
             // Choose all steps before applying any: they are valid together because the path has no shortcut.
-            let step = |pair: &[i32]| {
+            let mut partitions = Vec::new();
+            for pair in path.windows(2) {
                 let from = pair[0];
                 let to = pair[1];
                 let candidates = self.transferable(resource, scope, from, to);
                 let best = candidates.min_by_key(|index| self.cost(resource, *index, from, to));
-                (best.expect("each step of a path has a transferable partition"), from, to)
-            };
-            for (index, from, to) in path.windows(2).map(step).collect::<Vec<_>>() {
-                self.transfer(index, from, to);
+                partitions.push(best.expect("each step of a path has a transferable partition"));
+            }
+            for (index, pair) in partitions.into_iter().zip(path.windows(2)) {
+                self.transfer(index, pair[0], pair[1]);
             }
             has_changed = true;
         }
@@ -364,7 +384,14 @@ impl<'a> Planner<'a> {
         let count = |id: &i32| self.held(resource, *id).count(scope);
         let mut brokers: Vec<i32> = self.loads.keys().copied().collect();
         brokers.sort_by_key(|id| self.rank(resource, scope, *id));
-        let lowest = brokers.first().map(count).filter(|lowest| lowest + 2 <= count(&source))?;
+
+        // A transfer between brokers that differ by one would only exchange their loads.
+        let lowest = count(brokers.first()?);
+        if lowest + 2 > count(&source) {
+            return None;
+        }
+
+        // Breadth-first search, which ends early at a broker with the lowest load.
         let mut previous = BTreeMap::new();
         let mut queue = VecDeque::from([source]);
         let mut best = source;
@@ -380,6 +407,7 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         let mut path: Vec<i32> = std::iter::successors(Some(best), |id| previous.get(id).copied()).collect();
         path.reverse();
         (count(&best) + 2 <= count(&source)).then_some(path)
@@ -459,8 +487,9 @@ impl<'a> Planner<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use fastrand::Rng;
+
+    use super::*;
 
     const SEEDS: u64 = 1_000;
 

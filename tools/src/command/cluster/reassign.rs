@@ -3,25 +3,25 @@
 //! The commands keep no state of their own. A plan starts from the targets of the reassignments in progress, so a
 //! rerun after an interrupt resumes waiting and then cleans up.
 
-use super::admin::{
-    Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running, single_replica_warning,
-};
-use super::planner::{self, Goal, TooFewBrokers};
-use crate::command::topic::describe_named;
-use crate::exit::Failure;
-use crate::interrupt::on_interrupt;
-use crate::output::{Table, count, is_internal, notice, show};
-use crate::size;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use corelog_client::admin::{BrokerDescription, PartitionDescription};
 use corelog_client::call::Call;
 use corelog_client::cluster_admin::{self, Reassignment, TopicPartition};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+
+use super::admin::{
+    Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running, single_replica_warning,
+};
+use super::planner::{self, Goal, TooFewBrokers};
+use crate::exit::Failure;
+use crate::interrupt::Interrupt;
+use crate::output::{Table, count, is_internal, notice, or_dash, show};
+use crate::requests::describe_named;
+use crate::size;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -70,7 +70,21 @@ impl Task<'_> {
     /// Returns the replication factor that the task gives to a topic, if any.
     fn factor(self, topic: &str) -> Option<usize> {
         let Self::Replicate { factor, topics } = self else { return None };
-        topics.map_or(!is_internal(topic), |topics| topics.iter().any(|it| it == topic)).then_some(factor)
+        let is_selected = match topics {
+            Some(topics) => topics.iter().any(|name| name == topic),
+            None => !is_internal(topic),
+        };
+        is_selected.then_some(factor)
+    }
+
+    fn completion_message(self) -> String {
+        match self {
+            Self::Balance => "the cluster is balanced".to_owned(),
+            Self::Drain(id) => {
+                format!("node {id} is drained; to take it out of the cluster, run `corelog cluster remove {id}`")
+            }
+            Self::Replicate { factor, .. } => format!("the replication factor is now {factor}"),
+        }
     }
 }
 
@@ -79,6 +93,9 @@ pub(super) fn apply(admin: &mut Admin, task: Task<'_>) -> Result<(), Failure> {
     let plan = Plan::compute(admin, task)?;
     Reassign { execute: true, throttle: None, cancel: false }.execute(admin, task, &plan)
 }
+
+/// The reassignments in progress.
+type Ongoing = BTreeMap<TopicPartition, Reassignment>;
 
 /// A change of one partition's replicas.
 struct Move {
@@ -92,6 +109,27 @@ struct Move {
 }
 
 impl Move {
+    fn new(partition: TopicPartition, assignment: &Assignment, is_started: bool) -> Self {
+        let Assignment { before, after, bytes } = assignment;
+        let adding: Vec<_> = after.iter().copied().filter(|id| !before.contains(id)).collect();
+        let removing: Vec<_> = before.iter().copied().filter(|id| !after.contains(id)).collect();
+        let replicas = [&after[..], &removing].concat();
+
+        let change = Reassignment { partition, replicas, adding, removing };
+        Self { change, original: before.clone(), bytes: *bytes, is_started }
+    }
+
+    /// Returns whether the metadata shows the target replicas, or no longer has the partition.
+    fn is_applied(&self, partitions: &Partitions) -> bool {
+        let Some(state) = partitions.get(&self.change.partition) else { return true };
+        let (topic, _) = &self.change.partition;
+        let target = self.change.target();
+
+        // The controller adds replicas to internal topics while a cluster grows.
+        let has_grown = is_internal(topic) && state.replicas.len() > target.len();
+        state.replicas == target || has_grown
+    }
+
     fn bytes_to_copy(&self) -> u64 {
         self.bytes.saturating_mul(self.change.adding.len() as u64)
     }
@@ -113,11 +151,30 @@ struct Assignment {
     bytes: u64,
 }
 
+/// The share of one broker in the assignments.
+#[derive(Default)]
+struct Load {
+    replicas: u64,
+    preferred_leaders: u64,
+    bytes: u64,
+}
+
+impl Load {
+    fn add(&mut self, broker: i32, replicas: &[i32], bytes: u64) {
+        if replicas.contains(&broker) {
+            self.replicas += 1;
+            self.preferred_leaders += u64::from(replicas[0] == broker);
+            self.bytes += bytes;
+        }
+    }
+}
+
 impl Reassign {
     pub(super) fn run(&self, admin: &mut Admin, task: Task<'_>, json: bool) -> Result<(), Failure> {
         if self.cancel {
             return cancel(admin, task, json);
         }
+
         let plan = Plan::compute(admin, task)?;
         if !json {
             plan.print()?;
@@ -125,28 +182,11 @@ impl Reassign {
         if self.execute {
             self.execute(admin, task, &plan)?;
         }
+
         if json {
             return show(|out| out.json(&plan.to_json(self.execute)));
         }
-        let summary =
-            format!("{} and copy {}", count(plan.moves.len() as u64, "partition"), size::show(plan.bytes_to_copy()));
-        match (self.execute, task, plan.moves.is_empty()) {
-            (false, Task::Balance | Task::Replicate { .. }, false) => {
-                notice(format!("dry run; use --execute to reassign {summary}"))
-            }
-            (false, Task::Balance, true) => notice("no replicas need to move; --execute elects the preferred leaders"),
-            (false, Task::Drain(id), _) => {
-                notice(format!("dry run; use --execute to cordon node {id}, reassign {summary}"));
-            }
-            (false, Task::Replicate { .. }, true) => notice("no replication factor needs to change"),
-            (true, Task::Replicate { factor, .. }, _) => notice(format!("the replication factor is now {factor}")),
-            (true, Task::Balance, _) => notice("the cluster is balanced"),
-            (true, Task::Drain(id), _) => {
-                notice(format!(
-                    "node {id} is drained; to take it out of the cluster, run `corelog cluster remove {id}`"
-                ));
-            }
-        }
+        notice(if self.execute { task.completion_message() } else { plan.dry_run_message(task) });
         if let (Task::Balance, Some(warning)) = (task, plan.warning) {
             notice(warning);
         }
@@ -154,45 +194,52 @@ impl Reassign {
     }
 
     fn execute(&self, admin: &mut Admin, task: Task<'_>, plan: &Plan) -> Result<(), Failure> {
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopping = stop.clone();
-        on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
+        let interrupt = Interrupt::watch(None)?;
         let brokers = running(&plan.brokers);
         if let Task::Drain(id) = task
             && brokers.contains(&id)
         {
             admin.set_cordoned(id, true)?;
         }
+
         if let Some(rate) = self.throttle {
-            let copying = plan.moves.iter().map(|one| one.change.clone()).filter(|change| !change.adding.is_empty());
+            let copying =
+                plan.moves.iter().map(|planned| planned.change.clone()).filter(|change| !change.adding.is_empty());
             admin.set_throttle(&brokers, &copying.collect::<Vec<_>>(), rate)?;
         }
-        let new = plan.moves.iter().filter(|one| !one.is_started);
-        let targets: Vec<_> = new.map(|one| (one.change.partition.clone(), Some(one.change.target()))).collect();
+
+        let new = plan.moves.iter().filter(|planned| !planned.is_started);
+        let targets: Vec<_> =
+            new.map(|planned| (planned.change.partition.clone(), Some(planned.change.target()))).collect();
         admin.reassign(&targets, matches!(task, Task::Replicate { .. }))?;
-        let partitions = plan.wait(admin, &stop)?;
+        let partitions = plan.wait(admin, &interrupt)?;
+
         if admin.reassignments()?.is_empty() {
             admin.remove_throttles()?;
         }
         let is_affected =
             |(topic, _): &TopicPartition| !matches!(task, Task::Replicate { .. }) || task.factor(topic).is_some();
         elect_preferred_leaders(admin, &partitions, is_affected)?;
+
         // A topic created between planning and cordoning may have been placed on the node.
-        match task {
-            Task::Drain(id) if partitions.values().any(|state| state.replicas.contains(&id)) => {
-                Err(Failure::new(format!("node {id} received new replicas meanwhile; run the command again")))
-            }
-            Task::Drain(_) | Task::Balance | Task::Replicate { .. } => Ok(()),
+        if let Task::Drain(id) = task
+            && partitions.values().any(|state| state.replicas.contains(&id))
+        {
+            return Err(Failure::new(format!("node {id} received new replicas meanwhile; run the command again")));
         }
+        Ok(())
     }
 }
 
 impl Plan {
     fn compute(admin: &mut Admin, task: Task<'_>) -> Result<Self, Failure> {
         let (_, brokers) = admin.brokers()?;
-        let ongoing = admin.reassignments()?;
-        let ongoing: BTreeMap<_, _> = ongoing.iter().map(|change| (&change.partition, change)).collect();
+        let mut ongoing = Ongoing::new();
+        for change in admin.reassignments()? {
+            ongoing.insert(change.partition.clone(), change);
+        }
         let partitions = admin.partitions()?;
+
         if let Task::Drain(id) = task
             && !brokers.iter().any(|broker| broker.id == id)
             && !partitions.values().any(|state| state.replicas.contains(&id))
@@ -202,110 +249,98 @@ impl Plan {
         if let Task::Replicate { topics: Some(topics), .. } = task {
             describe_named(&mut admin.driver, topics)?;
         }
+
         let usable = usable_brokers(admin, &brokers, &partitions, task)?;
         let sizes = admin.sizes(running(&brokers))?;
         if !matches!(task, Task::Replicate { topics: Some(_), .. }) {
             admin.check_listed(&partitions, sizes.keys().cloned())?;
         }
 
-        let mut topics = BTreeMap::new();
-        let mut inputs = Vec::new();
-        for (partition, state) in &partitions {
-            let next = topics.len();
-            let replicas = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.target());
-            inputs.push(planner::Partition {
-                topic: *topics.entry(&partition.0).or_insert(next),
-                factor: task.factor(&partition.0).unwrap_or(replicas.len()),
-                replicas,
-                bytes: sizes.get(partition).and_then(|sizes| sizes.values().copied().max()).unwrap_or(0),
-            });
-        }
-        let goal = match task {
-            Task::Balance => Goal::Balance,
-            Task::Drain(id) => Goal::Drain(id),
-            Task::Replicate { .. } => Goal::Resize,
-        };
-        let targets = planner::plan(&usable, &inputs, goal).map_err(|TooFewBrokers(index)| {
-            let (topic, _) = partitions.keys().nth(index).expect("the planner's input has one entry per partition");
-            let remaining = count(usable.iter().filter(|broker| !broker.is_fenced).count() as u64, "broker");
-            let verb = if task.factor(topic).is_some() { "would have" } else { "has" };
-            Failure::new(format!(
-                "too few brokers: topic {topic} {verb} replication factor {}, but only {remaining} would be running and \
-                 not cordoned; add a node first",
-                inputs[index].factor
-            ))
-        })?;
+        let inputs = planner_inputs(&partitions, &ongoing, &sizes, task);
+        let targets = plan_targets(&usable, &partitions, &inputs, task)?;
         let factors = partitions.keys().zip(&inputs).map(|((topic, _), input)| (topic.as_str(), input.factor));
         let warning = single_replica_warning(factors, usable.len());
+
         let mut plan = Self { brokers, moves: Vec::new(), assignments: Vec::new(), warning };
         for (((partition, state), input), target) in partitions.iter().zip(inputs).zip(targets) {
-            let original = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.original());
-            plan.assignments.push(Assignment { before: original.clone(), after: target.clone(), bytes: input.bytes });
+            let change = ongoing.get(partition);
             let is_started = target == input.replicas;
-            if is_started && !ongoing.contains_key(partition) {
-                continue;
+            let before = change.map_or_else(|| state.replicas.clone(), Reassignment::original);
+            let assignment = Assignment { before, after: target, bytes: input.bytes };
+            if !is_started || change.is_some() {
+                plan.add_move(Move::new(partition.clone(), &assignment, is_started), state)?;
             }
-            let missing_from =
-                |all: &[i32], other: &[i32]| all.iter().copied().filter(|id| !other.contains(id)).collect();
-            let adding: Vec<_> = missing_from(&target, &original);
-            let removing: Vec<_> = missing_from(&original, &target);
-            if state.leader.is_none() && !adding.is_empty() {
-                return Err(Failure::new(format!(
-                    "partition {}-{} is offline and cannot be copied; start one of its replicas ({}) or delete the topic",
-                    partition.0,
-                    partition.1,
-                    id_list(&original)
-                )));
-            }
-            let replicas = [&target[..], &removing].concat();
-            let change = Reassignment { partition: partition.clone(), replicas, adding, removing };
-            plan.moves.push(Move { change, original, bytes: input.bytes, is_started });
+            plan.assignments.push(assignment);
         }
         Ok(plan)
+    }
+
+    fn add_move(&mut self, planned: Move, state: &PartitionDescription) -> Result<(), Failure> {
+        if state.leader.is_none() && !planned.change.adding.is_empty() {
+            let (topic, index) = &planned.change.partition;
+            return Err(Failure::new(format!(
+                "partition {topic}-{index} is offline and cannot be copied; start one of its replicas ({}) or delete \
+                 the topic",
+                id_list(&planned.original)
+            )));
+        }
+        self.moves.push(planned);
+        Ok(())
+    }
+
+    fn dry_run_message(&self, task: Task<'_>) -> String {
+        let partitions = count(self.moves.len() as u64, "partition");
+        let work = format!("reassign {partitions} and copy {}", size::show(self.bytes_to_copy()));
+        match task {
+            Task::Balance if self.moves.is_empty() => {
+                "no replicas need to move; --execute elects the preferred leaders".to_owned()
+            }
+            Task::Replicate { .. } if self.moves.is_empty() => "no replication factor needs to change".to_owned(),
+            Task::Balance | Task::Replicate { .. } => format!("dry run; use --execute to {work}"),
+            Task::Drain(id) => format!("dry run; use --execute to cordon node {id}, {work}"),
+        }
     }
 
     fn bytes_to_copy(&self) -> u64 {
         self.moves.iter().map(Move::bytes_to_copy).fold(0, u64::saturating_add)
     }
 
-    /// Returns a broker's replica count, preferred leader count and bytes, each before and after the moves.
-    fn load(&self, id: i32) -> [[u64; 2]; 3] {
-        let mut load = [[0; 2]; 3];
+    /// Returns a broker's load before and after the moves.
+    fn load(&self, id: i32) -> (Load, Load) {
+        let mut before = Load::default();
+        let mut after = Load::default();
         for assignment in &self.assignments {
-            for (time, replicas) in [&assignment.before, &assignment.after].into_iter().enumerate() {
-                if replicas.contains(&id) {
-                    load[0][time] += 1;
-                    load[1][time] += u64::from(replicas[0] == id);
-                    load[2][time] += assignment.bytes;
-                }
-            }
+            before.add(id, &assignment.before, assignment.bytes);
+            after.add(id, &assignment.after, assignment.bytes);
         }
-        load
+        (before, after)
     }
 
     fn print(&self) -> Result<(), Failure> {
         if self.moves.is_empty() {
             return Ok(());
         }
+
         let mut moves = Table::new(&["TOPIC", "PARTITION", "REPLICAS", "TARGET", "BYTES TO COPY"]);
-        for one in &self.moves {
-            let (topic, index) = &one.change.partition;
-            let from = id_list(&one.original);
-            let to = id_list(&one.change.target());
-            moves.row([topic.clone(), index.to_string(), from, to, one.bytes_to_copy().to_string()]);
+        for planned in &self.moves {
+            let (topic, index) = &planned.change.partition;
+            let from = id_list(&planned.original);
+            let to = id_list(&planned.change.target());
+            moves.row([topic.clone(), index.to_string(), from, to, planned.bytes_to_copy().to_string()]);
         }
+
         let mut loads = Table::new(&["NODE", "RACK", "REPLICAS", "PREFERRED LEADERS", "SIZE"]);
         for broker in &self.brokers {
-            let [replicas, leaders, bytes] = self.load(broker.id);
-            let [replicas, leaders] = [replicas, leaders].map(|[before, after]| format!("{before} -> {after}"));
+            let (before, after) = self.load(broker.id);
             loads.row([
                 broker.id.to_string(),
-                broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
-                replicas,
-                leaders,
-                bytes.map(size::show).join(" -> "),
+                or_dash(broker.rack.as_ref()),
+                format!("{} -> {}", before.replicas, after.replicas),
+                format!("{} -> {}", before.preferred_leaders, after.preferred_leaders),
+                format!("{} -> {}", size::show(before.bytes), size::show(after.bytes)),
             ]);
         }
+
         show(|out| {
             out.partition_table(moves)?;
             if out.is_terminal() {
@@ -317,69 +352,65 @@ impl Plan {
     }
 
     fn to_json(&self, is_executed: bool) -> serde_json::Value {
-        let moves = self.moves.iter().map(|one| {
-            json!({
-                "topic": one.change.partition.0,
-                "partition": one.change.partition.1,
-                "replicas": one.original,
-                "target": one.change.target(),
-                "bytes": one.bytes_to_copy(),
-                "started": one.is_started,
-            })
-        });
-        let nodes = self.brokers.iter().map(|broker| {
-            let [replicas, leaders, bytes] =
-                self.load(broker.id).map(|[before, after]| json!({ "before": before, "after": after }));
-            json!({ "id": broker.id, "replicas": replicas, "preferredLeaders": leaders, "bytes": bytes })
-        });
-        let moves: Vec<_> = moves.collect();
-        let nodes: Vec<_> = nodes.collect();
+        let mut moves = Vec::new();
+        for planned in &self.moves {
+            moves.push(json!({
+                "topic": planned.change.partition.0,
+                "partition": planned.change.partition.1,
+                "replicas": planned.original,
+                "target": planned.change.target(),
+                "bytes": planned.bytes_to_copy(),
+                "started": planned.is_started,
+            }));
+        }
+
+        let mut nodes = Vec::new();
+        for broker in &self.brokers {
+            let (before, after) = self.load(broker.id);
+            nodes.push(json!({
+                "id": broker.id,
+                "replicas": { "before": before.replicas, "after": after.replicas },
+                "preferredLeaders": { "before": before.preferred_leaders, "after": after.preferred_leaders },
+                "bytes": { "before": before.bytes, "after": after.bytes },
+            }));
+        }
         json!({ "executed": is_executed, "bytes": self.bytes_to_copy(), "moves": moves, "nodes": nodes })
     }
 
     /// Waits until every partition has its target replicas, and returns the final metadata.
-    fn wait(&self, admin: &mut Admin, stop: &AtomicBool) -> Result<Partitions, Failure> {
+    fn wait(&self, admin: &mut Admin, interrupt: &Interrupt) -> Result<Partitions, Failure> {
         let style = ProgressStyle::with_template("{wide_bar} {binary_bytes}/{binary_total_bytes}, {msg}, {eta} left");
         let bar = ProgressBar::new(self.bytes_to_copy()).with_finish(ProgressFinish::AndClear);
         bar.set_style(style.expect("valid template"));
+
         let mut active_at = Instant::now();
         loop {
             let ongoing: BTreeSet<_> = admin.reassignments()?.into_iter().map(|change| change.partition).collect();
-            let remaining = self.moves.iter().filter(|one| ongoing.contains(&one.change.partition)).count();
+            let remaining = self.moves.iter().filter(|planned| ongoing.contains(&planned.change.partition)).count();
             if remaining > 0 {
                 active_at = Instant::now();
             } else {
                 let partitions = admin.partitions()?;
-                let differs = |change: &&Reassignment| {
-                    // The controller adds replicas to internal topics while a cluster grows.
-                    let target = change.target();
-                    let has_grown =
-                        |replicas: &[i32]| is_internal(&change.partition.0) && replicas.len() > target.len();
-                    partitions
-                        .get(&change.partition)
-                        .is_some_and(|it| it.replicas != target && !has_grown(&it.replicas))
+                let Some(pending) = self.moves.iter().find(|planned| !planned.is_applied(&partitions)) else {
+                    return Ok(partitions);
                 };
-                match self.moves.iter().map(|one| &one.change).find(differs) {
-                    None => return Ok(partitions),
-                    Some(Reassignment { partition: (topic, index), .. })
-                        if active_at.elapsed() > PROPAGATION_TIMEOUT =>
-                    {
-                        return Err(Failure::new(format!(
-                            "the reassignment of {topic}-{index} was cancelled or replaced"
-                        )));
-                    }
-                    Some(_) => {}
+                if active_at.elapsed() > PROPAGATION_TIMEOUT {
+                    let (topic, index) = &pending.change.partition;
+                    return Err(Failure::new(format!("the reassignment of {topic}-{index} was cancelled or replaced")));
                 }
             }
+
             if !bar.is_hidden() {
                 bar.set_message(format!("{}/{} partitions", self.moves.len() - remaining, self.moves.len()));
-                let receivers: BTreeSet<i32> = self.moves.iter().flat_map(|one| one.change.adding.clone()).collect();
+                let receivers: BTreeSet<i32> =
+                    self.moves.iter().flat_map(|planned| planned.change.adding.clone()).collect();
                 if let Ok(sizes) = admin.within(PROGRESS_TIMEOUT, |admin| admin.sizes(receivers)) {
                     bar.set_position(self.bytes_copied(&ongoing, &sizes));
                 }
             }
+
             admin.sleep(POLL_INTERVAL);
-            if stop.load(Ordering::Relaxed) {
+            if interrupt.is_set() {
                 return Err(Failure::new(
                     "interrupted; the reassignments continue: run the command again to finish, or use --cancel",
                 ));
@@ -388,15 +419,63 @@ impl Plan {
     }
 
     fn bytes_copied(&self, ongoing: &BTreeSet<TopicPartition>, sizes: &Sizes) -> u64 {
-        let copied = |one: &Move| {
-            let size = |id| sizes.get(&one.change.partition)?.get(id).map(|size| one.bytes.min(*size));
-            match ongoing.contains(&one.change.partition) {
-                true => one.change.adding.iter().filter_map(size).fold(0, u64::saturating_add),
-                false => one.bytes_to_copy(),
+        let copied = |planned: &Move| {
+            let size = |id| sizes.get(&planned.change.partition)?.get(id).map(|size| planned.bytes.min(*size));
+            if ongoing.contains(&planned.change.partition) {
+                planned.change.adding.iter().filter_map(size).fold(0, u64::saturating_add)
+            } else {
+                planned.bytes_to_copy()
             }
         };
         self.moves.iter().map(copied).fold(0, u64::saturating_add)
     }
+}
+
+/// Describes each partition as it will be once the reassignments in progress have ended.
+fn planner_inputs(
+    partitions: &Partitions,
+    ongoing: &Ongoing,
+    sizes: &Sizes,
+    task: Task<'_>,
+) -> Vec<planner::Partition> {
+    let mut topics = BTreeMap::new();
+    let mut inputs = Vec::new();
+    for (partition, state) in partitions {
+        let next = topics.len();
+        let replicas = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.target());
+        inputs.push(planner::Partition {
+            topic: *topics.entry(&partition.0).or_insert(next),
+            factor: task.factor(&partition.0).unwrap_or(replicas.len()),
+            replicas,
+            bytes: sizes.get(partition).and_then(|sizes| sizes.values().copied().max()).unwrap_or(0),
+        });
+    }
+    inputs
+}
+
+/// Returns the target replicas of `partitions`, in their order.
+fn plan_targets(
+    usable: &[planner::Broker],
+    partitions: &Partitions,
+    inputs: &[planner::Partition],
+    task: Task<'_>,
+) -> Result<Vec<Vec<i32>>, Failure> {
+    let goal = match task {
+        Task::Balance => Goal::Balance,
+        Task::Drain(id) => Goal::Drain(id),
+        Task::Replicate { .. } => Goal::Resize,
+    };
+
+    planner::plan(usable, inputs, goal).map_err(|TooFewBrokers(index)| {
+        let (topic, _) = partitions.keys().nth(index).expect("the planner's input has one entry per partition");
+        let remaining = count(usable.iter().filter(|broker| !broker.is_fenced).count() as u64, "broker");
+        let verb = if task.factor(topic).is_some() { "would have" } else { "has" };
+        Failure::new(format!(
+            "too few brokers: topic {topic} {verb} replication factor {}, but only {remaining} would be running and \
+             not cordoned; add a node first",
+            inputs[index].factor
+        ))
+    })
 }
 
 /// Returns the brokers that may keep replicas: those that are neither cordoned nor being drained.
@@ -466,6 +545,7 @@ fn cancel(admin: &mut Admin, task: Task<'_>, json: bool) -> Result<(), Failure> 
         Task::Drain(id) => change.removing.contains(&id),
         Task::Replicate { .. } => task.factor(&change.partition.0).is_some(),
     });
+
     if let Task::Drain(id) = task {
         let (_, brokers) = admin.brokers()?;
         match brokers.iter().find(|broker| broker.id == id) {
@@ -474,10 +554,13 @@ fn cancel(admin: &mut Admin, task: Task<'_>, json: bool) -> Result<(), Failure> 
             Some(_) | None => {}
         }
     }
-    admin.reassign(&cancelled.iter().map(|change| (change.partition.clone(), None)).collect::<Vec<_>>(), false)?;
+
+    let targets: Vec<_> = cancelled.iter().map(|change| (change.partition.clone(), None)).collect();
+    admin.reassign(&targets, false)?;
     if others.is_empty() {
         admin.remove_throttles()?;
     }
+
     if !json {
         notice(format!("cancelled {}", count(cancelled.len() as u64, "reassignment")));
         return Ok(());

@@ -2,9 +2,9 @@
 //!
 //! Both commands must work during an outage, so whatever needs the controller or a particular broker is optional.
 
-use super::admin::{Admin, ENTRIES_PER_REQUEST, OPTIONAL_TIMEOUT, Partitions, RequestError, id_list, running};
-use crate::exit::Failure;
-use crate::output::count;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use corelog_client::admin::{self, BrokerDescription, PartitionDescription};
 use corelog_client::call::{Call, CallError, Target};
 use corelog_client::client::Client;
@@ -12,8 +12,10 @@ use corelog_client::cluster_admin::{self, Quorum, QuorumMember, Reassignment, To
 use corelog_client::connection::Response;
 use corelog_client::health::{self, PartitionState};
 use corelog_wire::error_code::ErrorCode;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+
+use super::admin::{Admin, ENTRIES_PER_REQUEST, OPTIONAL_TIMEOUT, Partitions, RequestError, id_list, running};
+use crate::exit::Failure;
+use crate::output::count;
 
 /// Time within which a voter reports to the controller. It does so at least twice a second.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
@@ -60,7 +62,7 @@ pub(super) struct Survey {
     pub(super) partitions: Partitions,
     pub(super) reassignments: BTreeMap<TopicPartition, Reassignment>,
     /// The failures of optional requests.
-    pub(super) gaps: Vec<String>,
+    pub(super) failures: Vec<String>,
 }
 
 impl Survey {
@@ -73,7 +75,7 @@ impl Survey {
             quorum_loss: None,
             partitions: admin.partitions()?,
             reassignments: BTreeMap::new(),
-            gaps: Vec::new(),
+            failures: Vec::new(),
         };
 
         let unreachable = unreachable_brokers(admin, &running(&brokers));
@@ -109,7 +111,13 @@ impl Survey {
         admin: &mut Admin,
         request: impl FnOnce(&mut Admin) -> Result<T, Failure>,
     ) -> Option<T> {
-        admin.within(OPTIONAL_TIMEOUT, request).map_err(|failure| self.gaps.push(failure.message)).ok()
+        match admin.within(OPTIONAL_TIMEOUT, request) {
+            Ok(value) => Some(value),
+            Err(failure) => {
+                self.failures.push(failure.message);
+                None
+            }
+        }
     }
 
     fn read_quorum(&mut self, admin: &mut Admin) {
@@ -140,7 +148,7 @@ impl Survey {
             // A cluster with ZooKeeper, for example.
             Err(RequestError::Call(CallError::Unsendable(_))) => {}
             Err(RequestError::Rejected(error)) if error.error == ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-                self.gaps.push(format!("cannot describe the quorum: {error}"));
+                self.failures.push(format!("cannot describe the quorum: {error}"));
             }
             Ok(_) | Err(_) => self.quorum_loss = Some("no active controller responds".to_owned()),
         }
@@ -150,10 +158,11 @@ impl Survey {
     /// Detects a controller that has lost its majority, but has not resigned yet.
     fn confirm_majority(&mut self, admin: &mut Admin) {
         let voters: Vec<_> = self.nodes.values().filter(|node| node.is_voter()).collect();
-        let needed = voters.len().div_ceil(2).max(1);
+        // Without this many voters, the others are no majority.
+        let blocking = voters.len().div_ceil(2).max(1);
         let mut missing: Vec<_> =
             voters.iter().filter(|node| node.fault().is_some()).filter_map(|it| it.member).collect();
-        if missing.len() < needed {
+        if missing.len() < blocking {
             return;
         }
 
@@ -166,7 +175,7 @@ impl Survey {
             })
         };
         missing.retain(|voter| !has_reported(voter));
-        if missing.len() >= needed {
+        if missing.len() >= blocking {
             let ids: Vec<_> = missing.iter().map(|voter| voter.id).collect();
             self.quorum_loss = Some(format!("the controller no longer hears from voters {}", id_list(&ids)));
         }
@@ -175,7 +184,7 @@ impl Survey {
     /// Finds out which replicas outside an ISR are new, and which partitions refuse writes.
     fn read_replication_details(&mut self, admin: &mut Admin) {
         // Kafka's brokers forward this request to the controller.
-        if self.quorum_loss.is_none() && self.gaps.is_empty() {
+        if self.quorum_loss.is_none() && self.failures.is_empty() {
             for change in self.optional(admin, Admin::reassignments).unwrap_or_default() {
                 if let Some(state) = self.partitions.get_mut(&change.partition) {
                     state.adding = change.adding.len();
@@ -193,12 +202,13 @@ impl Survey {
             let found = self.optional(admin, |admin| admin.request("read min.insync.replicas", build, decode));
             min_isrs.extend(found.unwrap_or_default());
         }
+
         for ((topic, _), state) in &mut self.partitions {
             state.min_isr = min_isrs.get(topic).copied();
         }
         if min_isrs.len() < topics.len() {
             let unknown = count((topics.len() - min_isrs.len()) as u64, "under-replicated topic");
-            self.gaps.push(format!("cannot read min.insync.replicas of {unknown}, which needs DescribeConfigs"));
+            self.failures.push(format!("cannot read min.insync.replicas of {unknown}, which needs DescribeConfigs"));
         }
     }
 

@@ -3,24 +3,24 @@
 //! An offset is committed only after its record was written to stdout. Heartbeats continue while stdout is blocked. On
 //! exit the member commits, then leaves the group unless it is static.
 
-use super::Fault;
-use super::printer::{CHUNK_BYTES, Chunk, PrintedOffset, Printer};
-use super::{Consume, Ends, POLL_TIMEOUT, PartitionCounts, unreadable, with_topic};
-use crate::exit::Failure;
-use crate::interrupt::on_interrupt;
-use crate::offset_spec::{OffsetSpec, now_ms};
-use crate::output::{OutputError, notice};
-use crate::stall::{StallAction, StallMonitor};
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use corelog_client::consumer::{Fetched, Position, ReadEvent};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupError, GroupEvent};
 use corelog_wire::error_code::ErrorCode;
-use std::collections::BTreeSet;
-use std::io::IsTerminal;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+
+use super::printer::{CHUNK_BYTES, Chunk, PrintedOffset, Printer};
+use super::{Consume, ConsumeError, Ends, POLL_TIMEOUT, PartitionCounts, Unprintable, unreadable, with_topic};
+use crate::exit::Failure;
+use crate::interrupt::Interrupt;
+use crate::offset_spec::{OffsetSpec, timestamp_ago};
+use crate::output::{OutputError, notice};
+use crate::stall::{StallAction, StallMonitor};
 
 /// Time limit for the final commit plus LeaveGroup, unless `--timeout` is lower.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
@@ -40,14 +40,11 @@ impl Consume {
             OffsetSpec::Beginning => Ok(Position::Beginning),
             OffsetSpec::End => Ok(Position::End),
             OffsetSpec::Timestamp(timestamp) => Ok(Position::Timestamp(timestamp)),
-            OffsetSpec::Ago(ago) => {
-                let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
-                Ok(Position::Timestamp((now_ms() - ago).max(0)))
-            }
+            OffsetSpec::Ago(age) => Ok(Position::Timestamp(timestamp_ago(age))),
             OffsetSpec::Offset(_) | OffsetSpec::Last(_) => {
                 let message = "with --group, --from must be beginning, end or @TIME; use `corelog group reset-offsets` \
                  to set specific offsets";
-                Err(Failure::with_status(2, message))
+                Err(Failure::usage(message))
             }
         }
     }
@@ -65,14 +62,9 @@ impl Consume {
         if self.no_commit {
             config.commit_interval = None;
         }
+
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
-        let is_interrupted = Arc::new(AtomicBool::new(false));
-        let flag = is_interrupted.clone();
-        let printer_waker = waker.clone();
-        on_interrupt(move || {
-            flag.store(true, Ordering::Release);
-            waker.wake();
-        })?;
+        let interrupt = Interrupt::watch(Some(waker.clone()))?;
         let mut ends = Ends::new();
         if self.exit {
             for (topic, count) in counts {
@@ -80,15 +72,21 @@ impl Consume {
                 ends.extend(with_topic(topic, self.offsets(driver, topic, &all, Position::End)?));
             }
         }
-        let mut printer = Printer::start(printer_waker);
+
+        let mut printer = Printer::start(waker);
         driver.client_mut().0.join_group(config);
-        let read = self.read_in_group(driver, group, &ends, &is_interrupted, &mut printer);
-        let shown = read.and_then(|read| Self::finish(driver, &is_interrupted, &mut printer).map(|()| read));
+        let mut result = self.read_in_group(driver, group, ends, &interrupt, &mut printer);
+
+        // The records before a failure are still printed and committed, unless the output itself has failed.
+        if !matches!(result, Err(ConsumeError::Output(_)))
+            && let Err(error) = Self::finish(driver, &interrupt, &mut printer)
+        {
+            result = Err(error.into());
+        }
         let left = self.leave(driver, group);
-        match shown {
-            Ok(Ok(())) => left,
-            Ok(Err(failure)) => Err(failure),
-            Err(end) => end.result(),
+        match result {
+            Ok(()) => left,
+            Err(error) => error.result(),
         }
     }
 
@@ -97,57 +95,48 @@ impl Consume {
         &self,
         driver: &mut Driver,
         group: &str,
-        ends: &Ends,
-        is_interrupted: &AtomicBool,
+        mut ends: Ends,
+        interrupt: &Interrupt,
         printer: &mut Printer,
-    ) -> Result<Result<(), Failure>, OutputError> {
-        let mut ends = ends.clone();
-        let mut left = self.count.unwrap_or(u64::MAX);
+    ) -> Result<(), ConsumeError> {
+        let mut remaining = self.count.unwrap_or(u64::MAX);
         let mut stall_monitor = self.stall_monitor();
         // A rebalance waits for the slowest member, so warn but never time out.
         let mut join_monitor = StallMonitor::with_warn_after(JOIN_WARN_AFTER);
         let mut touched = BTreeSet::new();
         let mut idle_since = None;
-        while left > 0 && !is_interrupted.load(Ordering::Acquire) {
-            while let Some(event) = driver.client_mut().0.take_group_event() {
-                // The log was truncated or recreated and may never reach the original end offset.
-                if let GroupEvent::OutOfRange(topic, partition, _) = &event
-                    && let Some(end) = ends.get_mut(&(topic.clone(), *partition))
-                {
-                    match self.offsets(driver, topic, &[*partition], Position::End) {
-                        Ok(now) => *end = now.get(partition).map_or(*end, |now| (*now).min(*end)),
-                        Err(failure) => return Ok(Err(failure)),
-                    }
-                }
-                if let Err(failure) = self.handle_group_event(group, event) {
-                    return Ok(Err(failure));
-                }
-            }
+
+        while remaining > 0 && !interrupt.is_set() {
+            self.handle_group_events(driver, group, &mut ends)?;
             mark_printed(driver, printer)?;
+
             let (client, _) = driver.client_mut();
             // Records taken during a revocation would be printed again by the next owner.
             let may_read = printer.has_capacity() && !client.is_revoking();
-            let Some(event) = (if may_read { client.take_read() } else { None }) else {
+            let event = if may_read { client.take_read() } else { None };
+            let Some(event) = event else {
                 if self.exit && printer.is_idle() && self.is_at_end(driver, &ends, &mut idle_since) {
                     mark_idle_partitions(driver, &touched);
                     break;
                 }
                 if driver.is_reader_closed() {
-                    return Err(OutputError::Closed);
+                    return Err(OutputError::Closed.into());
                 }
+
                 if join_monitor.check(driver.client().is_waiting_for_members()) == StallAction::Warn {
                     notice(format_args!("waiting for the other members of group {group}"));
                 }
                 let began = Instant::now();
-                if let Err(failure) = self.wait(driver, &mut stall_monitor) {
-                    return Ok(Err(failure));
-                }
+                self.wait(driver, &mut stall_monitor)?;
                 join_monitor.advance(began.elapsed());
                 continue;
             };
+
             let fetched = match event {
                 ReadEvent::Fetched(fetched) => fetched,
-                ReadEvent::Failed { topic, partition, error } => return Ok(Err(unreadable(&topic, partition, &error))),
+                ReadEvent::Failed { topic, partition, error } => {
+                    return Err(unreadable(&topic, partition, &error).into());
+                }
             };
             let key = (fetched.topic.clone(), fetched.partition);
             let end = ends.get(&key).copied().unwrap_or(i64::MAX);
@@ -155,45 +144,69 @@ impl Consume {
                 // Past the end offset while other partitions catch up: neither print nor commit.
                 continue;
             }
-            if let Err(fault) = self.print(&fetched, end, &mut left, printer) {
+
+            if let Err(fault) = self.print(&fetched, end, &mut remaining, printer) {
                 let topic = &fetched.topic;
                 let partition = fetched.partition;
-                return Ok(Err(Failure::new(format!(
+                let message = format!(
                     "partition {partition} of topic {topic}: {fault}; skip it with `corelog group \
                      reset-offsets {group} --topic {topic}:{partition} --to {} --execute`",
                     fault.offset + 1
-                ))));
+                );
+                return Err(Failure::new(message).into());
             }
         }
-        Ok(Ok(()))
+        Ok(())
+    }
+
+    fn handle_group_events(&self, driver: &mut Driver, group: &str, ends: &mut Ends) -> Result<(), Failure> {
+        while let Some(event) = driver.client_mut().0.take_group_event() {
+            // The log was truncated or recreated and may never reach the original end offset.
+            if let GroupEvent::OutOfRange(topic, partition, _) = &event
+                && let Some(end) = ends.get_mut(&(topic.clone(), *partition))
+            {
+                let current = self.offsets(driver, topic, &[*partition], Position::End)?;
+                if let Some(current) = current.get(partition) {
+                    *end = (*current).min(*end);
+                }
+            }
+            self.handle_group_event(group, event)?;
+        }
+        Ok(())
     }
 
     /// Queues fetched records in chunks, so that a partly printed fetch can be partly committed.
-    fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), Fault> {
-        let Fetched { topic, partition, leader_epoch, .. } = fetched;
+    fn print(
+        &self,
+        fetched: &Fetched,
+        end: i64,
+        remaining: &mut u64,
+        printer: &mut Printer,
+    ) -> Result<(), Unprintable> {
+        let Fetched { partition, leader_epoch, .. } = *fetched;
         let chunk = |text, next| {
-            let topic = topic.clone();
-            let partition = *partition;
-            let leader_epoch = *leader_epoch;
-            Chunk { text, offset: PrintedOffset { topic, partition, next, leader_epoch } }
+            let offset = PrintedOffset { topic: fetched.topic.clone(), partition, next, leader_epoch };
+            Chunk { text, offset }
         };
+
         let mut text = Vec::new();
-        let shown = self.write(fetched, end, left, &mut text, |text, next| {
+        let shown = self.write(fetched, end, remaining, &mut text, |text, next| {
             if text.len() >= CHUNK_BYTES {
                 printer.print(chunk(std::mem::take(text), next));
             }
         });
+
         let next = shown.as_ref().map_or_else(|fault| fault.offset, |next| *next);
         printer.print(chunk(text, next));
         shown.map(|_| ())
     }
 
     /// Keeps the client running until the printer is drained. After Ctrl-C, waits only briefly.
-    fn finish(driver: &mut Driver, is_interrupted: &AtomicBool, printer: &mut Printer) -> Result<(), OutputError> {
+    fn finish(driver: &mut Driver, interrupt: &Interrupt, printer: &mut Printer) -> Result<(), OutputError> {
         let mut interrupted_at = None;
         loop {
             mark_printed(driver, printer)?;
-            if is_interrupted.load(Ordering::Acquire) {
+            if interrupt.is_set() {
                 interrupted_at.get_or_insert_with(Instant::now);
             }
             if printer.is_idle() || interrupted_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT) {
@@ -211,10 +224,12 @@ impl Consume {
     fn is_at_end(&self, driver: &Driver, ends: &Ends, idle_since: &mut Option<Instant>) -> bool {
         let client = driver.client();
         let is_idle = client.is_group_stable() && client.group_partitions().next().is_none();
-        *idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
-        if idle_since.is_some_and(|since| since.elapsed() < IDLE_MAX) {
+        if !is_idle {
+            *idle_since = None;
+        } else if idle_since.get_or_insert_with(Instant::now).elapsed() < IDLE_MAX {
             return false;
         }
+
         let is_read = |key @ (topic, partition): &(Arc<str>, i32)| {
             let end = ends.get(key).copied().unwrap_or(0);
             client.position(topic, *partition).is_some_and(|position| position >= end)
@@ -229,6 +244,7 @@ impl Consume {
             if names.is_empty() { "none".to_owned() } else { names.join(", ") }
         };
         let is_interactive = std::io::stderr().is_terminal();
+
         match event {
             GroupEvent::Assigned(partitions) if is_interactive => {
                 notice(format_args!("group {group}: assigned partitions: {}", list(partitions)));
@@ -286,6 +302,7 @@ impl Consume {
         while !driver.client().is_out_of_group() {
             driver.poll(timeout);
         }
+
         let mut result = Ok(());
         while let Some(event) = driver.client_mut().0.take_group_event() {
             let reason = match event {

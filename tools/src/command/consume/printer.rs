@@ -2,11 +2,13 @@
 //!
 //! Chunks are written in order, and each is acknowledged after it is flushed.
 
-use crate::output::{Output, OutputError};
-use corelog_client::driver::Waker;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+
+use corelog_client::driver::Waker;
+
+use crate::output::{Output, OutputError};
 
 /// Target chunk size: the default capacity of a pipe.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -42,6 +44,7 @@ impl Printer {
     pub(super) fn start(waker: Waker) -> Self {
         let (chunks, receiver) = channel::<Chunk>();
         let (acks, written) = channel();
+
         std::thread::spawn(move || {
             let mut out = Output::new();
             for Chunk { text, offset } in receiver {

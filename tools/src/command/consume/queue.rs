@@ -2,21 +2,21 @@
 //!
 //! A record is accepted only after it was written to stdout. On exit, the records that were not are released.
 
-use super::Fault;
-use super::printer::{Chunk, PrintedOffset, Printer};
-use super::queue_end::QueueEnd;
-use super::{Consume, POLL_TIMEOUT, PartitionCounts};
-use crate::exit::Failure;
-use crate::interrupt::on_interrupt;
-use crate::output::{OutputError, notice};
-use corelog_client::driver::{Driver, random_id};
-use corelog_client::share::{Acknowledgement, Acquired, ShareConfig, ShareConsumer, ShareEvent};
-use corelog_wire::api::share_fetch::ACCEPT;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
+
+use corelog_client::driver::{Driver, random_id};
+use corelog_client::share::{Acknowledgement, Acquired, ShareConfig, ShareConsumer, ShareEvent};
+use corelog_wire::api::share_fetch::ACCEPT;
+
+use super::printer::{Chunk, PrintedOffset, Printer};
+use super::queue_end::QueueEnd;
+use super::{Consume, POLL_TIMEOUT, PartitionCounts, Unprintable};
+use crate::exit::Failure;
+use crate::interrupt::Interrupt;
+use crate::output::{OutputError, notice};
 
 /// Empty fetches after which `--exit` no longer expects the broker to store a first position for the group.
 const EMPTY_FETCHES: u32 = 3;
@@ -35,78 +35,23 @@ impl Consume {
 
         let config = ShareConfig::new(group, &self.topics[0], random_id());
         let topics = counts.keys().map(|topic| Arc::from(*topic)).collect();
-        let records_max = config.max_records;
-        let mut consumer = ShareConsumer::new(ShareConfig { topics, is_record_limit: true, ..config });
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
-        let is_interrupted = Arc::new(AtomicBool::new(false));
-        let flag = is_interrupted.clone();
-        let signal_waker = waker.clone();
-        on_interrupt(move || {
-            flag.store(true, Ordering::Release);
-            signal_waker.wake();
-        })?;
-        let mut printer = Printer::start(waker);
-        let mut printing = VecDeque::<Acquired>::new();
-        let mut remaining = self.count.unwrap_or(u64::MAX);
-        let mut stall_monitor = self.stall_monitor();
-        let mut result = Ok(());
-        let mut closing_since = None::<Instant>;
-        let mut is_output_open = true;
-        loop {
-            let is_reader_closed = driver.is_reader_closed();
-            let (client, now) = driver.client_mut();
-            while let Some(event) = consumer.take_event(now, client) {
-                match event {
-                    ShareEvent::Acquired(acquired) if closing_since.is_none() && result.is_ok() && remaining > 0 => {
-                        let (chunk, fault) = self.format_acquired(&acquired, &mut remaining);
-                        printer.print(chunk);
-                        printing.push_back(acquired);
-                        result = fault;
-                    }
-                    ShareEvent::Acknowledged(source, _, error) if !error.is_none() => notice(format_args!(
-                        "cannot acknowledge records of partition {} ({error}); they may be delivered again",
-                        source.partition
-                    )),
-                    ShareEvent::Failed(error) => {
-                        result = result.and(Err(Failure::new(format!("group {group}: {error}"))))
-                    }
-                    ShareEvent::Acquired(_) | ShareEvent::Acknowledged(..) => {}
-                }
-            }
-            if let Err(error) = accept_printed(&mut consumer, &mut printer, &mut printing) {
-                result = result.and(error.result());
-                is_output_open = false;
-            }
-            if let Some(end) = &mut end
-                && closing_since.is_none()
-                && result.is_ok()
-                && printer.is_idle()
-            {
-                let printed = self.count.unwrap_or(u64::MAX) - remaining;
-                result = end.check(driver, printed, consumer.is_idle(EMPTY_FETCHES));
-            }
-            let is_done = remaining == 0 || result.is_err() || end.as_ref().is_some_and(QueueEnd::is_reached);
-            if is_done && printer.is_idle()
-                || !is_output_open
-                || is_reader_closed
-                || is_interrupted.load(Ordering::Acquire)
-            {
-                closing_since.get_or_insert_with(Instant::now);
-                consumer.close();
-            }
-            consumer.set_paused(is_done || !printer.is_idle());
-            consumer.set_max_records(i32::try_from(remaining).unwrap_or(i32::MAX).min(records_max));
-            let (client, now) = driver.client_mut();
-            consumer.send(now, client);
-            if consumer.is_closed() {
-                return result;
-            }
-            if closing_since.is_some_and(|since| since.elapsed() > self.connect.timeout()) {
-                return result.and(Err(Failure::new(format!("timed out leaving group {group}"))));
-            }
-            let wait_max = consumer.deadline().map_or(POLL_TIMEOUT, |at| at.saturating_sub(now).min(POLL_TIMEOUT));
-            self.wait_for(driver, &mut stall_monitor, wait_max)?;
-        }
+        let interrupt = Interrupt::watch(Some(waker.clone()))?;
+
+        let member = Member {
+            options: self,
+            group,
+            records_max: config.max_records,
+            consumer: ShareConsumer::new(ShareConfig { topics, is_record_limit: true, ..config }),
+            printer: Printer::start(waker),
+            printing: VecDeque::new(),
+            remaining: self.count.unwrap_or(u64::MAX),
+            end,
+            failure: None,
+            is_output_open: true,
+            closing_since: None,
+        };
+        member.run(driver, &interrupt)
     }
 
     /// Formats up to `remaining` records. The chunk ends before a fault, which is returned as a failure.
@@ -121,27 +66,137 @@ impl Consume {
                 Err(fault) => ControlFlow::Break(Err(fault)),
             }
         });
-        let flow = flow.map_err(Fault::from).and_then(|flow| flow.break_value().unwrap_or(Ok(i64::MAX)));
-        let next = flow.as_ref().map_or_else(|fault| fault.offset, |next| *next);
+        let formatted = match flow {
+            Ok(ControlFlow::Continue(())) => Ok(i64::MAX),
+            Ok(ControlFlow::Break(stopped)) => stopped,
+            Err(error) => Err(Unprintable::from(error)),
+        };
+
+        let (next, result) = match formatted {
+            Ok(next) => (next, Ok(())),
+            Err(fault) => {
+                let location = format!("partition {} of topic {}", fetched.partition, fetched.topic);
+                (fault.offset, Err(Failure::new(format!("{location}: {fault}"))))
+            }
+        };
         let offset =
             PrintedOffset { topic: fetched.topic.clone(), partition: fetched.partition, next, leader_epoch: -1 };
-        let location = format!("partition {} of topic {}", fetched.partition, fetched.topic);
-        (Chunk { text, offset }, flow.map(drop).map_err(|fault| Failure::new(format!("{location}: {fault}"))))
+        (Chunk { text, offset }, result)
     }
 }
 
-fn accept_printed(
-    consumer: &mut ShareConsumer,
-    printer: &mut Printer,
-    printing: &mut VecDeque<Acquired>,
-) -> Result<(), OutputError> {
-    while let Some(PrintedOffset { next, .. }) = printer.take_written()? {
-        let acquired = printing.pop_front().expect("one chunk per acquisition");
-        for range in acquired.ranges.iter().filter(|range| range.first_offset < next) {
-            let first = range.first_offset;
-            let last = range.last_offset.min(next - 1);
-            consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
+/// A member of a share group that prints the records it acquires.
+struct Member<'a> {
+    options: &'a Consume,
+    group: &'a str,
+    consumer: ShareConsumer,
+    /// The most records to acquire with one fetch.
+    records_max: i32,
+    printer: Printer,
+    /// The acquisition of each chunk that the printer has not acknowledged yet, oldest first.
+    printing: VecDeque<Acquired>,
+    /// The records that `--count` still allows.
+    remaining: u64,
+    /// Set with `--exit`.
+    end: Option<QueueEnd>,
+    /// The first failure. It is returned only after the member has left the group, which releases its records.
+    failure: Option<Failure>,
+    is_output_open: bool,
+    closing_since: Option<Instant>,
+}
+
+impl Member<'_> {
+    fn run(mut self, driver: &mut Driver, interrupt: &Interrupt) -> Result<(), Failure> {
+        let mut stall_monitor = self.options.stall_monitor();
+        loop {
+            let is_reader_closed = driver.is_reader_closed();
+            self.handle_events(driver);
+            if let Err(error) = self.accept_printed() {
+                self.keep_first_failure(error.result());
+                self.is_output_open = false;
+            }
+            self.check_end(driver);
+
+            let is_done =
+                self.remaining == 0 || self.failure.is_some() || self.end.as_ref().is_some_and(QueueEnd::is_reached);
+            let is_aborted = !self.is_output_open || is_reader_closed || interrupt.is_set();
+            if is_aborted || (is_done && self.printer.is_idle()) {
+                self.closing_since.get_or_insert_with(Instant::now);
+                self.consumer.close();
+            }
+
+            // Acquired records are withheld from the other members, so fetch only those that can be printed now.
+            self.consumer.set_paused(is_done || !self.printer.is_idle());
+            self.consumer.set_max_records(i32::try_from(self.remaining).unwrap_or(i32::MAX).min(self.records_max));
+            let (client, now) = driver.client_mut();
+            self.consumer.send(now, client);
+
+            if self.consumer.is_closed() {
+                break;
+            }
+            if self.closing_since.is_some_and(|since| since.elapsed() > self.options.connect.timeout()) {
+                self.keep_first_failure(Err(Failure::new(format!("timed out leaving group {}", self.group))));
+                break;
+            }
+
+            let wait_max = self.consumer.deadline().map_or(POLL_TIMEOUT, |at| at.saturating_sub(now).min(POLL_TIMEOUT));
+            self.options.wait_for(driver, &mut stall_monitor, wait_max)?;
+        }
+        self.failure.map_or(Ok(()), Err)
+    }
+
+    fn is_active(&self) -> bool {
+        self.closing_since.is_none() && self.failure.is_none()
+    }
+
+    fn keep_first_failure(&mut self, result: Result<(), Failure>) {
+        if self.failure.is_none() {
+            self.failure = result.err();
         }
     }
-    Ok(())
+
+    fn handle_events(&mut self, driver: &mut Driver) {
+        let (client, now) = driver.client_mut();
+        while let Some(event) = self.consumer.take_event(now, client) {
+            match event {
+                ShareEvent::Acquired(acquired) if self.is_active() && self.remaining > 0 => {
+                    let (chunk, result) = self.options.format_acquired(&acquired, &mut self.remaining);
+                    self.printer.print(chunk);
+                    self.printing.push_back(acquired);
+                    self.keep_first_failure(result);
+                }
+                ShareEvent::Acknowledged(source, _, error) if !error.is_none() => notice(format_args!(
+                    "cannot acknowledge records of partition {} ({error}); they may be delivered again",
+                    source.partition
+                )),
+                ShareEvent::Failed(error) => {
+                    self.keep_first_failure(Err(Failure::new(format!("group {}: {error}", self.group))));
+                }
+                ShareEvent::Acquired(_) | ShareEvent::Acknowledged(..) => {}
+            }
+        }
+    }
+
+    fn check_end(&mut self, driver: &mut Driver) {
+        if self.is_active()
+            && self.printer.is_idle()
+            && let Some(end) = &mut self.end
+        {
+            let printed = self.options.count.unwrap_or(u64::MAX) - self.remaining;
+            let result = end.check(driver, printed, self.consumer.is_idle(EMPTY_FETCHES));
+            self.keep_first_failure(result);
+        }
+    }
+
+    fn accept_printed(&mut self) -> Result<(), OutputError> {
+        while let Some(PrintedOffset { next, .. }) = self.printer.take_written()? {
+            let acquired = self.printing.pop_front().expect("one chunk per acquisition");
+            for range in acquired.ranges.iter().filter(|range| range.first_offset < next) {
+                let first = range.first_offset;
+                let last = range.last_offset.min(next - 1);
+                self.consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
+            }
+        }
+        Ok(())
+    }
 }

@@ -17,9 +17,9 @@ use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::error_code::ErrorCode;
 
 use super::{Ends, PartitionCounts, with_topic};
-use crate::command::topic::request;
 use crate::exit::Failure;
 use crate::output::notice;
+use crate::requests::request;
 use crate::stall::{StallAction, StallMonitor};
 
 /// The least time between two requests for the group's offsets.
@@ -59,6 +59,7 @@ impl QueueEnd {
                 .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))?;
             ends.extend(with_topic(topic, offsets));
         }
+
         Ok(Self {
             group: group.into(),
             ends,
@@ -84,6 +85,7 @@ impl QueueEnd {
         if self.is_reached || self.checked_at.elapsed() < CHECK_INTERVAL {
             return Ok(());
         }
+
         let positions = self.positions(driver)?;
         self.stall_monitor.advance(self.checked_at.elapsed());
         self.checked_at = Instant::now();
@@ -96,6 +98,7 @@ impl QueueEnd {
         let progress = (positions, printed);
         let action = self.stall_monitor.check(progress == self.progress);
         self.progress = progress;
+
         let reason = format!(
             "group {} has not finished partition {partition} of topic {topic}, but no record is available",
             self.group
@@ -121,6 +124,7 @@ impl QueueEnd {
         if !error.is_none() && !error.is_retriable() && error != ErrorCode::GROUP_ID_NOT_FOUND {
             return Err(Failure::new(format!("cannot fetch offsets of group {group}: {error}")));
         }
+
         positions
             .retain(|it| it.start_offset >= 0 && self.ends.contains_key(&(it.topic.as_str().into(), it.partition)));
         positions.sort_unstable_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));

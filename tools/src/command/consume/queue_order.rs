@@ -1,10 +1,11 @@
 //! `corelog consume --queue --ordered`: sets the order of the share group.
 
-use crate::exit::Failure;
 use corelog_client::admin::{self, ConfigChange, Resource};
 use corelog_client::driver::Driver;
 use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
+
+use crate::exit::Failure;
 
 /// Sets `corelog.share.ordered` of `group`.
 pub(super) fn set_order(driver: &mut Driver, group: &str, order: &str) -> Result<(), Failure> {

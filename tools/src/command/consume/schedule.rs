@@ -1,13 +1,13 @@
 //! `corelog consume --not-due`, which reads a schedule.
 
-use corelog_client::admin::{self, Resource};
+use corelog_client::admin;
 use corelog_client::driver::Driver;
-use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::record_batch::Record;
 use corelog_wire::schedule::{ScheduleHeaders, Settings};
 
 use crate::exit::Failure;
 use crate::offset_spec::now_ms;
+use crate::requests::topic_resource;
 
 /// Selects the records of a schedule that are not due yet.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ impl NotDue {
     /// Reads the configuration of `topic`, which must be a schedule.
     pub(super) fn describe(driver: &mut Driver, topic: &str) -> Result<Self, Failure> {
         let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("cannot describe topic {topic}: {reason}"));
-        let resource = Resource { kind: TOPIC_RESOURCE, name: topic.to_owned() };
+        let resource = topic_resource(topic);
         let response = driver.call(admin::describe_configs(vec![resource], None, false)).map_err(|it| failed(&it))?;
         let described = admin::decode_describe_configs(&response).map_err(|error| failed(&error))?.pop();
         let (_, configs) = described.ok_or_else(|| failed(&"the response is empty"))?;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use nix::sys::signal::Signal;
 
-use super::Notice;
+use super::Event;
 use crate::exit::Failure;
 
 pub(super) const DEFAULT_DIR: &str = "./corelog-dev";
@@ -117,7 +117,7 @@ pub(super) struct Control {
 
 impl Control {
     /// Creates the socket in `data_dir`, and passes on its requests from a thread.
-    pub(super) fn listen(data_dir: &Path, notices: Sender<Notice>) -> Result<Self, Failure> {
+    pub(super) fn listen(data_dir: &Path, events: Sender<Event>) -> Result<Self, Failure> {
         let failed = |error: io::Error| Failure::new(format!("cannot use {}: {error}", data_dir.display()));
         let dir = fs::create_dir_all(data_dir).and_then(|()| File::open(data_dir)).map_err(failed)?;
         if dir.try_lock().is_err() {
@@ -130,7 +130,7 @@ impl Control {
         let serve = move || {
             for request in listener.incoming().map_while(Result::ok).filter_map(Request::read) {
                 // Sending fails only after the supervisor has returned.
-                let _ = notices.send(Notice::Request(request));
+                let _ = events.send(Event::Request(request));
             }
         };
         thread::Builder::new().spawn(serve).map_err(failed)?;

@@ -1,14 +1,16 @@
 //! `corelog group delete` and `corelog group delete-offsets`.
 
-use super::share::is_share_group;
-use super::{GroupAdmin, TopicAndPartitions};
-use crate::exit::Failure;
-use crate::output::{count, show};
+use std::sync::Arc;
+
 use clap::Args;
-use corelog_client::groups::{self, TopicEntries};
+use corelog_client::groups::{self, GroupDescription, PartitionResult, TopicEntries};
 use corelog_wire::error_code::ErrorCode;
 use serde_json::json;
-use std::sync::Arc;
+
+use super::share::is_share_group;
+use super::{GroupAdmin, TopicAndPartitions};
+use crate::exit::{Failure, fail_if_any};
+use crate::output::{count, show};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog group delete billing\n  corelog group delete old-1 old-2 --if-exists")]
@@ -44,19 +46,21 @@ impl Delete {
                 Err(failure) => failures.push(failure.message),
             }
         }
+
         show(|out| {
             if group_admin.json {
                 return out.json(&json!({ "deleted": deleted }));
             }
             for name in &deleted {
-                match out.is_terminal() {
-                    true => out.line(format_args!("group {name} was deleted"))?,
-                    false => out.line(name)?,
+                if out.is_terminal() {
+                    out.line(format_args!("group {name} was deleted"))?;
+                } else {
+                    out.line(name)?;
                 }
             }
             Ok(())
         })?;
-        if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
+        fail_if_any(&failures)
     }
 
     /// Deletes one group. Returns `false` if it does not exist and `--if-exists` is set.
@@ -73,17 +77,16 @@ impl Delete {
         let Some(outcome) = outcomes.into_iter().next() else {
             return Err(Failure::new(format!("group {name} is missing from the response")));
         };
-        match outcome.result {
-            Ok(()) => Ok(true),
-            Err(rejected) => match rejected.error {
-                ErrorCode::GROUP_ID_NOT_FOUND if self.if_exists => Ok(false),
-                ErrorCode::GROUP_ID_NOT_FOUND => Err(group_admin.no_such_group(name)),
-                ErrorCode::NON_EMPTY_GROUP => Err(Failure::new(format!(
-                    "cannot delete group {name}: it is not empty; stop its members first (see `corelog \
-                     group describe {name} --members`)"
-                ))),
-                _ => Err(Failure::new(format!("cannot delete group {name}: {rejected}"))),
-            },
+
+        let Err(rejected) = outcome.result else { return Ok(true) };
+        match rejected.error {
+            ErrorCode::GROUP_ID_NOT_FOUND if self.if_exists => Ok(false),
+            ErrorCode::GROUP_ID_NOT_FOUND => Err(group_admin.no_such_group(name)),
+            ErrorCode::NON_EMPTY_GROUP => Err(Failure::new(format!(
+                "cannot delete group {name}: it is not empty; stop its members first (see `corelog \
+                 group describe {name} --members`)"
+            ))),
+            _ => Err(Failure::new(format!("cannot delete group {name}: {rejected}"))),
         }
     }
 }
@@ -92,7 +95,43 @@ impl DeleteOffsets {
     pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let group: Arc<str> = self.group.as_str().into();
         let Some(described) = group_admin.describe(&group)? else { return Err(group_admin.no_such_group(&self.group)) };
-        let (committed, _) = group_admin.positions(&described)?;
+        let to_delete = self.selected(group_admin, &described)?;
+
+        let mut results = Vec::new();
+        if is_share_group(&described) {
+            group_admin.delete_share_offsets(&group, &self.topic)?;
+            for (topic, partitions) in &to_delete {
+                results.extend(partitions.iter().map(|partition| (topic.to_string(), *partition, Ok(()))));
+            }
+        } else {
+            results = Self::delete(group_admin, &group, &to_delete)?;
+        }
+
+        let mut deleted = Vec::new();
+        let mut failures = Vec::new();
+        for (topic, partition, result) in results {
+            match result {
+                Ok(()) => deleted.push((topic, partition)),
+                Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC) => failures.push(format!(
+                    "cannot delete the offset of {topic}-{partition}: group {group} is subscribed to the \
+                     topic; stop its members first"
+                )),
+                Err(error) => failures.push(format!("cannot delete the offset of {topic}-{partition}: {error}")),
+            }
+        }
+        self.print(&deleted, group_admin.json)?;
+        fail_if_any(&failures)
+    }
+
+    /// Returns the selected partitions that have an offset. Fails if a topic has none.
+    fn selected(
+        &self,
+        group_admin: &mut GroupAdmin,
+        described: &GroupDescription,
+    ) -> Result<Vec<TopicEntries<i32>>, Failure> {
+        let group = &self.group;
+        let (committed, _) = group_admin.positions(described)?;
+
         let mut to_delete: Vec<TopicEntries<i32>> = Vec::new();
         for TopicAndPartitions { topic, partitions } in &self.topic {
             let topic_offsets = committed.get(topic);
@@ -112,29 +151,30 @@ impl DeleteOffsets {
             }
             to_delete.push((topic.as_str().into(), chosen));
         }
-        let call = |broker| groups::delete_offsets(broker, group.clone(), to_delete.clone());
-        let (error, results) = if is_share_group(&described) {
-            group_admin.delete_share_offsets(&group, &self.topic)?;
-            let all = to_delete.iter().flat_map(|(topic, all)| all.iter().map(|it| (topic.to_string(), *it, Ok(()))));
-            (ErrorCode::NONE, all.collect())
-        } else {
-            group_admin.request_coordinator(&group, call, groups::decode_delete_offsets, |(error, _)| *error)?
-        };
+        Ok(to_delete)
+    }
+
+    fn delete(
+        group_admin: &mut GroupAdmin,
+        group: &Arc<str>,
+        partitions: &[TopicEntries<i32>],
+    ) -> Result<Vec<PartitionResult>, Failure> {
+        let call = |broker| groups::delete_offsets(broker, group.clone(), partitions.to_vec());
+        let (error, results) =
+            group_admin.request_coordinator(group, call, groups::decode_delete_offsets, |(error, _)| *error)?;
         match error {
-            ErrorCode::NONE => {}
-            ErrorCode::GROUP_ID_NOT_FOUND => return Err(group_admin.no_such_group(&self.group)),
+            ErrorCode::NONE => Ok(results),
+            ErrorCode::GROUP_ID_NOT_FOUND => Err(group_admin.no_such_group(group)),
             ErrorCode::NON_EMPTY_GROUP => {
-                return Err(Failure::new(format!("group {group} has active non-consumer members; stop them first")));
+                Err(Failure::new(format!("group {group} has active non-consumer members; stop them first")))
             }
-            error => return Err(Failure::new(format!("cannot delete offsets of group {group}: {error}"))),
+            error => Err(Failure::new(format!("cannot delete offsets of group {group}: {error}"))),
         }
-        let deleted: Vec<(&str, i32)> = results
-            .iter()
-            .filter(|(.., result)| result.is_ok())
-            .map(|(topic, partition, _)| (topic.as_str(), *partition))
-            .collect();
+    }
+
+    fn print(&self, deleted: &[(String, i32)], json: bool) -> Result<(), Failure> {
         show(|out| {
-            if group_admin.json {
+            if json {
                 let deleted: Vec<_> = deleted
                     .iter()
                     .map(|(topic, partition)| json!({ "topic": topic, "partition": partition }))
@@ -143,21 +183,9 @@ impl DeleteOffsets {
             }
             if out.is_terminal() {
                 let offsets = count(deleted.len() as u64, "offset");
-                return out.line(format_args!("deleted {offsets} of group {group}"));
+                return out.line(format_args!("deleted {offsets} of group {}", self.group));
             }
             deleted.iter().try_for_each(|(topic, partition)| out.line(format_args!("{topic}\t{partition}")))
-        })?;
-        let failures: Vec<_> = results
-            .iter()
-            .filter_map(|(topic, partition, result)| Some((topic, partition, result.err()?)))
-            .map(|(topic, partition, error)| match error {
-                ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC => format!(
-                    "cannot delete the offset of {topic}-{partition}: group {group} is subscribed to the \
-                     topic; stop its members first"
-                ),
-                error => format!("cannot delete the offset of {topic}-{partition}: {error}"),
-            })
-            .collect();
-        if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
+        })
     }
 }

@@ -1,15 +1,17 @@
 //! `corelog group describe`: committed offsets, lag and assignments.
 
-use super::{GroupAdmin, or_dash, text_or_dash};
-use crate::exit::Failure;
-use crate::output::{Output, OutputError, Table, count, show};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use clap::Args;
 use corelog_client::consumer::Position;
 use corelog_client::groups::{GroupDescription, MemberDescription};
 use corelog_client::offsets::Offsets;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+
+use super::{GroupAdmin, text_or_dash};
+use crate::exit::Failure;
+use crate::output::{Output, OutputError, Table, count, or_dash, show};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog group describe billing\n  corelog group describe billing --members\n  \
@@ -38,6 +40,7 @@ impl Describe {
         let id: Arc<str> = self.group.as_str().into();
         let Some(group) = group_admin.describe(&id)? else { return Err(group_admin.no_such_group(&self.group)) };
         let (committed, share_lags) = group_admin.positions(&group)?;
+
         let owners = owners(&group);
         let mut by_topic: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (topic, partition) in owners.keys() {
@@ -46,27 +49,29 @@ impl Describe {
         for (topic, offsets) in &committed {
             by_topic.entry(topic).or_default().extend(offsets.keys());
         }
+
         let ends = ends(group_admin, &by_topic)?;
-        let known =
+        let offset_in =
             |of: &BTreeMap<String, Offsets>, topic: &str, partition: i32| of.get(topic)?.get(&partition).copied();
-        let rows: Vec<PartitionRow<'_>> = by_topic
-            .iter()
-            .flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (*topic, *partition)))
-            .map(|(topic, partition)| {
-                let committed = known(&committed, topic, partition);
-                let end = known(&ends, topic, partition);
+        let mut rows = Vec::new();
+        for (topic, partitions) in by_topic {
+            for partition in partitions {
+                let committed = offset_in(&committed, topic, partition);
+                let end = offset_in(&ends, topic, partition);
                 let lag = match &share_lags {
-                    Some(lags) => known(lags, topic, partition),
+                    Some(lags) => offset_in(lags, topic, partition),
                     None => end.zip(committed).map(|(end, committed)| end.saturating_sub(committed).max(0)),
                 };
-                PartitionRow { topic, partition, committed, end, lag, member: owners.get(&(topic, partition)).copied() }
-            })
-            .collect();
+                let member = owners.get(&(topic, partition)).copied();
+                rows.push(PartitionRow { topic, partition, committed, end, lag, member });
+            }
+        }
+
         show(|out| match (group_admin.json, out.is_terminal()) {
-            (true, _) => out.json(&as_json(&group, &rows)),
+            (true, _) => out.json(&to_json(&group, &rows)),
             (false, true) => self.print_terminal(out, &group, &rows),
-            (false, false) if self.members => out.table(&members(&group)),
-            (false, false) => out.table(&lag(&rows)),
+            (false, false) if self.members => out.table(&members_table(&group)),
+            (false, false) => out.table(&lag_table(&rows)),
         })
     }
 
@@ -84,13 +89,14 @@ impl Describe {
             group.id,
             text_or_dash(&group.state)
         ))?;
+
         if self.members {
-            return out.table(&members(group));
+            return out.table(&members_table(group));
         }
         if rows.is_empty() {
             return out.line("no committed offsets or assigned partitions");
         }
-        out.table(&lag(rows))
+        out.table(&lag_table(rows))
     }
 }
 
@@ -112,7 +118,10 @@ fn ends(
 ) -> Result<BTreeMap<String, Offsets>, Failure> {
     let existing = group_admin.topics(by_topic.keys().map(|topic| (*topic).to_owned()).collect())?;
     // Fetch metadata for all topics in one request.
-    existing.keys().for_each(|name| group_admin.driver.client_mut().0.track_topic(name));
+    for name in existing.keys() {
+        group_admin.driver.client_mut().0.track_topic(name);
+    }
+
     let mut ends = BTreeMap::new();
     for (name, topic) in existing {
         let with_leader =
@@ -124,10 +133,10 @@ fn ends(
     Ok(ends)
 }
 
-fn lag(rows: &[PartitionRow<'_>]) -> Table {
+fn lag_table(rows: &[PartitionRow<'_>]) -> Table {
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "CLIENT", "HOST"]);
     for row in rows {
-        let of = |text: fn(&MemberDescription) -> &str| {
+        let member_cell = |text: fn(&MemberDescription) -> &str| {
             row.member.map_or("-".to_owned(), |member| text_or_dash(text(member)))
         };
         table.row([
@@ -136,9 +145,9 @@ fn lag(rows: &[PartitionRow<'_>]) -> Table {
             or_dash(row.committed),
             or_dash(row.end),
             or_dash(row.lag),
-            of(|member| &member.id),
-            of(|member| &member.client_id),
-            of(|member| &member.host),
+            member_cell(|member| &member.id),
+            member_cell(|member| &member.client_id),
+            member_cell(|member| &member.host),
         ]);
     }
     table
@@ -154,7 +163,7 @@ fn assigned(member: &MemberDescription) -> String {
     text_or_dash(&topics.join(" "))
 }
 
-fn members(group: &GroupDescription) -> Table {
+fn members_table(group: &GroupDescription) -> Table {
     let mut table = Table::new(&["MEMBER", "INSTANCE", "CLIENT", "HOST", "PARTITIONS"]);
     for member in &group.members {
         table.row([
@@ -168,38 +177,35 @@ fn members(group: &GroupDescription) -> Table {
     table
 }
 
-fn as_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
-    let members: Vec<_> = group
-        .members
-        .iter()
-        .map(|member| {
-            let partitions = member.assigned.iter().flatten();
-            let partitions: Vec<_> =
-                partitions.map(|(topic, partition)| json!({ "topic": &**topic, "partition": partition })).collect();
-            json!({
-                "member": member.id,
-                "instance": member.instance_id,
-                "client": member.client_id,
-                "host": member.host,
-                "partitions": partitions,
-            })
-        })
-        .collect();
-    let partitions: Vec<_> = rows
-        .iter()
-        .map(|row| {
-            json!({
-                "topic": row.topic,
-                "partition": row.partition,
-                "committed": row.committed,
-                "end": row.end,
-                "lag": row.lag,
-                "member": row.member.map(|member| &member.id),
-                "client": row.member.map(|member| &member.client_id),
-                "host": row.member.map(|member| &member.host),
-            })
-        })
-        .collect();
+fn to_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
+    let mut members = Vec::new();
+    for member in &group.members {
+        let partitions = member.assigned.iter().flatten();
+        let partitions: Vec<_> =
+            partitions.map(|(topic, partition)| json!({ "topic": &**topic, "partition": partition })).collect();
+        members.push(json!({
+            "member": member.id,
+            "instance": member.instance_id,
+            "client": member.client_id,
+            "host": member.host,
+            "partitions": partitions,
+        }));
+    }
+
+    let mut partitions = Vec::new();
+    for row in rows {
+        partitions.push(json!({
+            "topic": row.topic,
+            "partition": row.partition,
+            "committed": row.committed,
+            "end": row.end,
+            "lag": row.lag,
+            "member": row.member.map(|member| &member.id),
+            "client": row.member.map(|member| &member.client_id),
+            "host": row.member.map(|member| &member.host),
+        }));
+    }
+
     json!({
         "group": group.id,
         "state": group.state,

@@ -1,10 +1,11 @@
 //! `corelog group list`.
 
+use clap::Args;
+use serde_json::json;
+
 use super::{GroupAdmin, text_or_dash};
 use crate::exit::Failure;
 use crate::output::{Table, show};
-use clap::Args;
-use serde_json::{Value, json};
 
 /// Group states as spelled in the protocol.
 const STATES: [&str; 8] =
@@ -23,38 +24,39 @@ pub(super) struct List {
 
 /// Parses a group state, ignoring case, `-` and `_`.
 fn state(text: &str) -> Result<String, String> {
-    let is_same = |state: &&str| state.eq_ignore_ascii_case(&text.replace(['-', '_'], ""));
-    let found = STATES.iter().find(|state| is_same(state));
-    found
-        .map(|state| (*state).to_owned())
-        .ok_or_else(|| format!("unknown group state; expected one of {}", STATES.join(", ")))
+    let text = text.replace(['-', '_'], "");
+    match STATES.iter().find(|state| state.eq_ignore_ascii_case(&text)) {
+        Some(state) => Ok((*state).to_owned()),
+        None => Err(format!("unknown group state; expected one of {}", STATES.join(", "))),
+    }
 }
 
 impl List {
     pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let mut groups = group_admin.list(&self.state)?;
-        // Older brokers have only classic groups, and report no type.
-        let has_type =
-            |kind: &str, it: &String| it.eq_ignore_ascii_case(if kind.is_empty() { "classic" } else { kind });
-        groups.retain(|group| self.types.is_empty() || self.types.iter().any(|it| has_type(&group.kind, it)));
+        groups.retain(|group| {
+            // Older brokers have only classic groups, and report no type.
+            let kind = if group.kind.is_empty() { "classic" } else { &group.kind };
+            self.types.is_empty() || self.types.iter().any(|wanted| wanted.eq_ignore_ascii_case(kind))
+        });
+
         show(|out| {
             if group_admin.json {
-                let groups: Vec<_> = groups
-                    .iter()
-                    .map(|group| {
-                        json!({
-                            "group": group.id,
-                            "state": group.state,
-                            "type": group.kind.to_lowercase(),
-                            "protocolType": group.protocol_type,
-                        })
-                    })
-                    .collect();
-                return out.json(&Value::from(groups));
+                let mut entries = Vec::new();
+                for group in &groups {
+                    entries.push(json!({
+                        "group": group.id,
+                        "state": group.state,
+                        "type": group.kind.to_lowercase(),
+                        "protocolType": group.protocol_type,
+                    }));
+                }
+                return out.json(&entries.into());
             }
             if groups.is_empty() && out.is_terminal() {
                 return out.line("no groups found; `corelog consume TOPIC --group GROUP` creates one");
             }
+
             let mut table = Table::new(&["GROUP", "STATE", "TYPE", "PROTOCOL"]);
             for group in &groups {
                 table.row([

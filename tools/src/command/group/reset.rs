@@ -2,21 +2,23 @@
 //!
 //! Nothing changes without `--execute`. The group must be empty, since active members would overwrite the new offsets.
 
-use super::share::is_share_group;
-use super::{GroupAdmin, TopicAndPartitions, or_dash};
-use crate::connect::no_such_topic;
-use crate::exit::Failure;
-use crate::offset_spec::{OffsetSpec, now_ms};
-use crate::output::{Table, count, show};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use clap::Args;
 use corelog_client::consumer::Position;
 use corelog_client::groups::{self, GroupDescription, TopicEntries};
 use corelog_client::offsets::Offsets;
 use corelog_wire::error_code::ErrorCode;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::io::Write;
-use std::sync::Arc;
+
+use super::share::is_share_group;
+use super::{GroupAdmin, TopicAndPartitions};
+use crate::connect::no_such_topic;
+use crate::exit::{Failure, fail_if_any};
+use crate::offset_spec::{OffsetSpec, timestamp_ago};
+use crate::output::{Table, count, notice, or_dash, show};
+use crate::requests::first_partition_error;
 
 #[derive(Debug, Args)]
 #[command(
@@ -67,6 +69,7 @@ impl ResetOffsets {
             None if self.all_topics => return Err(group_admin.no_such_group(&self.group)),
             None => {}
         }
+
         let committed = match &described {
             Some(described) => group_admin.positions(described)?.0,
             None => BTreeMap::new(),
@@ -76,13 +79,13 @@ impl ResetOffsets {
             let is_share = self.queue || described.as_ref().is_some_and(is_share_group);
             Self::commit(group_admin, &group, is_share, &plan)?;
         }
+
         self.show(group_admin.json, &plan)?;
         if !self.execute && !group_admin.json {
             let new_group_note =
                 if described.is_none() { format!("group {group} does not exist yet; ") } else { String::new() };
             let offset_count = count(plan.len() as u64, "offset");
-            let _ =
-                writeln!(std::io::stderr(), "corelog: {new_group_note}dry run; use --execute to set {offset_count}");
+            notice(format_args!("{new_group_note}dry run; use --execute to set {offset_count}"));
         }
         Ok(())
     }
@@ -92,12 +95,14 @@ impl ResetOffsets {
         if is_idle && group.members.is_empty() {
             return Ok(());
         }
+
         let clients: Vec<_> =
             group.members.iter().take(3).map(|member| format!("{} at {}", member.client_id, member.host)).collect();
         let more = if group.members.len() > clients.len() { ", ..." } else { "" };
-        let members = match clients.is_empty() {
-            true => String::new(),
-            false => format!(" with {} ({}{more})", count(group.members.len() as u64, "member"), clients.join(", ")),
+        let members = if clients.is_empty() {
+            String::new()
+        } else {
+            format!(" with {} ({}{more})", count(group.members.len() as u64, "member"), clients.join(", "))
         };
         let message =
             format!("group {} is {}{members}; stop its members before resetting offsets", group.id, group.state);
@@ -115,15 +120,13 @@ impl ResetOffsets {
         for (topic, partitions) in selected {
             let starts = group_admin.offsets(&topic, &partitions, Position::Beginning)?;
             let ends = group_admin.offsets(&topic, &partitions, Position::End)?;
-            let at = |timestamp| Position::Timestamp(timestamp);
+            let mut offsets_at = |timestamp| group_admin.offsets(&topic, &partitions, Position::Timestamp(timestamp));
             let times = match self.to {
-                OffsetSpec::Timestamp(timestamp) => group_admin.offsets(&topic, &partitions, at(timestamp))?,
-                OffsetSpec::Ago(ago) => {
-                    let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
-                    group_admin.offsets(&topic, &partitions, at((now_ms() - ago).max(0)))?
-                }
-                _ => Offsets::new(),
+                OffsetSpec::Timestamp(timestamp) => offsets_at(timestamp)?,
+                OffsetSpec::Ago(age) => offsets_at(timestamp_ago(age))?,
+                OffsetSpec::Beginning | OffsetSpec::End | OffsetSpec::Offset(_) | OffsetSpec::Last(_) => Offsets::new(),
             };
+
             for partition in partitions {
                 let begin = starts[&partition];
                 let end = ends[&partition];
@@ -153,12 +156,14 @@ impl ResetOffsets {
         let mut selected: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         if self.all_topics {
             let existing = group_admin.topics(committed.keys().cloned().collect())?;
-            let committed_partitions = |(topic, offsets): (&String, &Offsets)| {
-                let indexes = existing.get(topic)?.partitions.iter().map(|partition| partition.index);
-                Some((topic.clone(), indexes.filter(|index| offsets.contains_key(index)).collect()))
-            };
-            return Ok(committed.iter().filter_map(committed_partitions).collect());
+            for (topic, offsets) in committed {
+                let Some(described) = existing.get(topic) else { continue };
+                let indexes = described.partitions.iter().map(|partition| partition.index);
+                selected.insert(topic.clone(), indexes.filter(|index| offsets.contains_key(index)).collect());
+            }
+            return Ok(selected);
         }
+
         let existing = group_admin.topics(self.topic.iter().map(|topic| topic.topic.clone()).collect())?;
         for TopicAndPartitions { topic, partitions } in &self.topic {
             let described = existing.get(topic).ok_or_else(|| Failure::new(no_such_topic(topic)))?;
@@ -167,6 +172,7 @@ impl ResetOffsets {
             if let Some(missing) = chosen.iter().find(|partition| !all.contains(partition)) {
                 return Err(crate::connect::no_such_partition(topic, *missing, all.len()));
             }
+
             let selected = selected.entry(topic.clone()).or_default();
             selected.extend(chosen);
             selected.sort_unstable();
@@ -190,40 +196,40 @@ impl ResetOffsets {
         if is_share {
             return group_admin.reset_share_offsets(group, &topics);
         }
-        let first_error = |results: &Vec<groups::PartitionResult>| {
-            results.iter().find_map(|(.., done)| done.err()).unwrap_or(ErrorCode::NONE)
-        };
+
+        let first_error = |results: &Vec<_>| first_partition_error(results);
         let call = |broker| groups::commit_offsets(broker, group.clone(), topics.clone());
         let results = group_admin.request_coordinator(group, call, groups::decode_commit_offsets, first_error)?;
-        let failures: Vec<_> = results
-            .iter()
-            .filter_map(|(topic, partition, done)| Some((topic, partition, done.err()?)))
-            .map(|(topic, partition, error)| match error {
+
+        let mut failures = Vec::new();
+        for (topic, partition, result) in results {
+            let Err(error) = result else { continue };
+            let reason = match error {
                 ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::NON_EMPTY_GROUP => {
-                    format!("cannot reset the offset of {topic}-{partition}: group {group} is no longer empty")
+                    format!("group {group} is no longer empty")
                 }
-                error => format!("cannot reset the offset of {topic}-{partition}: {error}"),
-            })
-            .collect();
-        if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
+                error => error.to_string(),
+            };
+            failures.push(format!("cannot reset the offset of {topic}-{partition}: {reason}"));
+        }
+        fail_if_any(&failures)
     }
 
     fn show(&self, as_json: bool, plan: &[OffsetReset]) -> Result<(), Failure> {
         show(|out| {
             if as_json {
-                let offsets: Vec<_> = plan
-                    .iter()
-                    .map(|reset| {
-                        json!({
-                            "topic": reset.topic,
-                            "partition": reset.partition,
-                            "committed": reset.committed,
-                            "new": reset.new,
-                        })
-                    })
-                    .collect();
+                let mut offsets = Vec::new();
+                for reset in plan {
+                    offsets.push(json!({
+                        "topic": reset.topic,
+                        "partition": reset.partition,
+                        "committed": reset.committed,
+                        "new": reset.new,
+                    }));
+                }
                 return out.json(&json!({ "group": self.group, "executed": self.execute, "offsets": offsets }));
             }
+
             let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "DIFFERENCE"]);
             for reset in plan {
                 table.row([

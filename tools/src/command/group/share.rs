@@ -1,13 +1,15 @@
 //! The offsets of share groups (KIP-932). A start offset takes the place of the committed offset.
 
-use super::{GroupAdmin, TopicAndPartitions};
-use crate::exit::Failure;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use corelog_client::groups::{GroupDescription, TopicEntries};
 use corelog_client::offsets::Offsets;
 use corelog_client::share::offsets;
 use corelog_wire::error_code::ErrorCode;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+
+use super::{GroupAdmin, TopicAndPartitions};
+use crate::exit::Failure;
 
 /// A value per partition, by topic.
 pub(super) type ByTopic = BTreeMap<String, Offsets>;
@@ -23,15 +25,19 @@ impl GroupAdmin {
         if !is_share_group(described) {
             return Ok((self.committed(&group)?, None));
         }
+
         let call = |broker| offsets::describe(broker, group.clone());
         let (error, partitions) =
             self.request_coordinator(&group, call, offsets::decode_describe, |(error, _)| *error)?;
         check("fetch", &group, error)?;
+
         let mut starts = ByTopic::new();
         let mut lags = ByTopic::new();
-        for it in partitions.into_iter().filter(|it| it.start_offset >= 0) {
-            starts.entry(it.topic.clone()).or_default().insert(it.partition, it.start_offset);
-            lags.entry(it.topic).or_default().extend((it.lag != -1).then_some((it.partition, it.lag.max(0))));
+        for offset in partitions.into_iter().filter(|offset| offset.start_offset >= 0) {
+            starts.entry(offset.topic.clone()).or_default().insert(offset.partition, offset.start_offset);
+            if offset.lag != -1 {
+                lags.entry(offset.topic).or_default().insert(offset.partition, offset.lag.max(0));
+            }
         }
         Ok((starts, Some(lags)))
     }
@@ -51,8 +57,9 @@ impl GroupAdmin {
         topics: &[TopicAndPartitions],
     ) -> Result<(), Failure> {
         if topics.iter().any(|topic| topic.partitions.is_some()) {
-            return Err(Failure::with_status(2, "the offsets of a share group can only be deleted for whole topics"));
+            return Err(Failure::usage("the offsets of a share group can only be deleted for whole topics"));
         }
+
         let call = |broker| offsets::delete(broker, group.clone(), topics.iter().map(|it| it.topic.clone()).collect());
         check("delete", group, self.request_coordinator(group, call, offsets::decode_delete, |error| *error)?)
     }

@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::ImportHeader;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch, batches};
 
-use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, warn_if_lasting};
+use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, SizeLimit, warn_if_lasting};
 use super::topics::Pair;
 
 /// The bytes that a thread fetches at a time, from all brokers together.
@@ -50,11 +50,14 @@ impl Copiers {
     ) -> Result<Self> {
         let mut request_bytes_max = usize::MAX;
         for broker in target.describe()?.brokers {
-            let limit =
-                target.broker_configs(Some(broker.id))?.into_iter().find(|it| it.name == "socket.request.max.bytes");
-            request_bytes_max =
-                request_bytes_max.min(limit.and_then(|it| it.value?.parse().ok()).unwrap_or(usize::MAX));
+            let configs = target.broker_configs(Some(broker.id))?;
+            if let Some(entry) = configs.into_iter().find(|entry| entry.name == "socket.request.max.bytes")
+                && let Some(limit) = entry.value.and_then(|value| value.parse().ok())
+            {
+                request_bytes_max = request_bytes_max.min(limit);
+            }
         }
+
         let is_stopped = Arc::new(AtomicBool::new(false));
         for job in 0..jobs.min(pairs.len()) {
             let mut copier = Copier {
@@ -128,17 +131,24 @@ impl Copier {
         let mut is_idle = false;
         while !is_stopped.load(Ordering::Relaxed) {
             if probed_at.elapsed() >= PROBE_INTERVAL {
-                self.cursors.iter_mut().for_each(|cursor| cursor.copied = None);
+                for cursor in &mut self.cursors {
+                    cursor.copied = None;
+                }
                 probed_at = Instant::now();
             }
+
             // A broker fills its response in request order, so partitions that have waited longest go first.
             self.cursors.sort_by_key(|cursor| cursor.served_at);
+
+            // An import without batches changes nothing, and returns the offsets of the target log.
             let probe = || encode_import(ImportHeader { from: i64::MAX, log_start: 0 }, &[], 0);
             self.import(self.due(false).into_iter().map(|at| (at, probe())).collect())?;
+
             let due = self.due(true);
             let imports = self.fetch(&due, if is_idle { IDLE_WAIT_MS } else { 0 })?;
             is_idle = imports.is_empty();
             self.import(imports)?;
+
             if is_idle && self.cursors.iter().any(|cursor| cursor.failures.is_some()) {
                 self.source.pause(RETRY_AFTER / 4);
                 self.target.pause(RETRY_AFTER / 4);
@@ -158,11 +168,13 @@ impl Copier {
         let brokers = self.source.driver.client().metadata().brokers().count().max(1);
         let max_bytes = (ROUND_BYTES / brokers).max(FETCH_BYTES_MIN).min(self.request_bytes_max / 2) as i32;
         let options = FetchOptions { max_bytes, max_wait_ms, read_committed: false };
+
         let copied = |cursor: &Cursor| cursor.copied.clone().expect("the cursor has a position");
         let entries = due.iter().map(|at| &self.cursors[*at]);
         let entries = entries.map(|it| (it.pair.source.clone(), copied(it).end.max(it.source_start))).collect();
         let results =
-            self.source.scatter(entries, (|_| 0, 0), |it| log_copy::fetch(it, options), log_copy::decode_fetch);
+            self.source.scatter(entries, SizeLimit::NONE, |it| log_copy::fetch(it, options), log_copy::decode_fetch);
+
         let mut imports = Vec::new();
         let mut out_of_range = Vec::new();
         for (&at, result) in due.iter().zip(results) {
@@ -184,6 +196,7 @@ impl Copier {
                 Err(PartitionError { error, .. }) => cursor.fail(error)?,
             }
         }
+
         if !out_of_range.is_empty() {
             self.handle_out_of_range(&out_of_range)?;
         }
@@ -197,6 +210,7 @@ impl Copier {
             Ok(bounds) => bounds,
             Err(error) => return cursors.iter().try_for_each(|at| self.cursors[*at].fail(error.clone())),
         };
+
         for ((at, partition), bounds) in cursors.iter().zip(partitions).zip(bounds) {
             let cursor = &mut self.cursors[*at];
             let copied_end = cursor.copied.as_ref().map_or(0, |copied| copied.end);
@@ -207,7 +221,11 @@ impl Copier {
                     bounds.end
                 )));
             }
-            if std::mem::replace(&mut cursor.source_start, bounds.start) == bounds.start {
+
+            // Only a new log start offset explains the error.
+            let has_moved = cursor.source_start != bounds.start;
+            cursor.source_start = bounds.start;
+            if !has_moved {
                 cursor.fail(self.source.transient(format_args!("{partition}: offset {copied_end} is out of range")))?;
             }
         }
@@ -215,11 +233,19 @@ impl Copier {
     }
 
     fn import(&mut self, imports: Vec<(usize, Vec<u8>)>) -> Result<()> {
-        let sizes: Vec<_> = imports.iter().map(|(at, it)| (*at, it.len() - size_of::<ImportHeader>())).collect();
-        let entries = imports.into_iter().map(|(at, it)| (self.cursors[at].pair.target.clone(), it)).collect();
-        let weight: fn(&Vec<u8>) -> usize = |records| records.len() + REQUEST_OVERHEAD / 8;
-        let limit = (weight, self.request_bytes_max / 2);
+        let mut sizes = Vec::new();
+        let mut entries = Vec::new();
+        for (at, records) in imports {
+            sizes.push((at, records.len() - size_of::<ImportHeader>()));
+            entries.push((self.cursors[at].pair.target.clone(), records));
+        }
+
+        let limit = SizeLimit {
+            entry_bytes: |records: &Vec<u8>| records.len() + REQUEST_OVERHEAD / 8,
+            bytes_max: self.request_bytes_max / 2,
+        };
         let results = self.target.scatter(entries, limit, log_copy::import, log_copy::decode_import);
+
         for ((at, bytes), result) in sizes.into_iter().zip(results) {
             let cursor = &mut self.cursors[at];
             match result {
@@ -269,17 +295,21 @@ fn next_import<'a>(
         }
         complete.push(batch);
     }
+
     // Without batches, a log start offset above the target's end declares the source log empty.
     let may_skip = !complete.is_empty() || chunk.log_start == chunk.high_watermark;
     let log_start = if may_skip { chunk.log_start } else { chunk.log_start.min(copied.end) };
-    Ok((!complete.is_empty() || log_start > copied.start)
-        .then_some((ImportHeader { from: copied.end, log_start }, complete)))
+    if complete.is_empty() && log_start <= copied.start {
+        return Ok(None);
+    }
+    Ok(Some((ImportHeader { from: copied.end, log_start }, complete)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use corelog_wire::record_batch::import::empty_batch;
+
+    use super::*;
 
     fn chunk(log_start: i64, high_watermark: i64, records: &[u8]) -> Chunk {
         let mut chunk = Chunk::default();

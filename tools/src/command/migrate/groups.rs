@@ -6,21 +6,22 @@
 //! - Before a topic's cutover, the source's committed offsets overwrite the target's, including commits made on the
 //!   target. After the cutover, they are not changed.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_client::call::Call;
 use corelog_client::connection::Response;
-use corelog_client::groups::{
-    self, CommittedOffset, CommittedOffsets, CoordinatorError, ListedGroup, PartitionResult, TopicEntries, TopicRef,
-};
+use corelog_client::groups::{self, CommittedOffsets, CoordinatorError, ListedGroup, TopicEntries, TopicRef};
 use corelog_client::share;
+use corelog_client::share::offsets::ShareOffset;
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
 use super::remote::{Bounds, Remote, Result};
 use super::topics::are_read_only;
 use crate::output::notice;
+use crate::requests::first_partition_error;
 
 /// A topic name and partition index.
 pub(super) type Key = (Arc<str>, i32);
@@ -66,11 +67,22 @@ fn unless_missing(error: ErrorCode) -> ErrorCode {
     if error == ErrorCode::GROUP_ID_NOT_FOUND { ErrorCode::NONE } else { error }
 }
 
-fn by_partition(committed: CommittedOffsets) -> impl Iterator<Item = (Key, CommittedOffset)> {
-    committed.partitions.into_iter().filter_map(|it| match &it.topic {
-        TopicRef::Name(name) => Some(((name.as_str().into(), it.partition), it)),
-        TopicRef::Id(_) => None,
-    })
+fn from_committed(committed: CommittedOffsets) -> Offsets {
+    let mut offsets = Offsets::new();
+    for entry in committed.partitions {
+        if let TopicRef::Name(topic) = entry.topic {
+            offsets.insert((topic.into(), entry.partition), (entry.offset, entry.metadata));
+        }
+    }
+    offsets
+}
+
+fn from_share_offsets(entries: Vec<ShareOffset>) -> Offsets {
+    let mut offsets = Offsets::new();
+    for entry in entries {
+        offsets.insert((entry.topic.into(), entry.partition), (entry.start_offset, String::new()));
+    }
+    offsets
 }
 
 /// Reads the source's offsets in `topics`. With `require_stable`, an open transaction is a transient error.
@@ -79,25 +91,17 @@ pub(super) fn read(source: &mut Remote, topics: &BTreeSet<&str>, require_stable:
     for (coordinator, listed) in list(source)?.into_values() {
         let id: Arc<str> = listed.id.as_str().into();
         let is_share = is_share(&listed);
-        let (error, mut offsets): (_, BTreeMap<Key, _>) = if is_share {
+        let (error, mut offsets) = if is_share {
             let call = share::offsets::describe(coordinator, id.clone());
             let (error, offsets) = source.call(call, share::offsets::decode_describe)?;
-            (
-                error,
-                offsets
-                    .into_iter()
-                    .map(|it| ((it.topic.into(), it.partition), (it.start_offset, String::new())))
-                    .collect(),
-            )
+            (error, from_share_offsets(offsets))
         } else {
             let call = groups::fetch_offsets(coordinator, id.clone(), require_stable);
             let committed = source.call(call, groups::decode_committed_offsets)?;
-            (
-                first_error(&committed),
-                by_partition(committed).map(|(key, it)| (key, (it.offset, it.metadata))).collect(),
-            )
+            (first_error(&committed), from_committed(committed))
         };
         source.check(format_args!("offsets of group {id}"), unless_missing(error))?;
+
         offsets.retain(|(topic, _), (offset, _)| *offset >= 0 && topics.contains(&**topic));
         if !offsets.is_empty() {
             all.push(Group { id, has_members: has_members(&listed), is_share, offsets });
@@ -122,6 +126,7 @@ fn call_coordinator<T>(
         }
         Err(failure) => return Err(target.transient(format_args!("group {group}: {failure}"))),
     };
+
     match unless_missing(error(&value)) {
         // The next listing will show the new member.
         ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP | ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC => {
@@ -133,7 +138,9 @@ fn call_coordinator<T>(
 
 fn by_topic<T>(entries: impl Iterator<Item = (Arc<str>, T)>) -> Vec<TopicEntries<T>> {
     let mut topics = BTreeMap::<_, Vec<T>>::new();
-    entries.for_each(|(topic, entry)| topics.entry(topic).or_default().push(entry));
+    for (topic, entry) in entries {
+        topics.entry(topic).or_default().push(entry);
+    }
     topics.into_iter().collect()
 }
 
@@ -141,16 +148,12 @@ fn read_target(target: &mut Remote, id: &Arc<str>, is_share: bool) -> Result<Off
     if is_share {
         let call = |coordinator| share::offsets::describe(coordinator, id.clone());
         let (_, offsets) = call_coordinator(target, id, call, share::offsets::decode_describe, |(error, _)| *error)?;
-        let offsets = offsets.into_iter().map(|it| ((it.topic.into(), it.partition), (it.start_offset, String::new())));
-        return Ok(offsets.collect());
+        return Ok(from_share_offsets(offsets));
     }
+
     let call = |coordinator| groups::committed_offsets(coordinator, id.clone());
     let committed = call_coordinator(target, id, call, groups::decode_committed_offsets, first_error)?;
-    Ok(by_partition(committed).map(|(key, it)| (key, (it.offset, it.metadata))).collect())
-}
-
-fn first_failure(results: &[PartitionResult]) -> ErrorCode {
-    results.iter().find_map(|(.., result)| result.err()).unwrap_or(ErrorCode::NONE)
+    Ok(from_committed(committed))
 }
 
 fn commit(target: &mut Remote, id: &Arc<str>, is_share: bool, offsets: Offsets) -> Result<()> {
@@ -160,9 +163,11 @@ fn commit(target: &mut Remote, id: &Arc<str>, is_share: bool, offsets: Offsets) 
         let call = |coordinator| share::offsets::alter(coordinator, id.clone(), offsets.clone());
         return call_coordinator(target, id, call, share::offsets::decode_alter, |error| *error).map(drop);
     }
+
     let offsets = by_topic(offsets.map(|((topic, index), (offset, metadata))| (topic, (index, offset, metadata))));
     let call = |coordinator| groups::commit_offsets_with_metadata(coordinator, id.clone(), offsets.clone());
-    call_coordinator(target, id, call, groups::decode_commit_offsets, |results| first_failure(results)).map(drop)
+    call_coordinator(target, id, call, groups::decode_commit_offsets, |results| first_partition_error(results))
+        .map(drop)
 }
 
 /// A share group loses its offsets in all partitions of these topics.
@@ -173,8 +178,10 @@ fn delete(target: &mut Remote, id: &Arc<str>, is_share: bool, keys: &[Key]) -> R
         let call = |coordinator| share::offsets::delete(coordinator, id.clone(), topics.clone());
         return call_coordinator(target, id, call, share::offsets::decode_delete, |error| *error).map(drop);
     }
+
     let call = |coordinator| groups::delete_offsets(coordinator, id.clone(), partitions.clone());
-    let error = |(error, results): &(ErrorCode, Vec<_>)| if error.is_none() { first_failure(results) } else { *error };
+    let error =
+        |(error, results): &(ErrorCode, Vec<_>)| if error.is_none() { first_partition_error(results) } else { *error };
     call_coordinator(target, id, call, groups::decode_delete_offsets, error).map(drop)
 }
 
@@ -198,33 +205,38 @@ pub(super) fn write(
     is_final: bool,
 ) -> Result<Written> {
     let listed = list(target)?;
-    let mut written = Written::default();
-    let none = Offsets::new();
-    let mut groups: BTreeMap<Arc<str>, _> = all.iter().map(|it| (it.id.clone(), (it.is_share, &it.offsets))).collect();
+    let mut groups = BTreeMap::new();
+    for group in all {
+        groups.insert(group.id.clone(), Cow::Borrowed(group));
+    }
     if is_final {
-        for (_, group) in listed.values() {
-            groups.entry(group.id.as_str().into()).or_insert((is_share(group), &none));
+        // A group that only the target has mirrors one without offsets.
+        for (_, listed) in listed.values() {
+            let id: Arc<str> = listed.id.as_str().into();
+            let empty =
+                Group { id: id.clone(), has_members: false, is_share: is_share(listed), offsets: Offsets::new() };
+            groups.entry(id).or_insert(Cow::Owned(empty));
         }
     }
-    for (id, (is_share_group, source)) in groups {
+
+    let mut written = Written::default();
+    for (id, group) in groups {
         let existing = listed.get(&*id).map(|(_, listed)| listed);
-        if existing.is_some_and(|existing| is_share(existing) != is_share_group) {
+        if existing.is_some_and(|existing| is_share(existing) != group.is_share) {
             return Err(target.fatal(format_args!("group {id} has another type than in the source; delete it")));
         }
-        let mut current = existing.map_or(Ok(Offsets::new()), |_| read_target(target, &id, is_share_group))?;
+
+        let mut current = if existing.is_some() { read_target(target, &id, group.is_share)? } else { Offsets::new() };
         current.retain(|key, (offset, _)| *offset >= 0 && copies.contains_key(key));
-        let wanted = source.iter().filter_map(|(key, (offset, metadata))| {
-            let copy = copies.get(key)?;
-            let offset = if is_final { *offset } else { copy.end.min(*offset) };
-            // The target never reports a share group's start offset below the log start offset.
-            Some((key.clone(), (if is_share_group { copy.start.max(offset) } else { offset }, metadata.clone())))
-        });
-        let changed: Offsets = wanted.filter(|(key, value)| current.get(key) != Some(value)).collect();
-        let deleted: Vec<_> = current.keys().filter(|key| is_final && !source.contains_key(*key)).cloned().collect();
+        let mut changed = wanted_offsets(&group, copies, is_final);
+        changed.retain(|key, value| current.get(key) != Some(value));
+        let deleted: Vec<_> =
+            current.keys().filter(|key| is_final && !group.offsets.contains_key(*key)).cloned().collect();
         let topics: BTreeSet<_> = changed.keys().chain(&deleted).map(|(topic, _)| &**topic).collect();
         if topics.is_empty() {
             continue;
         }
+
         written.has_differed = true;
         if existing.is_some_and(has_members) {
             written.in_use = Some(id);
@@ -234,20 +246,42 @@ pub(super) fn write(
         if !are_read_only(target, &Vec::from_iter(topics))? {
             continue;
         }
+
         if !deleted.is_empty() {
-            delete(target, &id, is_share_group, &deleted)?;
+            delete(target, &id, group.is_share, &deleted)?;
         }
         if !changed.is_empty() {
-            commit(target, &id, is_share_group, changed.clone())?;
+            commit(target, &id, group.is_share, changed.clone())?;
         }
-        for (key @ (topic, index), (old, _)) in &current {
-            let change = match source.get(key) {
-                None if is_final => "deleted, because the source has none".to_owned(),
-                Some((new, _)) if new < old && changed.contains_key(key) => format!("lowered to the source's, {new}"),
-                _ => continue,
-            };
-            notice(format_args!("offset {old} of group {id} in {topic}-{index} on the target is {change}"));
-        }
+        report_rewinds(&group, &current, &changed, is_final);
     }
     Ok(written)
+}
+
+/// Returns the offsets that a group of the source should have in the target.
+fn wanted_offsets(group: &Group, copies: &BTreeMap<Key, Bounds>, is_final: bool) -> Offsets {
+    let mut wanted = Offsets::new();
+    for (key, (offset, metadata)) in &group.offsets {
+        let Some(copy) = copies.get(key) else { continue };
+        let mut offset = if is_final { *offset } else { copy.end.min(*offset) };
+        if group.is_share {
+            // The target never reports a share group's start offset below the log start offset.
+            offset = offset.max(copy.start);
+        }
+        wanted.insert(key.clone(), (offset, metadata.clone()));
+    }
+    wanted
+}
+
+/// Prints a notice for each of the target's `previous` offsets that was lowered or deleted.
+fn report_rewinds(group: &Group, previous: &Offsets, changed: &Offsets, is_final: bool) {
+    let id = &group.id;
+    for (key @ (topic, index), (old, _)) in previous {
+        let change = match group.offsets.get(key) {
+            None if is_final => "deleted, because the source has none".to_owned(),
+            Some((new, _)) if new < old && changed.contains_key(key) => format!("lowered to the source's, {new}"),
+            _ => continue,
+        };
+        notice(format_args!("offset {old} of group {id} in {topic}-{index} on the target is {change}"));
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{self, ApiError, ClusterDescription, ConfigEntry, Resource};
-use corelog_client::call::{Call, CallError, Target};
+use corelog_client::call::{Call, CallError, CallId, Target};
 use corelog_client::client::ClientConfig;
 use corelog_client::cluster_admin::Decoded;
 use corelog_client::connection::Response;
@@ -144,10 +144,13 @@ impl Remote {
             let call = admin::describe_configs(resources, None, false);
             for (Resource { name, .. }, result) in self.call(call, admin::decode_describe_configs)? {
                 let mut entries = result.map_err(|error| self.rejected(format_args!("configs of {name}"), &error))?;
-                entries.iter_mut().for_each(|entry| entry.synonyms = Vec::new());
+                for entry in &mut entries {
+                    entry.synonyms = Vec::new();
+                }
                 configs.insert(name, entries);
             }
         }
+
         match names.iter().find(|name| !configs.contains_key(**name)) {
             Some(name) => Err(self.transient(format_args!("the configs of {name} were not returned"))),
             None => Ok(configs),
@@ -172,7 +175,9 @@ impl Remote {
     /// Starts tracking the topics of `partitions`, and waits for their metadata.
     pub(super) fn track<'a>(&mut self, partitions: impl Iterator<Item = &'a Partition> + Clone) {
         let client = self.driver.client_mut().0;
-        partitions.clone().for_each(|partition| client.track_topic(&partition.topic));
+        for partition in partitions.clone() {
+            client.track_topic(&partition.topic);
+        }
         self.driver.until(self.config.request_timeout, |client| {
             let is_known = |it: &Partition| client.metadata().topic(&it.topic).is_some_and(|it| it.error.is_some());
             partitions.clone().all(is_known).then_some(())
@@ -185,16 +190,15 @@ impl Remote {
     }
 
     /// Sends each entry to its partition's leader, concurrently, and returns the results in order.
-    ///
-    /// A request gets further entries while their total `weight` is at most `weight_max`.
     pub(super) fn scatter<T, R>(
         &mut self,
         entries: Vec<(Partition, T)>,
-        (weight, weight_max): (fn(&T) -> usize, usize),
+        limit: SizeLimit<T>,
         build: impl Fn(Vec<(Partition, T)>) -> Call,
         decode: fn(&Response, &[Partition]) -> Results<R>,
     ) -> Vec<std::result::Result<R, PartitionError>> {
         self.track(entries.iter().map(|(partition, _)| partition));
+
         let mut results = BTreeMap::new();
         let mut by_leader = BTreeMap::<_, Vec<Request<T>>>::new();
         for (position, (partition, value)) in entries.into_iter().enumerate() {
@@ -203,27 +207,22 @@ impl Remote {
                 results.insert(position, Err(self.partition_error(&partition, &rejection)));
                 continue;
             };
-            let requests = by_leader.entry(leader).or_default();
-            let is_full = |it: &Request<T>| {
-                it.weight + weight(&value) > weight_max || it.positions.len() == PARTITIONS_PER_REQUEST
-            };
-            if requests.last().is_none_or(is_full) {
-                requests.push(Request { positions: Vec::new(), entries: Vec::new(), weight: 0 });
-            }
-            let request = requests.last_mut().expect("added above");
-            request.weight += weight(&value);
-            request.positions.push(position);
-            request.entries.push((partition, value));
+
+            limit.add(by_leader.entry(leader).or_default(), position, partition, value);
         }
+
+        // All requests are sent before the first response is awaited.
         let (client, now) = self.driver.client_mut();
         let mut calls = Vec::new();
         for (leader, requests) in by_leader {
             for Request { positions, entries, .. } in requests {
                 let partitions: Vec<_> = entries.iter().map(|(partition, _)| partition.clone()).collect();
-                calls.push((client.call(now, build(entries).to(Target::Broker(leader))), positions, partitions));
+                let id = client.call(now, build(entries).to(Target::Broker(leader)));
+                calls.push(InFlight { id, positions, partitions });
             }
         }
-        for (id, positions, partitions) in calls {
+
+        for InFlight { id, positions, partitions } in calls {
             let response = self.driver.until(Duration::MAX, |client| client.take_response(id));
             match self.decode(response.expect("every call completes"), |response| decode(response, &partitions)) {
                 Ok(decoded) => {
@@ -250,7 +249,7 @@ impl Remote {
         let mut list = |timestamp, read_committed| -> Result<Vec<i64>> {
             let entries = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
             let build = |entries| log_copy::list_offsets(entries, read_committed);
-            let results = self.scatter(entries, (|_| 0, 0), build, log_copy::decode_list_offsets);
+            let results = self.scatter(entries, SizeLimit::NONE, build, log_copy::decode_list_offsets);
             results.into_iter().map(|result| result.map_err(|failure| failure.error)).collect()
         };
         let starts = list(EARLIEST_TIMESTAMP, false)?;
@@ -276,5 +275,39 @@ pub(super) struct PartitionError {
 struct Request<T> {
     positions: Vec<usize>,
     entries: Vec<(Partition, T)>,
-    weight: usize,
+    bytes: usize,
+}
+
+/// A [`Request`] that was sent.
+struct InFlight {
+    id: CallId,
+    positions: Vec<usize>,
+    partitions: Vec<Partition>,
+}
+
+/// Limits the total size of a request's entries in [`Remote::scatter`]. A single entry may exceed it.
+pub(super) struct SizeLimit<T> {
+    pub(super) entry_bytes: fn(&T) -> usize,
+    pub(super) bytes_max: usize,
+}
+
+impl<T> SizeLimit<T> {
+    /// Limits only the number of partitions.
+    pub(super) const NONE: Self = Self { entry_bytes: |_| 0, bytes_max: usize::MAX };
+
+    /// Adds an entry to the last of a broker's requests, or to a new one if that is full.
+    fn add(&self, requests: &mut Vec<Request<T>>, position: usize, partition: Partition, value: T) {
+        let bytes = (self.entry_bytes)(&value);
+        let is_full = |request: &Request<T>| {
+            request.bytes + bytes > self.bytes_max || request.positions.len() == PARTITIONS_PER_REQUEST
+        };
+        if requests.last().is_none_or(is_full) {
+            requests.push(Request { positions: Vec::new(), entries: Vec::new(), bytes: 0 });
+        }
+
+        let request = requests.last_mut().expect("added above");
+        request.bytes += bytes;
+        request.positions.push(position);
+        request.entries.push((partition, value));
+    }
 }

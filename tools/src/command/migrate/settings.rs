@@ -38,6 +38,7 @@ impl Acls {
             Err(ApiError { error: ErrorCode::SECURITY_DISABLED, .. }) => Ok(None),
             Err(rejection) => Err(remote.rejected("cannot list the ACLs (see --skip-acls)", &rejection)),
         };
+
         match (list(source)?.unwrap_or_default(), list(target)?) {
             (acls, None) if !acls.is_empty() => Err(Error::Fatal(format!(
                 "the source has {}, but the target has no authorizer; set its authorizer.class.name, or pass --skip-acls",
@@ -53,6 +54,7 @@ impl Acls {
         for acls in missing.chunks(RESOURCES_PER_REQUEST) {
             target.call_checked(acls::create_acls(acls.to_vec()), acls::decode_create_acls)?;
         }
+
         let revoked: Vec<_> = previous.source.difference(&self.source).cloned().collect();
         for acls in revoked.chunks(RESOURCES_PER_REQUEST) {
             target.call_checked(acls::delete_acls(acls.to_vec()), acls::decode_delete_acls)?;
@@ -94,14 +96,17 @@ impl Settings {
             let altered = target.call(call, admin::decode_alter_configs)?.into_iter();
             results.extend(altered.map(|(_, result)| (format!("{} of {}", change.name, resource.name), result)));
         }
+
         for quota in &self.quotas {
             let parts =
                 quota.entity.iter().map(|(kind, name)| format!("{kind} {}", name.as_deref().unwrap_or("<default>")));
             let subject = format!("the quota of {}", parts.collect::<Vec<_>>().join(", "));
             results.push((subject, target.call(quotas::set_quota(quota.clone()), quotas::decode_set_quota)?));
         }
+
         let mut omitted = Vec::new();
-        for (subject, rejection) in results.into_iter().filter_map(|(subject, result)| Some((subject, result.err()?))) {
+        for (subject, result) in results {
+            let Err(rejection) = result else { continue };
             match rejection.error {
                 ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST => {
                     omitted.push(format!("{subject}: {rejection}"))
@@ -124,6 +129,7 @@ fn config_resources(source: &mut Remote) -> Result<Vec<Resource>> {
         Err(CallError::Unsendable(_)) => return Ok(Vec::new()),
         response => response.map_err(|error| source.transient(error))?,
     };
+
     let listed: ListConfigResourcesResponse<'_> = response.decode().map_err(|error| source.fatal(error))?;
     source.check(ApiKey::ListConfigResources, listed.error_code)?;
     Ok(listed
@@ -148,17 +154,24 @@ pub(super) fn not_copied(source: &mut Remote) -> Result<Vec<String>> {
         }
         Err(error) => return Err(error),
     }
+
     let request = || DescribeDelegationTokenRequest { owners: None };
     let call = Call::new(ApiKey::DescribeDelegationToken, move |header| encode_request(header, &request()));
     let tokens = source.call(call, |it| Ok(it.decode::<DescribeDelegationTokenResponse<'_>>()?.tokens.len()));
-    omitted.extend(tokens.ok().filter(|tokens| *tokens > 0).map(|tokens| count(tokens as u64, "delegation token")));
+    if let Ok(tokens @ 1..) = tokens {
+        omitted.push(count(tokens as u64, "delegation token"));
+    }
+
     let mut dynamic = BTreeSet::new();
     for broker in source.describe()?.brokers.iter().map(|broker| Some(broker.id)).chain([None]) {
         let entries = source.broker_configs(broker)?.into_iter();
         let entries = entries.filter(|it| matches!(it.source, DYNAMIC_BROKER_SOURCE | DYNAMIC_DEFAULT_BROKER_SOURCE));
         dynamic.extend(entries.map(|entry| entry.name));
     }
-    omitted.extend((!dynamic.is_empty()).then(|| format!("the dynamic broker configs {}", join(dynamic))));
+    if !dynamic.is_empty() {
+        omitted.push(format!("the dynamic broker configs {}", join(dynamic)));
+    }
+
     omitted.push("static broker settings, including PLAIN passwords, key stores and super.users".to_owned());
     omitted.push("producer sessions and group memberships; clients must be restarted".to_owned());
     Ok(omitted)

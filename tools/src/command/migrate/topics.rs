@@ -9,12 +9,12 @@ use corelog_client::log_copy::Partition;
 use corelog_client::migration::MigrationState;
 use corelog_wire::api::create_topics::CreateTopicsResponse;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
-use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
-use super::cutover::EndOffsets;
+use super::end_offsets::EndOffsets;
 use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
+use crate::requests::{config_change, topic_resource};
 
 /// Broker-owned topics that not every Kafka version marks as internal.
 const BROKER_TOPICS: [&str; 3] = ["__share_group_state", "__remote_log_metadata", "__cluster_metadata"];
@@ -107,14 +107,6 @@ pub(super) fn are_read_only(target: &mut Remote, names: &[&str]) -> Result<bool>
     Ok(target.configs(TOPIC_RESOURCE, names)?.values().all(|entries| MigrationState::of(entries).is_active))
 }
 
-fn change(name: &str, value: Option<&str>) -> ConfigChange {
-    ConfigChange {
-        name: name.to_owned(),
-        operation: if value.is_some() { SET_OPERATION } else { DELETE_OPERATION },
-        value: value.map(str::to_owned),
-    }
-}
-
 /// Builds a request that only validates a topic with these configs.
 fn validation(configs: Vec<(String, String)>) -> corelog_client::call::Call {
     let name = format!("corelog-migrate-{:x}", corelog_client::driver::random_id());
@@ -125,15 +117,17 @@ fn validation(configs: Vec<(String, String)>) -> corelog_client::call::Call {
 fn defaults(target: &mut Remote) -> Result<Configs> {
     let defaults: Configs = target.call_checked(validation(Vec::new()), |response| {
         let topic = response.decode::<CreateTopicsResponse<'_>>()?.topics.first().unwrap_or_default();
+        if !topic.error_code.is_none() {
+            return Ok(Err(ApiError { error: topic.error_code, message: topic.error_message.map(str::to_owned) }));
+        }
         let configs = topic.configs.unwrap_or_default().into_iter();
-        let configs = configs.map(|it| (it.name.to_owned(), it.value.unwrap_or_default().to_owned())).collect();
-        let rejection = ApiError { error: topic.error_code, message: topic.error_message.map(str::to_owned) };
-        Ok(if topic.error_code.is_none() { Ok(configs) } else { Err(rejection) })
+        Ok(Ok(configs.map(|config| (config.name.to_owned(), config.value.unwrap_or_default().to_owned())).collect()))
     })?;
-    match defaults.contains_key(ACTIVE_CONFIG) {
-        true => Ok(defaults),
-        false => Err(target.fatal("it must be Corelog 0.2 or later, and allow DescribeConfigs on all topics")),
+
+    if !defaults.contains_key(ACTIVE_CONFIG) {
+        return Err(target.fatal("it must be Corelog 0.2 or later, and allow DescribeConfigs on all topics"));
     }
+    Ok(defaults)
 }
 
 impl Planner {
@@ -157,11 +151,15 @@ impl Planner {
             return Err(Error::Fatal(format!("the source and the target have the same cluster id, {source_cluster}")));
         }
         let defaults = defaults(target)?;
+
         let mut sources = source.call(admin::describe_topics(None), admin::decode_describe_topics)?;
         let offsets = sources.iter().filter(|topic| topic.name == "__consumer_offsets");
         let has_offline_groups = offsets.flat_map(|topic| &topic.partitions).any(|it| it.leader.is_none());
         sources.retain(|topic| self.is_selected(topic));
-        sources.iter().try_for_each(|topic| source.check(&topic.name, topic.error))?;
+        for topic in &sources {
+            source.check(&topic.name, topic.error)?;
+        }
+
         let targets = target.call(admin::describe_topics(None), admin::decode_describe_topics)?;
         let mut targets: BTreeMap<_, _> =
             targets.into_iter().filter(|it| self.is_selected(it)).map(|it| (it.name.clone(), it)).collect();
@@ -181,27 +179,14 @@ impl Planner {
                 Some(_) if migration.is_active => State::Copying,
                 Some(_) => State::CutOver,
             };
-            if let Some(existing) = &existing
-                && state != State::CutOver
-            {
-                if state == State::Empty && target.bounds(&partitions_of(existing))?.iter().any(|it| it.end > 0) {
-                    conflicts.push(match migration.source {
-                        "" => format!("{} is not empty", source.name),
-                        _ => format!("{} is not empty: it is the copy of another or a deleted topic", source.name),
-                    });
-                } else if existing.partitions.len() > source.partitions.len() {
-                    conflicts.push(format!("{} has more partitions than in the source", source.name));
-                }
+            if let Some(existing) = &existing {
+                conflicts.extend(find_conflict(target, &source, existing, state, migration.source)?);
             }
+
             let configs = self.wanted_configs(target, &source.name, entries, &defaults, &mut plan.omitted)?;
-            let replicas = |topic: &TopicDescription| topic.partitions.iter().map(|it| it.replicas.len()).min();
-            let possible = replicas(&source).unwrap_or(1).min(target_cluster.brokers.len());
+            let replication_factor = self.replication_factor(&source, existing.as_ref(), target_cluster.brokers.len());
             plan.topics.push(Topic {
-                replication_factor: existing
-                    .as_ref()
-                    .and_then(replicas)
-                    .or(self.replication_factor)
-                    .unwrap_or(possible),
+                replication_factor,
                 changes: config_changes(current, &configs),
                 is_compacted: value_of(entries, "cleanup.policy").contains("compact"),
                 source,
@@ -215,6 +200,8 @@ impl Planner {
             let remedy = "delete these topics from the target, or leave them out with --exclude";
             return Err(target.fatal(format_args!("topic {}; {remedy}", conflicts.join("; topic "))));
         }
+
+        // The remaining topics of the target are not in the source.
         for name in targets.keys() {
             let migration = MigrationState::of(&target_configs[name]);
             if migration.is_active && migration.source.starts_with(&plan.source_cluster) {
@@ -225,6 +212,22 @@ impl Planner {
         Ok(plan)
     }
 
+    /// Returns the replication factor that the copy of `source` has, or will be created with.
+    fn replication_factor(
+        &self,
+        source: &TopicDescription,
+        existing: Option<&TopicDescription>,
+        broker_count: usize,
+    ) -> usize {
+        let replicas = |topic: &TopicDescription| topic.partitions.iter().map(|it| it.replicas.len()).min();
+        if let Some(factor) = existing.and_then(replicas) {
+            return factor;
+        }
+        let possible = replicas(source).unwrap_or(1).min(broker_count);
+        self.replication_factor.unwrap_or(possible)
+    }
+
+    /// Returns the overrides for the copy of a topic with the configs `entries`. Adds rejected ones to `omitted`.
     fn wanted_configs(
         &mut self,
         target: &mut Remote,
@@ -237,40 +240,79 @@ impl Planner {
         for ConfigEntry { name, value, source, .. } in entries {
             let Some(value) = value else { continue };
             let is_inherited = INHERITED_KEYS.contains(&name.as_str()) && defaults.get(name) != Some(value);
-            if *source != TOPIC_SOURCE && !is_inherited || name == ACTIVE_CONFIG || name == SOURCE_CONFIG {
+            let is_migration_state = name == ACTIVE_CONFIG || name == SOURCE_CONFIG;
+            if is_migration_state || (*source != TOPIC_SOURCE && !is_inherited) {
                 continue;
             }
             if name.ends_with(".throttled.replicas") {
                 omitted.insert(format!("{name} of topic {topic}, which names brokers of the source"));
                 continue;
             }
-            let config = (name.clone(), value.clone());
-            if !self.objections.contains_key(&config) {
-                let validated = target.call(validation(vec![config.clone()]), admin::decode_create_topics)?;
-                let objection = validated.into_iter().find_map(|topic| topic.result.err());
-                if let Some(other) = objection.as_ref().filter(|it| it.error != ErrorCode::INVALID_CONFIG) {
-                    return Err(target.rejected(name, other));
-                }
-                self.objections.insert(config.clone(), objection);
-            }
-            match &self.objections[&config] {
-                Some(objection) => drop(omitted.insert(format!("{name}={value} of topic {topic}: {objection}"))),
-                None => configs.extend([config]),
+
+            if let Some(objection) = self.objection(target, name, value)? {
+                omitted.insert(format!("{name}={value} of topic {topic}: {objection}"));
+            } else {
+                configs.insert(name.clone(), value.clone());
             }
         }
         Ok(configs)
     }
+
+    /// Returns the error with which the target rejects a topic config, if it does. Asks only once for each value.
+    fn objection(&mut self, target: &mut Remote, name: &str, value: &str) -> Result<Option<&ApiError>> {
+        let config = (name.to_owned(), value.to_owned());
+        if !self.objections.contains_key(&config) {
+            let validated = target.call(validation(vec![config.clone()]), admin::decode_create_topics)?;
+            let objection = validated.into_iter().find_map(|topic| topic.result.err());
+            if let Some(other) = &objection
+                && other.error != ErrorCode::INVALID_CONFIG
+            {
+                return Err(target.rejected(name, other));
+            }
+            self.objections.insert(config.clone(), objection);
+        }
+        Ok(self.objections[&config].as_ref())
+    }
+}
+
+/// Returns the reason that the target's topic `existing` cannot take the records of `source`, if there is one.
+/// `copied_from` identifies the topic of which it is a copy, or is empty.
+fn find_conflict(
+    target: &mut Remote,
+    source: &TopicDescription,
+    existing: &TopicDescription,
+    state: State,
+    copied_from: &str,
+) -> Result<Option<String>> {
+    let name = &source.name;
+    if state == State::Empty && target.bounds(&partitions_of(existing))?.iter().any(|it| it.end > 0) {
+        let detail = if copied_from.is_empty() { "" } else { ": it is the copy of another or a deleted topic" };
+        return Ok(Some(format!("{name} is not empty{detail}")));
+    }
+    if state != State::CutOver && existing.partitions.len() > source.partitions.len() {
+        return Ok(Some(format!("{name} has more partitions than in the source")));
+    }
+    Ok(None)
 }
 
 /// Returns the changes that give a topic the `wanted` overrides. Corelog's own are never removed.
 fn config_changes(current: &[ConfigEntry], wanted: &Configs) -> Vec<ConfigChange> {
     let overrides = || current.iter().filter(|entry| entry.source == TOPIC_SOURCE);
-    let is_set = |name: &str, value: &str| overrides().any(|it| it.name == name && it.value.as_deref() == Some(value));
-    // A throttle belongs to a reassignment in the target.
-    let is_local = |name: &str| name.starts_with("corelog.") || name.ends_with(".throttled.replicas");
-    let removed = overrides().filter(|entry| !wanted.contains_key(&entry.name) && !is_local(&entry.name));
-    let set = wanted.iter().filter(|(name, value)| !is_set(name, value)).map(|(name, value)| change(name, Some(value)));
-    set.chain(removed.map(|entry| change(&entry.name, None))).collect()
+    let mut changes = Vec::new();
+    for (name, value) in wanted {
+        if !overrides().any(|entry| entry.name == *name && entry.value.as_ref() == Some(value)) {
+            changes.push(config_change(name, Some(value)));
+        }
+    }
+
+    for ConfigEntry { name, .. } in overrides() {
+        // A throttle belongs to a reassignment in the target.
+        let is_local = name.starts_with("corelog.") || name.ends_with(".throttled.replicas");
+        if !is_local && !wanted.contains_key(name) {
+            changes.push(config_change(name, None));
+        }
+    }
+    changes
 }
 
 impl Topic {
@@ -305,23 +347,29 @@ impl Plan {
 
     /// Returns the partitions that were ready for imports when the plan was made.
     pub(super) fn pairs(&self) -> Vec<Pair> {
-        let topics = self.in_state(State::Copying).filter_map(|topic| Some((topic, topic.target.as_ref()?)));
-        let pairs = topics.flat_map(|(topic, target)| {
-            let partitions = partitions_of(&topic.source).into_iter().zip(partitions_of(target));
-            partitions.map(|(source, target)| Pair { source, target, is_compacted: topic.is_compacted })
-        });
-        pairs.collect()
+        let mut pairs = Vec::new();
+        for topic in self.in_state(State::Copying) {
+            let Some(target) = &topic.target else { continue };
+            for (source, target) in partitions_of(&topic.source).into_iter().zip(partitions_of(target)) {
+                pairs.push(Pair { source, target, is_compacted: topic.is_compacted });
+            }
+        }
+        pairs
     }
 
     /// Creates the topics and partitions, makes them read-only, and sets their configs.
     pub(super) fn apply(&self, target: &mut Remote) -> Result<()> {
-        let updated = self.in_state(State::Copying).map(|topic| (topic, topic.changes.clone()));
-        let adopted = self.in_state(State::Empty).map(|topic| {
-            let own = self.migration_configs(topic).map(|(name, value)| change(&name, Some(&value)));
-            (topic, [&topic.changes[..], &own].concat())
-        });
-        alter_configs(target, updated.chain(adopted))?;
+        let mut changes = Vec::new();
+        for topic in self.in_state(State::Copying) {
+            changes.push((topic_resource(&topic.source.name), topic.changes.clone()));
+        }
+        for topic in self.in_state(State::Empty) {
+            let own = self.migration_configs(topic).map(|(name, value)| config_change(&name, Some(&value)));
+            changes.push((topic_resource(&topic.source.name), [&topic.changes[..], &own].concat()));
+        }
+        alter_configs(target, changes)?;
         self.create_topics(target, false)?;
+
         for Topic { source, .. } in self.topics.iter().filter(|topic| topic.lacks_partitions()) {
             let call = admin::create_partitions(vec![(source.name.clone(), source.partitions.len() as i32)], false);
             for outcome in target.call(call, admin::decode_create_partitions)? {
@@ -342,6 +390,7 @@ impl Plan {
             replication_factor: Some(topic.replication_factor as i16),
             configs: topic.configs.clone().into_iter().chain(self.migration_configs(topic)).collect(),
         });
+
         // One at a time, because a request may create only a limited number of partitions.
         for topic in new {
             for created in target.call(admin::create_topics(vec![topic], validate_only), admin::decode_create_topics)? {
@@ -363,11 +412,14 @@ impl Plan {
             let ends = remaining.split_off(..topic.source.partitions.len()).expect("every partition is copied");
             let ends = EndOffsets::new(ends);
             let source = format!("{}@{ends}", self.identity(&topic.source));
-            changes.push((topic, vec![change(ACTIVE_CONFIG, None), change(SOURCE_CONFIG, Some(&source))]));
+            changes.push((
+                topic_resource(&topic.source.name),
+                vec![config_change(ACTIVE_CONFIG, None), config_change(SOURCE_CONFIG, Some(&source))],
+            ));
             all_ends.push(ends);
         }
         assert!(remaining.is_empty(), "only the partitions of the plan are copied");
-        alter_configs(target, changes.into_iter())?;
+        alter_configs(target, changes)?;
 
         // A new plan could miss the change, because a broker of the target may lag.
         let count = all_ends.len();
@@ -379,13 +431,11 @@ impl Plan {
     }
 }
 
-fn alter_configs<'a>(target: &mut Remote, changes: impl Iterator<Item = (&'a Topic, Vec<ConfigChange>)>) -> Result<()> {
-    let resource = |topic: &Topic| Resource { kind: TOPIC_RESOURCE, name: topic.source.name.clone() };
-    let changes: Vec<_> = changes.filter(|(_, it)| !it.is_empty()).map(|(topic, it)| (resource(topic), it)).collect();
+fn alter_configs(target: &mut Remote, mut changes: Vec<(Resource, Vec<ConfigChange>)>) -> Result<()> {
+    changes.retain(|(_, changes)| !changes.is_empty());
     for changes in changes.chunks(RESOURCES_PER_REQUEST) {
-        for (resource, result) in
-            target.call(admin::alter_configs(changes.to_vec(), false), admin::decode_alter_configs)?
-        {
+        let call = admin::alter_configs(changes.to_vec(), false);
+        for (resource, result) in target.call(call, admin::decode_alter_configs)? {
             result.map_err(|rejection| target.rejected(format_args!("configs of {}", resource.name), &rejection))?;
         }
     }

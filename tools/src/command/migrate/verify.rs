@@ -17,7 +17,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::prepare;
 use corelog_wire::record_batch::{Record, RecordBatch};
 
-use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, warn_if_lasting};
+use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, SizeLimit, warn_if_lasting};
 use super::topics::Pair;
 use crate::output::Progress;
 use crate::size;
@@ -27,6 +27,10 @@ const OPTIONS: FetchOptions = FetchOptions { max_bytes: 4 << 20, max_wait_ms: 0,
 const UNMATCHED_KEYS_MAX: usize = 1 << 24;
 /// After failing for this long, a reader gives up, so that a new plan can show whether its topic still exists.
 const FAILURE_DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// The indexes of the two logs in every array of two.
+const SOURCE: usize = 0;
+const TARGET: usize = 1;
 
 /// A batch, and whether it has aborted records.
 type Batch = (Bytes, bool);
@@ -41,14 +45,18 @@ pub(super) fn verify(source: &Remote, target: &Remote, partitions: &[(&Pair, i64
     let bytes = AtomicU64::new(0);
     let mut progress = Progress::new(true);
     let work = |mut remotes: [Remote; 2]| {
-        remotes[0].track(partitions.iter().map(|(pair, _)| &pair.source));
-        remotes[1].track(partitions.iter().map(|(pair, _)| &pair.target));
+        remotes[SOURCE].track(partitions.iter().map(|(pair, _)| &pair.source));
+        remotes[TARGET].track(partitions.iter().map(|(pair, _)| &pair.target));
         while let Some((pair, end)) = partitions.get(next.fetch_add(1, Ordering::Relaxed)) {
-            verify_partition(&mut remotes, pair, *end, &bytes)
-                .inspect_err(|_| next.store(partitions.len(), Ordering::Relaxed))?;
+            if let Err(error) = verify_partition(&mut remotes, pair, *end, &bytes) {
+                // The other threads take no further partition.
+                next.store(partitions.len(), Ordering::Relaxed);
+                return Err(error);
+            }
         }
         Ok(())
     };
+
     std::thread::scope(|scope| {
         let remotes = (0..jobs.min(partitions.len())).map(|_| [source.duplicate(), target.duplicate()]);
         let threads: Vec<_> = remotes.map(|remotes| scope.spawn(|| work(remotes))).collect();
@@ -70,22 +78,30 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
     let [source, target] = remotes;
     let mut readers = [Reader::new(source, &pair.source, end), Reader::new(target, &pair.target, end)];
     let mut comparison = Comparison { is_compacted: pair.is_compacted, ..Comparison::default() };
+
+    // Merge both logs by base offset.
     loop {
-        let offsets = [readers[0].peek()?, readers[1].peek()?];
-        let start = readers[0].log_start.max(readers[1].log_start);
+        let offsets = [readers[SOURCE].peek()?, readers[TARGET].peek()?];
+        let start = readers[SOURCE].log_start.max(readers[TARGET].log_start);
         if readers.iter().any(|reader| reader.is_out_of_range) {
             // Retention has deleted the position, and with it all earlier records.
-            readers.iter_mut().for_each(|reader| reader.seek(start));
+            for reader in &mut readers {
+                reader.seek(start);
+            }
             comparison = Comparison { is_compacted: pair.is_compacted, from: start, ..Comparison::default() };
             continue;
         }
+
         let Some(lowest) = offsets.into_iter().flatten().min() else { break };
-        let batches = [0, 1].map(|side| if offsets[side] == Some(lowest) { readers[side].next.take() } else { None });
-        bytes.fetch_add(batches[0].as_ref().map_or(0, |(batch, _)| batch.len() as u64), Ordering::Relaxed);
+        let batches =
+            [SOURCE, TARGET].map(|side| if offsets[side] == Some(lowest) { readers[side].next.take() } else { None });
+        bytes.fetch_add(batches[SOURCE].as_ref().map_or(0, |(batch, _)| batch.len() as u64), Ordering::Relaxed);
         comparison.compare(&batches).map_err(differs)?;
     }
+
+    // A second pass looks for values in the source that the target's tombstones would delete.
     if !comparison.tombstones.is_empty() {
-        let source = &mut readers[0];
+        let source = &mut readers[SOURCE];
         source.seek(comparison.from);
         loop {
             match source.take()? {
@@ -95,6 +111,7 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
             }
         }
     }
+
     // The source comes first: a tombstone that it no longer has must be in the target by then.
     for reader in &mut readers {
         reader.seek(end.max(comparison.from));
@@ -156,37 +173,42 @@ impl<'a> Reader<'a> {
         let mut failing_since = None;
         while self.next.is_none() && self.offset < self.end && !self.is_out_of_range {
             let taken = self.chunk.take_batch();
-            match taken.map_err(|error| self.remote.fatal(format_args!("{}: {error}", self.partition)))? {
-                Some(batch) => {
-                    self.offset = view(&batch.0).next_offset();
-                    self.next = Some(batch).filter(|(batch, _)| view(batch).base_offset() < self.end);
+            let taken = taken.map_err(|error| self.remote.fatal(format_args!("{}: {error}", self.partition)))?;
+            if let Some((bytes, is_aborted)) = taken {
+                self.offset = view(&bytes).next_offset();
+                if view(&bytes).base_offset() < self.end {
+                    self.next = Some((bytes, is_aborted));
                 }
-                None => match self.fetch() {
-                    Err(Error::Transient(message))
-                        if failing_since.get_or_insert_with(Instant::now).elapsed() < FAILURE_DURATION_MAX =>
-                    {
-                        warn_if_lasting(failing_since.expect("set above"), &message);
-                        self.remote.pause(RETRY_AFTER);
-                    }
-                    result => result?,
-                },
+                continue;
             }
+
+            let Err(error) = self.fetch() else { continue };
+            let since = *failing_since.get_or_insert_with(Instant::now);
+            match error {
+                Error::Transient(message) if since.elapsed() < FAILURE_DURATION_MAX => warn_if_lasting(since, &message),
+                error => return Err(error),
+            }
+            self.remote.pause(RETRY_AFTER);
         }
         Ok(self.next.as_ref().map(|(batch, _)| view(batch).base_offset()))
     }
 
     fn take(&mut self) -> Result<Option<Batch>> {
-        self.peek().map(|_| self.next.take())
+        self.peek()?;
+        Ok(self.next.take())
     }
 
     fn fetch(&mut self) -> Result<()> {
         let entries = vec![(self.partition.clone(), self.offset)];
         let mut results =
-            self.remote.scatter(entries, (|_| 0, 0), |it| log_copy::fetch(it, OPTIONS), log_copy::decode_fetch);
+            self.remote.scatter(entries, SizeLimit::NONE, |it| log_copy::fetch(it, OPTIONS), log_copy::decode_fetch);
         let result = results.pop().expect("one result per partition");
-        if let (Ok(chunk), true) = (&result, self.is_following) {
+        if self.is_following
+            && let Ok(chunk) = &result
+        {
             self.end = chunk.last_stable;
         }
+
         match result {
             Ok(chunk) if !chunk.records.is_empty() => self.chunk = chunk,
             Ok(chunk) if chunk.last_stable < self.end => {
@@ -218,7 +240,7 @@ fn insert_bounded(keys: &mut HashSet<u64>, key: u64) {
     }
 }
 
-/// The comparison of one partition. Index 0 is the source and 1 the target.
+/// The comparison of one partition.
 #[derive(Default)]
 struct Comparison {
     is_compacted: bool,
@@ -242,12 +264,14 @@ fn with_records<T>(
         |batch: &RecordBatch<'_>, error| format!("the batch at offset {} is unreadable: {error}", batch.base_offset());
     let mut payloads = Vec::new();
     for (side, batch) in batches.iter().enumerate() {
-        let committed = batch.as_ref().filter(|(_, is_aborted)| !is_aborted).map(|(bytes, _)| view(bytes));
-        if let Some(batch) = committed.filter(|batch| !batch.attributes().is_control()) {
+        let Some((bytes, is_aborted)) = batch else { continue };
+        let batch = view(bytes);
+        if !is_aborted && !batch.attributes().is_control() {
             let payload = batch.decompressed_payload(DECOMPRESSED_BATCH_BYTES_MAX);
             payloads.push((side, batch, payload.map_err(|error| unreadable(&batch, error))?));
         }
     }
+
     let mut records = Vec::new();
     for (side, batch, payload) in &payloads {
         for record in batch.records(payload) {
@@ -268,6 +292,7 @@ impl Comparison {
             [Some((a, _)), Some((b, _))] if prepare(&a, 0) != prepare(&b, 0) || a.payload() != b.payload() => "differs",
             [Some((batch, a)), Some((_, b))] if a != b && batch.record_count() > 0 => "is aborted in only one log",
             [Some(_), Some(_)] if self.is_matched() && self.tombstones.is_empty() => return Ok(()),
+            // Equal batches may hold the successors of unmatched records.
             [Some(_), Some(_)] => "",
             [Some(_), None] => "is missing from the target",
             // The target starts a leader epoch with an empty batch if a gap follows.
@@ -277,40 +302,58 @@ impl Comparison {
         if !self.is_compacted {
             return Err(format!("the batch at offset {offset} {difference}"));
         }
-        let is_transactional = views[1].is_some_and(|(batch, _)| batch.attributes().is_transactional());
-        with_records(batches, self.from, |records| {
-            for same_offset in records.chunk_by(|(_, a), (_, b)| a.offset == b.offset) {
-                let (side, record) = same_offset[0];
-                let key = self.hasher.hash_one(record.key);
-                self.tombstones.remove(&key);
-                match same_offset.get(1) {
-                    Some((_, other)) if *other != record => {
-                        return Err(format!("the record at offset {} differs", record.offset));
-                    }
-                    Some(_) => self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key)),
-                    // Compaction also removes records without a key.
-                    None if record.key.is_none() => {}
-                    None if record.value.is_some() => insert_bounded(&mut self.unmatched[side], key),
-                    None => {
-                        self.unmatched[side].remove(&key);
-                        if side == 1 && is_transactional {
-                            insert_bounded(&mut self.tombstones, key);
-                        }
+
+        let is_transactional = views[TARGET].is_some_and(|(batch, _)| batch.attributes().is_transactional());
+        with_records(batches, self.from, |records| self.compare_records(records, is_transactional))?
+    }
+
+    /// Compares the records of a compacted topic's batches. `is_transactional` refers to the target's batch.
+    fn compare_records(
+        &mut self,
+        records: &[(usize, Record<'_>)],
+        is_transactional: bool,
+    ) -> std::result::Result<(), String> {
+        for same_offset in records.chunk_by(|(_, a), (_, b)| a.offset == b.offset) {
+            let (side, record) = same_offset[0];
+            let key = self.hasher.hash_one(record.key);
+            self.tombstones.remove(&key);
+
+            match same_offset.get(1) {
+                Some((_, other)) if *other != record => {
+                    return Err(format!("the record at offset {} differs", record.offset));
+                }
+                Some(_) => self.mark_matched(key),
+                // Compaction also removes records without a key.
+                None if record.key.is_none() => {}
+                None if record.value.is_some() => insert_bounded(&mut self.unmatched[side], key),
+                None => {
+                    self.unmatched[side].remove(&key);
+                    if side == TARGET && is_transactional {
+                        insert_bounded(&mut self.tombstones, key);
                     }
                 }
             }
-            Ok(())
-        })?
+        }
+        Ok(())
+    }
+
+    fn mark_matched(&mut self, key: u64) {
+        self.unmatched[SOURCE].remove(&key);
+        self.unmatched[TARGET].remove(&key);
     }
 
     /// Takes a batch of a second pass over the source, and finds the values that `tombstones` would delete.
     fn find_deleted_values(&mut self, batch: Batch) -> std::result::Result<(), String> {
         with_records(&[Some(batch)], self.from, |records| {
             for (_, record) in records {
-                match self.hasher.hash_one(record.key) {
-                    key if !self.tombstones.contains(&key) => {}
-                    key if record.value.is_some() => insert_bounded(&mut self.unmatched[0], key),
-                    key => _ = self.unmatched[0].remove(&key),
+                let key = self.hasher.hash_one(record.key);
+                if !self.tombstones.contains(&key) {
+                    continue;
+                }
+                if record.value.is_some() {
+                    insert_bounded(&mut self.unmatched[SOURCE], key);
+                } else {
+                    self.unmatched[SOURCE].remove(&key);
                 }
             }
         })
@@ -321,7 +364,7 @@ impl Comparison {
         with_records(&[Some(batch)], self.from, |records| {
             for (_, record) in records {
                 let key = self.hasher.hash_one(record.key);
-                self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key));
+                self.mark_matched(key);
             }
         })
     }
@@ -344,8 +387,9 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+
+    use super::*;
 
     /// Returns a batch with one record. An empty value is a tombstone.
     fn batch(offset: i64, key: &str, value: &str) -> Option<Batch> {

@@ -1,13 +1,14 @@
 //! `corelog produce --expected-offset`: conditional produce.
 
+use corelog_client::admin;
+use corelog_client::driver::Driver;
+use corelog_wire::record_batch::NewRecord;
+use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
+
 use super::{Produce, Session};
 use crate::exit::Failure;
 use crate::output::notice;
-use corelog_client::admin::{self, Resource};
-use corelog_client::driver::Driver;
-use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
-use corelog_wire::record_batch::NewRecord;
-use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
+use crate::requests::topic_resource;
 
 impl Produce {
     /// Checks that the offset identifies one position, and that the broker will not ignore it.
@@ -19,10 +20,11 @@ impl Produce {
             )));
         }
 
-        let resource = Resource { kind: TOPIC_RESOURCE, name: topic.clone() };
+        let resource = topic_resource(topic);
         let call = admin::describe_configs(vec![resource], Some(vec![CONDITIONAL_CONFIG.to_owned()]), false);
         let failure = |error: &dyn std::fmt::Display| Failure::new(format!("cannot describe topic {topic}: {error}"));
         let response = driver.call(call).map_err(|error| failure(&error))?;
+
         for (_, result) in admin::decode_describe_configs(&response).map_err(|error| failure(&error))? {
             match result {
                 Ok(configs) if configs.iter().any(|config| config.value.as_deref() == Some("true")) => {}

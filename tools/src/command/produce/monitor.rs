@@ -1,8 +1,9 @@
 //! Warnings about stalled deliveries, so that an unavailable broker does not look like a hang.
 
+use std::time::Duration;
+
 use crate::output::count;
 use crate::stall::{StallAction, StallMonitor};
-use std::time::Duration;
 
 /// Time after Ctrl-C at which pending records are reported.
 const SHUTDOWN_WARN_AFTER: Duration = Duration::from_secs(1);
@@ -27,7 +28,8 @@ impl DeliveryMonitor {
     pub(super) fn check(
         &mut self,
         elapsed: Duration,
-        (waiting, completed): (u64, u64),
+        waiting: u64,
+        completed: u64,
         is_interrupted: bool,
         stall_reason: impl FnOnce() -> Option<String>,
     ) -> Option<String> {
@@ -35,6 +37,7 @@ impl DeliveryMonitor {
         let is_stuck = waiting > 0 && completed == self.completed;
         self.completed = completed;
         let action = self.stall.check(is_stuck);
+
         if is_interrupted && waiting > 0 && !self.warned_on_shutdown {
             let waited = self.since_interrupt.map_or(Duration::ZERO, |waited| waited + elapsed);
             self.since_interrupt = Some(waited);
@@ -44,10 +47,12 @@ impl DeliveryMonitor {
                 return Some(format!("waiting for {}{reason}; press Ctrl-C again to abort", count(waiting, "record")));
             }
         }
-        (action == StallAction::Warn).then(|| {
-            let reason = stall_reason().unwrap_or_else(|| "the broker is not responding".to_owned());
-            format!("{} pending: {reason}; still trying", count(waiting, "line"))
-        })
+
+        if action != StallAction::Warn {
+            return None;
+        }
+        let reason = stall_reason().unwrap_or_else(|| "the broker is not responding".to_owned());
+        Some(format!("{} pending: {reason}; still trying", count(waiting, "line")))
     }
 }
 
@@ -61,8 +66,10 @@ mod tests {
         lines: [(u64, u64); N],
         is_interrupted: bool,
     ) -> Vec<String> {
-        let check = |lines| {
-            monitor.check(Duration::from_secs(1), lines, is_interrupted, || Some("broker unavailable".to_owned()))
+        let check = |(waiting, completed)| {
+            monitor.check(Duration::from_secs(1), waiting, completed, is_interrupted, || {
+                Some("broker unavailable".to_owned())
+            })
         };
         lines.into_iter().filter_map(check).collect()
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use corelog_client::admin::{self, Resource};
+use corelog_client::admin;
 use corelog_client::driver::Driver;
-use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::partitioner::{PARTITIONER_CONFIG, Partitioner, Partitioners};
 use corelog_wire::schedule::{DELIVER_AT_HEADER, ID_HEADER};
 
 use crate::offset_spec::{ago, timestamp};
+use crate::requests::topic_resource;
 
 #[derive(Debug, Args)]
 pub(super) struct ScheduleOptions {
@@ -29,18 +29,26 @@ impl ScheduleOptions {
     /// Returns the headers of a record that is produced at Unix time `now_ms`.
     pub(super) fn headers(&self, now_ms: i64) -> Vec<(String, String)> {
         let delayed_ms = self.delay.map(|delay| now_ms.saturating_add(delay.as_millis() as i64));
-        let due = self.deliver_at.or(delayed_ms).map(|due_ms| (DELIVER_AT_HEADER.to_owned(), due_ms.to_string()));
-        let id = self.schedule_id.clone().map(|id| (ID_HEADER.to_owned(), id));
-        due.into_iter().chain(id).collect()
+        let mut headers = Vec::new();
+        if let Some(due_ms) = self.deliver_at.or(delayed_ms) {
+            headers.push((DELIVER_AT_HEADER.to_owned(), due_ms.to_string()));
+        }
+        if let Some(id) = &self.schedule_id {
+            headers.push((ID_HEADER.to_owned(), id.clone()));
+        }
+        headers
     }
 }
 
 /// Returns a partitioner that the config of `topic` names, if the client can read that.
 pub(super) fn configured_partitioner(driver: &mut Driver, topic: &str) -> Option<Partitioner> {
-    let resource = Resource { kind: TOPIC_RESOURCE, name: topic.to_owned() };
+    let resource = topic_resource(topic);
     let call = admin::describe_configs(vec![resource], Some(vec![PARTITIONER_CONFIG.to_owned()]), false);
-    let (_, configs) = admin::decode_describe_configs(&driver.call(call).ok()?).ok()?.pop()?;
-    Partitioners::named_in(&configs.ok()?.pop()?.value?).iter().next()
+    let response = driver.call(call).ok()?;
+    let (_, configs) = admin::decode_describe_configs(&response).ok()?.pop()?;
+
+    let names = configs.ok()?.pop()?.value?;
+    Partitioners::named_in(&names).iter().next()
 }
 
 fn time(text: &str) -> Result<i64, &'static str> {

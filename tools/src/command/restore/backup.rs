@@ -36,7 +36,13 @@ impl Store {
 
     fn try_read<T>(&self, read: impl Fn(Reader<'_>) -> Result<T, BackupError>) -> Result<T, String> {
         let reader = Reader(&|request| self.client.run(request));
-        let result = (1..ATTEMPTS).fold(read(reader), |result, _| result.or_else(|_| read(reader)));
+        let mut result = read(reader);
+        for _ in 1..ATTEMPTS {
+            if result.is_ok() {
+                break;
+            }
+            result = read(reader);
+        }
         result.map_err(|error| format!("cannot read {}/{error}", self.url))
     }
 
@@ -46,8 +52,16 @@ impl Store {
 
     pub(super) fn write(&self, writes: Vec<StoreRequest>) -> Result<(), Failure> {
         let mut failure = None;
-        self.client.run_all(writes, PARALLELISM, |_, result| failure = failure.take().or(result.err()));
-        failure.map_or(Ok(()), |error| Err(Failure::new(format!("cannot write to {}: {error}", self.url))))
+        self.client.run_all(writes, PARALLELISM, |_, result| {
+            if failure.is_none() {
+                failure = result.err();
+            }
+        });
+
+        match failure {
+            Some(error) => Err(Failure::new(format!("cannot write to {}: {error}", self.url))),
+            None => Ok(()),
+        }
     }
 
     /// Reads all topics, by name. One that is unreadable is an error if `only` is empty or has its name or id.
@@ -97,7 +111,9 @@ impl Store {
                 let threads: Vec<_> = indexes.iter().copied().map(read).collect();
                 for (index, thread) in indexes.iter().zip(threads) {
                     match thread.join().expect("a read does not panic") {
-                        Ok(partition) => drop(partitions.insert(*index, partition)),
+                        Ok(partition) => {
+                            partitions.insert(*index, partition);
+                        }
                         Err(error) => problem = Some(error),
                     }
                 }
@@ -156,11 +172,15 @@ impl Store {
         for generation in earlier.chain([topic]) {
             for entry in generation.partitions.get(&0).into_iter().flat_map(|partition| &partition.entries) {
                 let Entry::GroupOffsets(number) = *entry else { continue };
-                let saved = self.read(|reader| reader.group_offsets(generation.id, number))?;
-                let saved = saved
-                    .inspect_err(|error| notice(format_args!("skipping the group offsets in {}/{error}", self.url)));
+                let saved = match self.read(|reader| reader.group_offsets(generation.id, number))? {
+                    Ok(saved) => saved,
+                    Err(error) => {
+                        notice(format_args!("skipping the group offsets in {}/{error}", self.url));
+                        continue;
+                    }
+                };
 
-                for (group, index, offset) in saved.unwrap_or_default().offsets {
+                for (group, index, offset) in saved.offsets {
                     // A group may have been ahead of the uploads.
                     if let Some(manifest) = generation.manifest(index) {
                         groups.entry(group).or_default().insert(index, offset.min(manifest.end()));

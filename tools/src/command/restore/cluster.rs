@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_base::config::TOPIC_KEYS;
-use corelog_client::admin::{self, ConfigChange, ConfigEntry, NewTopic, Resource, TopicDescription};
+use corelog_client::admin::{self, ConfigEntry, NewTopic, Resource, TopicDescription};
 use corelog_client::call::{Call, Target};
 use corelog_client::connection::Response;
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::fetch::PartitionFetch;
-use corelog_client::groups::{self, PartitionResult};
+use corelog_client::groups;
 use corelog_client::offsets::{Offsets, offsets};
-use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DEFAULT_SOURCE, TOPIC_RESOURCE, TOPIC_SOURCE};
-use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DEFAULT_SOURCE, TOPIC_SOURCE};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::connect::Connect;
 use crate::exit::Failure;
+use crate::requests::{config_change, first_partition_error, topic_resource};
 
 pub(super) const ENABLE_KEY: &str = "corelog.remote.restore.enable";
 
@@ -40,6 +40,7 @@ impl Cluster {
     pub(super) fn connect(connect: &Connect, url: &str) -> Result<Self, Failure> {
         let mut cluster = Self { driver: connect.connect()?, timeout: connect.timeout(), brokers: Vec::new() };
         let description = cluster.request(admin::describe_cluster(), admin::decode_describe_cluster)?;
+
         for broker in description.map_err(Failure::new)?.brokers {
             let resource = Resource { kind: BROKER_RESOURCE, name: broker.id.to_string() };
             let configs = cluster.configs(Target::Broker(broker.id), resource, |it| it.source != DEFAULT_SOURCE)?;
@@ -92,16 +93,16 @@ impl Cluster {
     pub(super) fn topic(&mut self, name: &str) -> Result<Option<TopicDescription>, Failure> {
         let mut topics =
             self.request(admin::describe_topics(Some(vec![name.into()])), admin::decode_describe_topics)?;
-        match topics.pop().filter(|topic| topic.error != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
-            Some(topic) if !topic.error.is_none() => {
-                Err(Failure::new(format!("cannot describe topic {name}: {}", topic.error)))
-            }
-            topic => Ok(topic),
+        let Some(topic) = topics.pop() else { return Ok(None) };
+        match topic.error {
+            ErrorCode::NONE => Ok(Some(topic)),
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Ok(None),
+            error => Err(Failure::new(format!("cannot describe topic {name}: {error}"))),
         }
     }
 
     pub(super) fn overrides(&mut self, topic: &str) -> Result<Configs, Failure> {
-        let resource = Resource { kind: TOPIC_RESOURCE, name: topic.into() };
+        let resource = topic_resource(topic);
         self.configs(Target::Any, resource, |entry| entry.source == TOPIC_SOURCE)
     }
 
@@ -123,10 +124,9 @@ impl Cluster {
 
     /// Sets and removes overrides of a topic in one step.
     pub(super) fn alter(&mut self, topic: &str, set: Configs, removed: Vec<String>) -> Result<(), Failure> {
-        let set =
-            set.into_iter().map(|(name, value)| ConfigChange { name, operation: SET_OPERATION, value: Some(value) });
-        let removed = removed.into_iter().map(|name| ConfigChange { name, operation: DELETE_OPERATION, value: None });
-        let resource = Resource { kind: TOPIC_RESOURCE, name: topic.into() };
+        let set = set.iter().map(|(key, value)| config_change(key, Some(value)));
+        let removed = removed.iter().map(|key| config_change(key, None));
+        let resource = topic_resource(topic);
 
         let call = admin::alter_configs(vec![(resource, set.chain(removed).collect())], false);
         for (_, result) in self.request(call, admin::decode_alter_configs)? {
@@ -156,9 +156,7 @@ impl Cluster {
 
     pub(super) fn commit(&mut self, group: &str, topic: &str, offsets: Vec<(i32, i64)>) -> Result<(), Failure> {
         let group: Arc<str> = group.into();
-        let first_error = |results: &Vec<PartitionResult>| {
-            results.iter().find_map(|(.., done)| done.err()).unwrap_or(ErrorCode::NONE)
-        };
+        let first_error = |results: &Vec<_>| first_partition_error(results);
         let call = |broker| groups::commit_offsets(broker, group.clone(), vec![(topic.into(), offsets.clone())]);
         let results = groups::call_coordinator(
             &mut self.driver,

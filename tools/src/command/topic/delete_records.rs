@@ -9,11 +9,11 @@ use corelog_client::driver::Driver;
 use corelog_client::offsets::offsets;
 use serde_json::json;
 
-use super::request;
 use crate::connect;
 use crate::exit::Failure;
-use crate::offset_spec::{OffsetSpec, now_ms};
+use crate::offset_spec::{OffsetSpec, timestamp_ago};
 use crate::output::{Table, count, notice, show};
+use crate::requests::request;
 
 #[derive(Debug, Args)]
 #[command(
@@ -40,7 +40,7 @@ pub(super) struct DeleteRecords {
 }
 
 /// The log start offset of a partition, before and after the deletion.
-struct Cut {
+struct Deletion {
     partition: i32,
     from: i64,
     to: i64,
@@ -52,22 +52,24 @@ impl DeleteRecords {
         if self.execute && !self.yes {
             super::refuse_internal(topic)?;
         }
-        let mut cuts = self.plan(driver, timeout)?;
+        let mut deletions = self.plan(driver, timeout)?;
 
         let mut result = Ok(());
         if self.execute {
-            for cut in cuts.iter_mut().filter(|cut| cut.to > cut.from) {
-                result = result.and_then(|()| self.delete(driver, cut));
+            for deletion in deletions.iter_mut().filter(|deletion| deletion.to > deletion.from) {
+                if result.is_ok() {
+                    result = self.delete(driver, deletion);
+                }
                 // After a failure, the output still shows the partitions that were changed.
                 if result.is_err() {
-                    cut.to = cut.from;
+                    deletion.to = deletion.from;
                 }
             }
         }
 
         let mut table = Table::new(&["TOPIC", "PARTITION", "FIRST OFFSET", "NEW FIRST OFFSET"]);
         let mut entries = Vec::new();
-        for Cut { partition, from, to } in &cuts {
+        for Deletion { partition, from, to } in &deletions {
             table.row([topic.clone(), partition.to_string(), from.to_string(), to.to_string()]);
             entries.push(json!({ "partition": partition, "firstOffset": from, "newFirstOffset": to }));
         }
@@ -75,13 +77,13 @@ impl DeleteRecords {
         show(|out| if json { out.json(&report) } else { out.table(&table) })?;
 
         if !self.execute && !json {
-            let total = cuts.iter().map(|cut| cut.to.abs_diff(cut.from)).sum();
+            let total = deletions.iter().map(|deletion| deletion.to.abs_diff(deletion.from)).sum();
             notice(format_args!("dry run; use --execute to delete up to {}", count(total, "record")));
         }
         result
     }
 
-    fn plan(&self, driver: &mut Driver, timeout: Duration) -> Result<Vec<Cut>, Failure> {
+    fn plan(&self, driver: &mut Driver, timeout: Duration) -> Result<Vec<Deletion>, Failure> {
         let topic = &self.name;
         let partition_count = connect::partitions(driver, topic, false, timeout)?;
         let partitions = connect::select_partitions(topic, &self.partition, partition_count)?;
@@ -95,11 +97,11 @@ impl DeleteRecords {
         let ends = list(Position::End)?;
         let by_time = match self.before {
             OffsetSpec::Timestamp(timestamp) => list(Position::Timestamp(timestamp))?,
-            OffsetSpec::Ago(age) => list(Position::Timestamp((now_ms() - age.as_millis() as i64).max(0)))?,
+            OffsetSpec::Ago(age) => list(Position::Timestamp(timestamp_ago(age)))?,
             OffsetSpec::Beginning | OffsetSpec::End | OffsetSpec::Offset(_) | OffsetSpec::Last(_) => Default::default(),
         };
 
-        let mut cuts = Vec::new();
+        let mut deletions = Vec::new();
         for partition in &partitions {
             let from = starts[partition];
             let end = ends[partition];
@@ -116,18 +118,18 @@ impl DeleteRecords {
                 OffsetSpec::Timestamp(_) | OffsetSpec::Ago(_) if by_time[partition] < 0 => end,
                 OffsetSpec::Timestamp(_) | OffsetSpec::Ago(_) => by_time[partition],
             };
-            cuts.push(Cut { partition: *partition, from, to: to.max(from) });
+            deletions.push(Deletion { partition: *partition, from, to: to.max(from) });
         }
-        Ok(cuts)
+        Ok(deletions)
     }
 
-    fn delete(&self, driver: &mut Driver, cut: &Cut) -> Result<(), Failure> {
-        let call = admin::delete_records(&self.name, cut.partition, cut.to);
+    fn delete(&self, driver: &mut Driver, deletion: &Deletion) -> Result<(), Failure> {
+        let call = admin::delete_records(&self.name, deletion.partition, deletion.to);
         let result = request(driver, call, admin::decode_delete_records)?;
         result.map(drop).map_err(|error| {
             Failure::new(format!(
                 "cannot delete records of partition {} of topic {}: {error}",
-                cut.partition, self.name
+                deletion.partition, self.name
             ))
         })
     }
