@@ -21,7 +21,7 @@ cd glommio-0.9.0/liburing
 
 compile() {
     CFLAGS="$*" ./configure >/dev/null 2>&1
-    gcc "$@" -fsyntax-only -Isrc/include ../rusturing.c 2>&1 && echo compiles || true
+    if gcc "$@" -fsyntax-only -Isrc/include ../rusturing.c 2>&1; then echo compiles; fi
 }
 plain=$(compile)
 with_header=$(compile -include linux/openat2.h)

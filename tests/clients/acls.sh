@@ -29,6 +29,7 @@ topics --create --topic "$topic"
 acls --add --allow-principal User:other --operation All --topic "$topic" --group "$group"
 assert_equal "acls --add" 0 "$status"
 acls --list --topic "$topic"
+# shellcheck disable=SC2016 # Kafka prints these backticks.
 assert_output "acls --list" 'Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=guarded, patternType=LITERAL)`:
  (principal=User:other, host=*, operation=ALL, permissionType=ALLOW)'
 topics --list

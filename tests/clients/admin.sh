@@ -81,7 +81,7 @@ deletion() { echo "{\"version\":1,\"partitions\":[{\"topic\":\"$records\",\"part
 deletion 7
 tool org.apache.kafka.tools.DeleteRecordsCommand --bootstrap-server "$broker" --offset-json-file "$scratch/json"
 assert_equal "delete-records" "0 records-0 7" \
-    "$status $(sed -n "s/^partition: \(.*\)-$run-0\tlow_watermark: \([0-9]*\)$/\1-0 \2/p" <(echo "$(cat "$scratch/out")"))"
+    "$status $(sed -n "s/^partition: \(.*\)-$run-0\tlow_watermark: \([0-9]*\)$/\1-0 \2/p" "$scratch/out")"
 deletion 21
 tool org.apache.kafka.tools.DeleteRecordsCommand --bootstrap-server "$broker" --offset-json-file "$scratch/json"
 assert_equal "delete-records beyond the end" yes "$(grep -q OffsetOutOfRange "$scratch/out" "$scratch/stderr" && echo yes)"

@@ -1,5 +1,6 @@
 # Creates test certificates with openssl. Sourced by the scripts that use TLS; files go into the directory $pki.
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash
+# shellcheck disable=SC2034,SC2154 # The sourcing script sets $pki and uses $password.
 
 password=changeit
 

@@ -160,6 +160,7 @@ assert_matches "reassign-partitions --verify, in progress" "^Reassignment of par
 assert_equal "a replica being added is not under-replicated" "" "$(partitions --under-replicated-partitions)"
 with_plan --cancel
 assert_matches "reassign-partitions --cancel" "^Successfully cancelled partition reassignment for: moved-0$"
+# shellcheck disable=SC2001 # Bash cannot substitute in the output of a command.
 sorted_replicas() { sed 's/ 2,1 / 1,2 /' <<<"$(partitions --topic "moved-$run")"; }
 eventually "cancelling restores the replicas" "moved 1 1,2 1,2" sorted_replicas
 eventually "cancelling removes the throttle" "" throttles

@@ -77,7 +77,7 @@ listener.name.main.oauthbearer.sasl.oauthbearer.jwks.endpoint.url=$jwks
 listener.name.anonymous.oauthbearer.sasl.oauthbearer.jwks.endpoint.url=file://$scratch/tokens/anonymous.jwks
 END
 
-if [ $system = kafka ]; then
+if [ "$system" = kafka ]; then
     start_provider
     JAVA_TOOL_OPTIONS="-XX:TieredStopAtLevel=1 -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=$jwks,file://$scratch/tokens/anonymous.jwks" \
         KAFKA_PROPERTIES=$scratch/server.properties "$clients/kafka.sh" "${ports[plaintext]}" "$scratch/kafka" >ready 2>log &
@@ -93,7 +93,7 @@ done
 
 admin() { curl -sS --noproxy '*' "http://127.0.0.1:${ports[admin]}/$1"; }
 metric() { admin metrics | grep -F "$1{listener=\"$2\"}" | cut -d' ' -f2; }
-if [ $system = corelog ]; then
+if [ "$system" = corelog ]; then
     echo "-- readiness"
     assert_eventually "not ready without the JWKS" "not ready: listener MAIN has no keys from its JWKS" admin readyz
     assert_equal "the metric shows the failure" "0 1" "$(metric corelog_jwks_up MAIN) $(metric corelog_jwks_up ANONYMOUS)"
@@ -107,10 +107,10 @@ if [ $system = corelog ]; then
 fi
 
 echo "-- client certificates"
-certificates check clients "${ports[clients]}" $system
+certificates check clients "${ports[clients]}" "$system"
 echo "-- tokens"
 cd tokens
-for name in main anonymous; do tokens check $name "${ports[$name]}" $system; done
+for name in main anonymous; do tokens check $name "${ports[$name]}" "$system"; done
 cd ..
 
 # verdicts LISTENER [PROPERTY]...: prints whether the Java client and then corelog can connect.
@@ -137,10 +137,10 @@ for version in TLSv1.2 TLSv1.3; do
     verdicts clients ssl.enabled.protocols=$version ssl.keystore.type=PEM "ssl.keystore.location=$scratch/client-p521.pem" >verdict
     assert_equal "P-521 client key with $version" "accepted accepted" "$(xargs <verdict)"
 done
-[ $system = corelog ] || { finish && exit; }
+[ "$system" = corelog ] || { finish && exit; }
 
 echo "-- revocation"
-certificates check revocation "${ports[revocation]}" $system
+certificates check revocation "${ports[revocation]}" "$system"
 assert_equal "the log names the reason" yes "$(grep -q 'listener REVOCATION failed: .*Revoked' log && echo yes)"
 
 # From here on, the lists come from `openssl ca`.

@@ -9,6 +9,7 @@ jars=$cache/jars
 venv=$cache/venv
 go_client=$cache/go-client
 go_toolchain=go1.26.8
+# shellcheck disable=SC2034 # The sourcing scripts use it.
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
 
@@ -33,7 +34,7 @@ install_pipeline() {
     local source directory=$cache/pipelines/$1
     download_jars "$clients/pipelines/$1/pom.xml" "$directory"
     for source in "$clients/pipelines/$1"/*.java; do
-        [ -e "$source" ] && ! cmp -s "$source" "$directory/${source##*/}" || continue
+        if [ ! -e "$source" ] || cmp -s "$source" "$directory/${source##*/}"; then continue; fi
         javac -J-XX:TieredStopAtLevel=1 -proc:none -nowarn -cp "$directory/*" -d "$directory/classes" "$source"
         cp "$source" "$directory/"
     done

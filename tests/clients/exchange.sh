@@ -10,7 +10,11 @@ cd "$(dirname "$0")"
 . ./tools.sh
 broker=$1
 run=$(date +%s)-$$
-clients_of() { echo kcat confluent aiokafka go $([[ $1 == lz4 || $1 == zstd ]] || echo node) java; }
+clients_of() {
+    echo kcat confluent aiokafka go
+    [[ $1 == lz4 || $1 == zstd ]] || echo node
+    echo java
+}
 export KAFKAJS_NO_PARTITIONER_WARNING=1
 
 # write CLIENT TOPIC CODEC: the lines of $scratch/lines

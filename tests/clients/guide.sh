@@ -21,6 +21,7 @@ chmod +x "$scratch/bin/kafka-topics.sh"
 # follow HEADING: enters a new directory and runs the commands of a section, with their output in `out` and `errors`.
 follow() {
     cd "$(mktemp -d -p "$scratch")"
+    # shellcheck disable=SC2016 # The generated script expands $(jobs -p), and the backticks are Markdown.
     {
         echo 'trap '\''kill -KILL $(jobs -p); wait'\'' EXIT'
         sed -n "/^## $1/,/^## /p" "$guides" | sed -n '/^```sh/,/^```/{/^```/!p}' | sed -E "s/:19([01]9)/:$prefix\1/g"
@@ -34,7 +35,8 @@ follow "From nothing to a secured cluster"
 assert_equal "alice reads her record" hello "$(tail -1 out)"
 assert_equal "alice may not manage users" 1 "$(grep -c 'cannot list users.*uthorization' errors)"
 assert_equal "a client without the properties is refused" 1 "$(grep -c '^corelog: cannot connect.*requires TLS' errors)"
-assert_equal "no secret is logged" "" "$(cat ./*.secret | grep -lFf - node-*.log out errors)"
+# shellcheck disable=SC2062 # The patterns come from standard input, so the glob names files.
+assert_equal "no secret is logged" "" "$(cat ./*.secret | grep -lF -f - node-*.log out errors)"
 [ "$failures" -eq 0 ] || tail -n 8 errors node-*.log
 
 follow "With client certificates or OAuth"

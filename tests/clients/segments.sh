@@ -81,7 +81,7 @@ for codec in {kcat,confluent,aiokafka,go,node,java}-{none,gzip,snappy,lz4,zstd};
     awk -v codec="/$codec-" '/^Dumping / { ours = index($2, codec) } ours && /^baseOffset: /' "$scratch/batches" |
         sort -k6,6rn >"$scratch/by-count"
     assert_equal "$codec: the batch with the most records uses the codec" "compresscodec: ${codec#*-}" \
-        "$(head -1 "$scratch/by-count" | grep -oi 'compresscodec: [a-z0-9]*' | tr 'A-Z' 'a-z')"
+        "$(head -1 "$scratch/by-count" | grep -oi 'compresscodec: [a-z0-9]*' | tr '[:upper:]' '[:lower:]')"
 done
 
 dump --verify-index-only --files "$(joined <"$scratch/indexes")" >"$scratch/dumped"

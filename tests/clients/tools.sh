@@ -1,9 +1,11 @@
 # Runs Kafka's command-line tools in one JVM (java/Tools.java) and checks their output. Source this after
 # dependencies.sh and check.sh.
 # shellcheck shell=bash
+# shellcheck disable=SC2154 # Those files and the sourcing script set $jars, $clients, $scratch and $run.
 
 ran=0
 # The default request timeout of 1.5 s is shorter than a slow fsync.
+# shellcheck disable=SC2034 # The sourcing scripts use it.
 console_producer=(org.apache.kafka.tools.ConsoleProducer --request-timeout-ms 30000)
 coproc TOOLS { exec java -Xmx384m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" "$clients/java/Tools.java" 2>"$scratch/tools-stderr"; }
 tools_in=${TOOLS[1]} tools_out=${TOOLS[0]}
@@ -37,6 +39,9 @@ assert_output() { assert_equal "$1" "0 $2" "$status $(plain)"; }
 assert_lines() { assert_equal "$1" "0 $(sort <<<"$2")" "$status $(plain | sort)"; }
 # assert_matches LABEL PATTERN: an output line matches, regardless of the exit status.
 # Not a pipeline: grep -q exits at the first match, and with pipefail the writer's SIGPIPE would count as a failure.
-assert_matches() { assert_equal "$1" "yes" "$(grep -Eq "$2" <(plain) && echo yes || { plain; grep -v SLF4J "$scratch/stderr"; } | head -8)"; }
+assert_matches() {
+    assert_equal "$1" "yes" \
+        "$(if grep -Eq "$2" <(plain); then echo yes; else { plain; grep -v SLF4J "$scratch/stderr"; } | head -8; fi)"
+}
 # assert_fails LABEL PATTERN: the tool failed with a matching message.
 assert_fails() { assert_equal "$1" "failed yes" "$([ "$status" -ne 0 ] && echo failed) $(grep -Eq "$2" "$scratch/out" "$scratch/stderr" && echo yes)"; }

@@ -12,6 +12,7 @@ inside() { nsenter --target "$init" --all env -i PATH=/usr/sbin:/usr/bin "$@"; }
 property() { inside systemctl show --value --property "$1" corelog; }
 running_version() { inside "/proc/$(property MainPID)/exe" --version; }
 has() { [ "$(property "$1")" = "$2" ]; }
+# shellcheck disable=SC2053 # The expected value is a pattern.
 expect() { [[ $1 == $2 ]] || fail "expected '$2', found '$1'"; }
 await() {
     local deadline=$((SECONDS + 120))
@@ -103,6 +104,7 @@ inside dpkg --install /first.deb
 expect "$(property ActiveState) $(property UnitFileState)" "inactive disabled"
 expect "$(inside stat -c '%U:%G %a' /etc/corelog)" "root:corelog 750"
 expect "$(inside zcat /usr/share/man/man1/corelog-start.1.gz)" "*peer*secret*file*"
+# shellcheck disable=SC2016 # The inner shell expands it.
 expect "$(inside bash -c '. /usr/share/bash-completion/completions/corelog
     COMP_WORDS=(corelog top) COMP_CWORD=1; _corelog corelog top corelog; echo "${COMPREPLY[*]}"')" topic
 expect "$(inside systemd-analyze verify --man=no corelog.service 2>&1)" ""
