@@ -131,7 +131,7 @@ o_direct=$(python3 -c 'import os; print(os.O_DIRECT)')
 (($(sed -n 's/^flags:\t//p' "$process/fdinfo/$journal") & o_direct)) || fail "the journal is not opened with O_DIRECT"
 expect "$(inside nsenter --target "$(property MainPID)" --mount touch /etc/corelog/file 2>&1)" "*Read-only file system"
 await inside journalctl --unit corelog --grep 'ready 127.0.0.1:9092'
-expect "$(inside journalctl --unit corelog | grep -E 'WARN|ERROR' || true)" ""
+expect "$(inside journalctl --unit corelog | grep -E 'WARN|ERROR' | grep -v 'this is a development build' || true)" ""
 
 step restart
 inside systemctl restart corelog

@@ -329,6 +329,14 @@ fn warn_about_unreachable_listeners(config: &BrokerConfig) {
     }
 }
 
+fn warn_about_development_build() {
+    if cfg!(debug_assertions) {
+        tracing::warn!(
+            "this is a development build, not for measuring or production; `cargo build --release` makes the right one"
+        );
+    }
+}
+
 fn warn_about_memory_budget(config: &BrokerConfig) {
     let Some(machine) = config::machine_memory() else { return };
     if config.memory.total + config::MEMORY_OVERHEAD > machine {
@@ -378,6 +386,7 @@ impl Start {
         config.loggers = loggers;
         check::require(&config, self.cores, self.io_backend)?;
 
+        warn_about_development_build();
         warn_about_unreachable_listeners(&config);
         warn_about_exposed_listeners(&config);
         warn_about_open_internal_listeners(&config);

@@ -16,6 +16,14 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
+/// Part of the warning with which a development build starts.
+pub(crate) const DEVELOPMENT_BUILD: &str = "this is a development build";
+
+/// Returns whether a log line may appear although nothing is wrong.
+pub(crate) fn is_routine(line: &str) -> bool {
+    line.contains(" INFO ") || line.contains(DEVELOPMENT_BUILD)
+}
+
 /// A broker with minimal memory and journal files. It is killed on drop.
 pub(crate) struct Broker {
     pub(crate) process: broker::Broker,

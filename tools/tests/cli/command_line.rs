@@ -1,12 +1,12 @@
 //! Help text, argument errors, and broker startup and shutdown.
 
-use crate::broker::{Broker, corelog, text};
+use crate::broker::{Broker, corelog, is_routine, text};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
-/// Asserts a successful exit with only info lines logged.
+/// Asserts a successful exit with only routine lines logged.
 fn assert_clean_exit(status: Option<i32>, stderr: &str) {
-    assert_eq!((status, stderr.lines().filter(|line| !line.contains(" INFO ")).count()), (Some(0), 0), "{stderr}");
+    assert_eq!((status, stderr.lines().filter(|line| !is_routine(line)).count()), (Some(0), 0), "{stderr}");
 }
 
 /// Asserts that the command fails with `status`, the given text on stderr and an empty stdout.

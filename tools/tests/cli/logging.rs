@@ -5,7 +5,7 @@ use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::{by_tier, wait_until};
 use serde_json::Value;
 
-use crate::broker::{corelog, text};
+use crate::broker::{DEVELOPMENT_BUILD, corelog, is_routine, text};
 use crate::cluster::Cluster;
 use crate::multi_node::{await_status, create_topic, start_nodes_with};
 
@@ -66,9 +66,19 @@ fn normal_stops_and_starts_log_nothing_alarming() {
     }
 
     let log = nodes.node(1).stderr_when(|log| log.matches("after a clean shutdown").count() == 2);
-    let is_alarming = |line: &&str| !line.contains(" INFO ") || line.contains("found=") || line.contains("-> none");
+    let is_alarming = |line: &&str| !is_routine(line) || line.contains("found=") || line.contains("-> none");
     assert_eq!(log.lines().find(is_alarming), None);
     assert!(log.contains("after a clean shutdown"), "{log}");
+}
+
+#[test]
+fn only_a_development_build_warns_about_itself() {
+    // Unlike CORELOG_BIN, this binary has the profile of the test.
+    let mut broker = small().binary(env!("CARGO_BIN_EXE_corelog").as_ref()).start();
+    assert!(broker.stop().success());
+
+    let log = broker.stderr();
+    assert_eq!(log.matches(DEVELOPMENT_BUILD).count(), usize::from(cfg!(debug_assertions)), "{log}");
 }
 
 #[test]
