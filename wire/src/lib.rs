@@ -78,7 +78,7 @@
 extern crate alloc;
 
 #[macro_use]
-mod schema;
+mod macros;
 
 pub mod acl;
 pub mod api;
