@@ -1,7 +1,6 @@
 //! API keys and their supported version ranges, which match Kafka 4.4.
 //!
-//! An [`ApiKey`] has a handler for all of its versions. An [`UnservedApi`] has only message definitions and is neither
-//! accepted nor advertised. Both are generated from [`crate::api_table`].
+//! An [`ApiKey`] has a handler for all of its versions. The type is generated from [`crate::api_table`].
 
 use core::fmt;
 
@@ -70,66 +69,7 @@ macro_rules! api_keys {
     (@flexible none) => { i16::MAX };
 }
 
-/// An API that has message definitions but no handler. Invisible to clients.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct UnservedApi {
-    key: i16,
-    name: &'static str,
-    versions: VersionRange,
-    flexible_from: i16,
-}
-
-// Uses the same syntax as `api_keys!`, so entries can move between the tables.
-macro_rules! unserved_apis {
-    ($(
-        $(#[$meta:meta])*
-        $name:ident = $key:literal, versions $min:literal - $max:literal, advertised from $advertised:literal,
-            flexible $($flexible:literal)? $(+)? $($none:ident)?; $module:ident $request:ident $response:ident;
-    )*) => {
-        // Each API is a constant with Kafka's name.
-        #[allow(non_upper_case_globals)]
-        impl UnservedApi {
-            $(
-                $(#[$meta])*
-                #[doc = concat!("Versions ", $min, " to ", $max, ".")]
-                pub const $name: Self = {
-                    assert!($advertised <= $min && $min <= $max);
-                    Self {
-                        key: $key,
-                        name: stringify!($name),
-                        versions: VersionRange { min: $min, max: $max },
-                        flexible_from: api_keys!(@flexible $($flexible)? $($none)?),
-                    }
-                };
-            )*
-
-            /// Every such API, ordered by key.
-            pub const ALL: &'static [Self] = &[$(Self::$name),*];
-        }
-    };
-}
-
-impl UnservedApi {
-    /// The number on the wire.
-    pub const fn key(self) -> i16 {
-        self.key
-    }
-
-    /// Kafka's name of the API.
-    pub const fn name(self) -> &'static str {
-        self.name
-    }
-
-    /// The versions that have message definitions.
-    pub const fn versions(self) -> VersionRange {
-        self.versions
-    }
-
-    /// The first version with compact lengths and tagged fields (KIP-482); `i16::MAX` if there is none.
-    pub const fn flexible_from(self) -> i16 {
-        self.flexible_from
-    }
-}
+crate::api_table!(api_keys);
 
 impl ApiKey {
     /// The number on the wire.
@@ -175,15 +115,6 @@ impl fmt::Display for ApiKey {
     }
 }
 
-macro_rules! define_apis {
-    (ApiKey $served:tt UnservedApi $unserved:tt) => {
-        api_keys! $served
-        unserved_apis! $unserved
-    };
-}
-
-crate::api_table!(define_apis);
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,15 +128,6 @@ mod tests {
         }
         assert_eq!(ApiKey::from_key(4), None);
         assert_eq!(ApiKey::from_key(-1), None);
-    }
-
-    #[test]
-    fn unserved_apis_are_not_api_keys() {
-        assert!(UnservedApi::ALL.is_sorted_by(|a, b| a.key() < b.key()));
-        for api in UnservedApi::ALL {
-            assert_eq!(ApiKey::from_key(api.key()), None, "{api:?}");
-            assert!(ApiKey::ALL.iter().all(|served| served.name() != api.name()), "{api:?}");
-        }
     }
 
     #[test]

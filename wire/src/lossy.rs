@@ -14,11 +14,11 @@ use crate::header::RequestHeader;
 use crate::message::Message;
 
 macro_rules! request_decoder {
-    (ApiKey { $(
+    ($(
         $(#[$meta:meta])*
         $name:ident = $key:literal, versions $min:literal - $max:literal, advertised from $advertised:literal,
             flexible $($flexible:literal)? $(+)? $($none:ident)?; $module:ident $request:ident $response:ident;
-    )* } UnservedApi $unserved:tt) => {
+    )*) => {
         fn skip_request(api: ApiKey, version: i16, decoder: &mut Decoder<'_>) -> Result<(), DecodeError> {
             match api {
                 $(ApiKey::$name => crate::api::$module::$request::decode(decoder, version).map(drop),)*

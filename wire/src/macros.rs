@@ -52,23 +52,16 @@ macro_rules! message {
     };
 }
 
-/// Associates a request and its response with an API. Prefix the API with `unserved` for an
-/// [`UnservedApi`](crate::api_key::UnservedApi).
+/// Associates a request and its response with an API.
 macro_rules! request {
     ($api:ident: $request:ident $(<$lifetime:lifetime>)? => $response:ident $(<$response_lifetime:lifetime>)?) => {
         request! { @impl [$request $(<$lifetime>)?] $($lifetime)?; [$response $(<$response_lifetime>)?]
             $($response_lifetime)?; $api }
-        request! { @agree $crate::api_key::ApiKey::$api; $request $response }
-    };
-    (unserved $api:ident: $request:ident $(<$lifetime:lifetime>)? => $response:ident
-        $(<$response_lifetime:lifetime>)?) => {
-        request! { @agree $crate::api_key::UnservedApi::$api; $request $response }
-    };
-    (@agree $api:expr; $request:ident $response:ident) => {
+
         #[allow(elided_lifetimes_in_paths)]
         const _: () = {
             use $crate::message::Message;
-            let api = $api;
+            let api = $crate::api_key::ApiKey::$api;
             let request = <$request as Message>::VERSIONS;
             let response = <$response as Message>::VERSIONS;
             let versions = api.versions();

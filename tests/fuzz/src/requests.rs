@@ -18,7 +18,7 @@ pub fn play(script: &[u8]) {
     static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v3-stopped").files));
     thread_local! {
         static REQUESTS: Vec<Entry> =
-            entries().into_iter().filter(|entry| entry.is_request && entry.api.served.is_some()).collect();
+            entries().into_iter().filter(|entry| entry.is_request).collect();
     }
     let Some((mode, mut script)) = script.split_first() else { return };
     let shards = if mode & 1 == 0 { 1 } else { 2 };

@@ -82,13 +82,13 @@ pub mod update_features;
 pub mod write_share_group_state;
 pub mod write_txn_markers;
 
-/// Passes the table of APIs to the macro `$callback`: first the served APIs, then those that have no handler yet.
+/// Passes the table of APIs to the macro `$callback`.
 ///
 /// Each entry gives the key and versions, then the module and its message types. Entries are ordered by key.
 #[macro_export]
 macro_rules! api_table {
     ($callback:ident) => {
-        $callback! { ApiKey {
+        $callback! {
             /// Appends record batches to partitions.
             Produce = 0, versions 3-13, advertised from 0, flexible 9+;
                 produce ProduceRequest ProduceResponse;
@@ -327,7 +327,6 @@ macro_rules! api_table {
             /// Removes a controller's registration.
             UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
                 unregister_controller UnregisterControllerRequest UnregisterControllerResponse;
-        } UnservedApi {
-        } }
+        }
     };
 }

@@ -6,7 +6,7 @@
 
 #![allow(elided_lifetimes_in_paths, missing_docs)]
 
-use corelog_wire::api_key::{ApiKey, UnservedApi};
+use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::{DecodeError, Decoder};
 use corelog_wire::encoder::{EncodeError, Encoder};
 use corelog_wire::field::{Field, FieldSchema, FieldType};
@@ -20,7 +20,7 @@ pub struct Api {
     pub name: &'static str,
     pub versions: VersionRange,
     pub flexible_from: i16,
-    /// None if it has no handler.
+    /// `None` for a message that belongs to no API.
     pub served: Option<ApiKey>,
 }
 
@@ -38,18 +38,6 @@ impl From<ApiKey> for Api {
             versions: api.versions(),
             flexible_from: api.flexible_from(),
             served: Some(api),
-        }
-    }
-}
-
-impl From<UnservedApi> for Api {
-    fn from(api: UnservedApi) -> Self {
-        Self {
-            key: api.key(),
-            name: api.name(),
-            versions: api.versions(),
-            flexible_from: api.flexible_from(),
-            served: None,
         }
     }
 }
@@ -118,14 +106,14 @@ macro_rules! convert {
 }
 
 macro_rules! entries {
-    ($($kind:ident {$(
+    ($(
         $(#[$meta:meta])* $api:ident = $key:literal, versions $min:literal - $max:literal, advertised from $from:literal,
         flexible $flexible:tt $(+)?; $module:ident $request:ident $response:ident;
-    )*})*) => {
-        vec![$($(
-            entries!(@entry ($kind::$api) true [corelog_wire::api::$module] $request),
-            entries!(@entry ($kind::$api) false [corelog_wire::api::$module] $response),
-        )*)*]
+    )*) => {
+        vec![$(
+            entries!(@entry (ApiKey::$api) true [corelog_wire::api::$module] $request),
+            entries!(@entry (ApiKey::$api) false [corelog_wire::api::$module] $response),
+        )*]
     };
     (without_api $($key:literal $($module:ident)::+ $message:ident;)*) => {
         vec![$(
