@@ -42,7 +42,7 @@ pub use self::message::{MessageError, Transmit, is_response};
 use self::outbox::Outbox;
 pub use self::persisted::{HardState, LogEntry, PersistedError};
 use self::timer::{FIRST_RESPONSE_TICKS, HEARTBEAT_TICKS, Timer};
-use self::transfer::{Download, Upload};
+use self::transfer::{CHUNK_BYTES, Download, Upload};
 pub use self::types::{Committed, ProposalId, QuorumConfig, Ready, ReadyNumber, Recovered, Snapshot, SnapshotMeta};
 use crate::encoding::{self, DecodeError};
 use crate::ids::{BrokerId, ClusterId, MetadataOffset};
@@ -72,6 +72,8 @@ pub struct Quorum {
     timeout_now: Option<eraftpb::Message>,
     outbox: Outbox,
     uploads: BTreeMap<BrokerId, Upload>,
+    /// The chunk size of new uploads.
+    chunk_bytes: usize,
     download: Option<Download>,
     /// The last term in which a snapshot of the leader was compared with the applied entries.
     compared_term: u64,
@@ -154,6 +156,7 @@ impl Quorum {
             timeout_now: None,
             outbox: Outbox::default(),
             uploads: BTreeMap::new(),
+            chunk_bytes: CHUNK_BYTES,
             download: None,
             compared_term: 0,
             installing: None,
@@ -801,7 +804,7 @@ impl Quorum {
         let to = node_id(message.to);
         if message.msg_type == MessageType::MsgSnapshot {
             let snapshot = self.raft.store().provided.clone().expect("Raft sends only provided snapshots");
-            let upload = Upload { snapshot, position: 0, idle_ticks: 0 };
+            let upload = Upload { snapshot, chunk_bytes: self.chunk_bytes, position: 0, idle_ticks: 0 };
             self.send(to, message.term, upload.chunk());
             self.uploads.insert(to, upload);
         } else {

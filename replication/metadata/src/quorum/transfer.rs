@@ -7,12 +7,13 @@ use alloc::vec::Vec;
 use super::message::{Body, Chunk};
 use super::types::{Snapshot, SnapshotMeta};
 
-/// Tests use small chunks, so that every transfer has several.
-const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
+/// The snapshot bytes in one message. A receiver accepts smaller chunks too.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// The leader's side of a transfer.
 pub(super) struct Upload {
     pub(super) snapshot: Snapshot,
+    pub(super) chunk_bytes: usize,
     pub(super) position: usize,
     /// Ticks since the position last advanced.
     pub(super) idle_ticks: usize,
@@ -23,7 +24,7 @@ impl Upload {
         let Snapshot { meta, membership, data } = self.snapshot.clone();
         let size = data.len() as u64;
         let position = self.position as u64;
-        let data = data.slice(self.position..data.len().min(self.position + CHUNK_BYTES));
+        let data = data.slice(self.position..data.len().min(self.position + self.chunk_bytes));
         Body::SnapshotChunk(Chunk { meta, size, position, membership, data })
     }
 }

@@ -49,7 +49,10 @@ impl Node {
             membership,
             may_campaign: true,
         };
-        let quorum = Quorum::open(config, recovered).expect("a crash leaves a valid log");
+        let mut quorum = Quorum::open(config, recovered).expect("a crash leaves a valid log");
+        // Every snapshot transfer then has several chunks.
+        quorum.chunk_bytes = 200;
+
         let clock = Duration::from_micros(seed >> 20);
         let clock_step = timer::TICK;
         Self {
