@@ -141,8 +141,9 @@ fn audit(runner: &Runner<'_>, job: &mut Job<'_>) -> Result<()> {
     run(job, "cargo-deny --locked check bans licenses sources")?;
 
     job.limit = Limit::WallTime(Duration::from_secs(60));
-    if run(job, "cargo-deny --locked fetch db").is_err() {
-        return skip(job, "advisory database unreachable");
+    if let Err(error) = run(job, "cargo-deny --locked fetch db") {
+        // A developer may be offline. In CI, a skip would hide every new advisory.
+        return if runner.is_ci { Err(error) } else { skip(job, "advisory database unreachable") };
     }
 
     job.limit = Limit::None;
