@@ -290,6 +290,9 @@ impl Leader {
         let deletable_end = saved_end.max(Offset(remote.start)).max(log.log_start());
         assert!(local_start <= deletable_end, "the only copy of a record is kept");
 
+        let committed_end = log.committed_end().max(Offset(remote.end())).max(log.first_offset());
+        assert!(retention_start <= committed_end, "only committed records expire");
+
         let start = retention_start.max(self.requested_start);
         if start.0 > remote.start {
             self.propose_trim(cx, shared, start);
@@ -303,6 +306,9 @@ impl Leader {
     }
 
     fn start_upload(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, remote: &RemoteLog) -> Result<(), Miss> {
+        assert!(matches!(shared.access, Access::Claimed { .. }), "the directory belongs to this history");
+        assert!(!self.is_uploading(), "the previous upload is recorded or abandoned");
+
         let now = cx.now.monotonic;
         let log = cx.logs.partition(self.id);
         if let Ok(interval_ms) = u64::try_from(log.config().tiering.upload_interval_ms) {

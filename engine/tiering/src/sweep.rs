@@ -590,6 +590,8 @@ impl Directory {
     /// Writes a page, if one is due, and otherwise the manifest.
     fn write(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, basis: &Basis) -> Step {
         let log = &basis.log;
+        assert_eq!(log.state, RemoteState::Open, "only an open remote log gets a manifest");
+
         let id = shared.requests.random_id();
         let name = ManifestName { version: log.version, id, ..ManifestName::of(log.start, &log.segments) };
         let segments = log.segments.last().copied().into_iter().collect();
@@ -641,10 +643,8 @@ impl Directory {
             entries.extend(Collector::expired(self.key, previous.referenced(), current));
         }
 
-        // Manifests go first, so that none is left that names a deleted object.
-        let mut paths = garbage::keys_to_delete(cx, self.key, entries, current, sweep.listing.pinned_end());
-        paths.append(&mut sweep.replaced);
-        self.delete(cx, shared, paths)
+        let paths = garbage::keys_to_delete(cx, self.key, entries, current, sweep.listing.pinned_end());
+        self.start_deleting(cx, shared, sweep, paths)
     }
 
     /// Deletes the objects of a partition that is no longer tiered, the manifests first.
@@ -670,7 +670,24 @@ impl Directory {
             let earlier = found.into_iter().filter(|it| it.version().is_none_or(|it| it < sweep.basis.log.version));
             paths.extend(earlier.map(|entry| entry.key(topic_id, index.0)));
         }
+        self.start_deleting(cx, shared, sweep, paths)
+    }
+
+    /// Starts deleting the manifests that the sweep has replaced, and `paths`.
+    fn start_deleting(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep, mut paths: Vec<String>) -> Step {
+        let (topic_id, index) = self.key;
+        let is_own_history = sweep.listing.manifests.iter().all(|name| sweep.basis.supersedes(name));
+        assert!(is_own_history, "a manifest of another history ends the sweep");
+
+        // Deletion starts at the end, so no manifest is left that names a deleted object.
         paths.append(&mut sweep.replaced);
+
+        let directory = keys::partition(topic_id, index.0);
+        let current_manifest = self.saved.as_ref().map(|saved| saved.name.key(topic_id, index.0));
+        for path in &paths {
+            assert!(path.starts_with(&directory), "{path} belongs to another partition");
+            assert_ne!(Some(path), current_manifest.as_ref(), "the current manifest is kept");
+        }
         self.delete(cx, shared, paths)
     }
 

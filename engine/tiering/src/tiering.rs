@@ -186,6 +186,8 @@ impl Tiering {
 
     /// Starts advancing the log start offset of a partition that this shard leads to `offset`, which must be committed.
     pub fn delete_before(&mut self, log: &PartitionLog, offset: Offset) {
+        assert!(offset <= log.log_end(), "a deletion does not cover future records");
+
         let leader = self.leaders.leader(log);
         leader.requested_start = leader.requested_start.max(offset);
         self.handle_replica_change(log);

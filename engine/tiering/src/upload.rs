@@ -78,6 +78,9 @@ impl Upload {
         producers: ProducerState,
         attempt: u64,
     ) -> Self {
+        let config = &log.config().tiering;
+        assert!(config.is_enabled && !config.is_copy_disabled, "the topic allows uploads");
+        assert!(!log.is_truncating(), "the local log is stable");
         assert_eq!(remote.state, RemoteState::Open);
         assert!(Offset(remote.end()) < target, "an upload extends the remote log");
         assert!(target <= log.last_stable_offset(log.committed_end()), "only stable records are uploaded");
@@ -261,6 +264,9 @@ impl Upload {
     }
 
     fn write_chunk(&mut self, cx: &mut Context<'_>, requests: &mut Requests) {
+        assert!(!self.chunk.is_empty(), "a chunk has a batch");
+        assert_eq!(self.segment.index_bytes, 0, "no chunk follows the index");
+
         let data = core::mem::take(&mut self.chunk);
         let max_timestamp_ms = core::mem::replace(&mut self.chunk_max_timestamp_ms, -1);
         self.segment.max_timestamp_ms = self.segment.max_timestamp_ms.max(max_timestamp_ms);
@@ -273,6 +279,11 @@ impl Upload {
     }
 
     fn write_index(&mut self, cx: &mut Context<'_>, requests: &mut Requests) {
+        let indexed_bytes: u64 = self.index.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum();
+        let indexed_end = self.index.chunks.last().map(|chunk| chunk.end_offset.0);
+        assert_eq!(indexed_bytes, self.segment.bytes, "every batch is in a chunk");
+        assert_eq!(indexed_end, Some(self.segment.end_offset), "the last chunk ends the segment");
+
         self.index.producers = self.producers.iter().map(|(id, it)| ProducerCheckpoint::of(id, it)).collect();
         let data = self.index.encode();
         self.segment.index_bytes = u32::try_from(data.len()).expect("an archive is smaller than 2 GiB");
