@@ -9,9 +9,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use corelog_base::io::Mark;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::plan::{Fault, Plan, Scenario, Target};
-use corelog_tests::sim::report::{CLUSTER_COVERAGE_SEEDS, Report};
+use corelog_tests::sim::report::{CLUSTER_COVERAGE_SEEDS, Report, mark_label};
 use corelog_tests::sim::world::World;
 
 /// Runs the simulator and returns its summary line.
@@ -70,30 +71,51 @@ fn cluster_invariants_hold() {
     check_seeds(&["--cluster"], 1, seeds);
 }
 
-/// Seeds that once failed. Each tests its case for as long as the plans are drawn in the same way.
-#[test]
-#[ignore = "full tier"]
-fn cluster_invariants_hold_for_regression_seeds() {
-    // Leaders on two shards admit more idempotent producers than the one shard of their follower can hold.
-    check_seeds(&["--cluster"], 500_132, 1);
+/// Cases that once failed. See "Regression seeds" in `tests/README.md`.
+mod regressions {
+    use super::*;
 
-    // Transaction markers use up a follower's room for producer states.
-    check_seeds(&["--cluster", "--fault-free"], 137, 1);
+    /// Runs the seeds from `seed` on until one reaches `mark`, since any change of timing can make a seed miss its case.
+    fn check_case(arguments: &[&str], seed: u64, mark: Mark) {
+        let search = ["--from", &seed.to_string(), "--seeds", "100", "--jobs", "1", "--until", mark_label(mark)];
+        simulate(&[arguments, &search].concat());
+    }
 
-    // A consumer gets old metadata from a deposed leader whose disk is stalled.
-    check_seeds(&["--cluster"], 2_474_612_981, 1);
+    #[test]
+    #[should_panic(expected = "never occurred in 1 seeds")]
+    fn missed_case_fails() {
+        simulate(&["--steady", "--length", "1", "--seeds", "1", "--until", mark_label(Mark::LogReset)]);
+    }
 
-    // Objects that were read ahead fill the cache, and leave no room for the one that is needed first.
-    check_seeds(&["--scenario", "tiering"], 52, 1);
+    #[test]
+    #[ignore = "full tier"]
+    fn leaders_admit_more_producers_than_their_follower_can_hold() {
+        check_case(&["--cluster"], 500_132, Mark::FollowerAtProducerLimit);
+    }
 
-    // A member fetches from a deposed leader that has missed the initialization of its share partition.
-    check_seeds(&["--scenario", "tiering"], 76, 1);
+    #[test]
+    #[ignore = "full tier"]
+    fn markers_use_up_the_room_for_producers() {
+        check_case(&["--cluster", "--fault-free"], 137, Mark::MarkerStatesEvicted);
+    }
 
-    // A copy takes over a topic of which a newer copy has deleted one partition's objects.
-    check_seeds(&["--scenario", "copies"], 26, 1);
+    #[test]
+    #[ignore = "full tier"]
+    fn read_is_corrupt_during_a_move() {
+        check_case(&["--scenario", "log-dirs"], 5, Mark::MoveReadRepeated);
+    }
 
-    // A read returns a wrong bit while a replica moves to another log directory.
-    check_seeds(&["--scenario", "log-dirs"], 5, 1);
+    #[test]
+    #[ignore = "full tier"]
+    fn remote_read_finds_the_cache_full() {
+        check_case(&["--scenario", "tiering"], 52, Mark::DownloadWithoutRoom);
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn takeover_finds_a_partition_purged() {
+        check_case(&["--scenario", "copies"], 26, Mark::PurgedPartitionTakenOver);
+    }
 }
 
 #[test]

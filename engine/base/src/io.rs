@@ -678,6 +678,16 @@ pub enum Mark {
     JournalFileRetired,
     /// A replica was moved to another log directory.
     ReplicaMoved,
+    /// A follower reports that it has no room for producers to a leader that has room.
+    FollowerAtProducerLimit,
+    /// Producer states that have only markers are evicted, to keep the followers' margin.
+    MarkerStatesEvicted,
+    /// Two reads of a replica that is being moved differ, and are repeated.
+    MoveReadRepeated,
+    /// A download that a reader needs must wait for room in the cache.
+    DownloadWithoutRoom,
+    /// A takeover accepts a partition whose objects another copy of the cluster has deleted.
+    PurgedPartitionTakenOver,
 }
 
 /// The severity of an [`Action::Log`].

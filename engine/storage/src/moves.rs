@@ -282,9 +282,11 @@ impl Moves {
                 cx.io.log(LogLevel::Error, format!("{error}; retrying"));
                 self.wake_at = Some(now + RETRY_DELAY);
             }
-            (MoveStage::Copying, Err(error))
-                if error.errno == EWOULDBLOCK || (is_transient(&error) && !is_full(&error)) =>
-            {
+            (MoveStage::Copying, Err(error)) if error.errno == EWOULDBLOCK => {
+                cx.io.actions.push(Action::Mark(Mark::MoveReadRepeated));
+                self.wake_at = Some(now + RETRY_DELAY);
+            }
+            (MoveStage::Copying, Err(error)) if is_transient(&error) && !is_full(&error) => {
                 self.wake_at = Some(now + RETRY_DELAY);
             }
             (stage, Err(error)) => {

@@ -17,7 +17,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use corelog_base::io::{Action, LogLevel};
+use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
 use corelog_base::types::{Instant, Micros, Now};
 
@@ -109,13 +109,13 @@ impl ProducerLimit {
             return;
         }
         if self.next_scan <= now.monotonic || self.count > self.scanned_count + self.limit / SCANS {
-            self.scan(now, partitions);
+            self.scan(now, partitions, actions);
             self.warn_if_full(now.monotonic, actions);
         }
     }
 
     #[cold]
-    fn scan(&mut self, now: Now, partitions: &mut Partitions) {
+    fn scan(&mut self, now: Now, partitions: &mut Partitions, actions: &mut Vec<Action>) {
         self.count = 0;
         for log in partitions.iter_mut() {
             log.producers.start_windows(now.monotonic);
@@ -140,9 +140,13 @@ impl ProducerLimit {
         if self.count > limit + limit / 4 {
             // Markers cannot be refused, and must not use up the followers' margin. The states that they create have no
             // batch that could be retried.
+            let count_before = self.count;
             self.evict(now, partitions, limit, |producer, _| {
                 producer.batches.is_empty().then_some(producer.last_timestamp_ms)
             });
+            if self.count < count_before {
+                actions.push(Action::Mark(Mark::MarkerStatesEvicted));
+            }
         }
 
         self.scanned_count = self.count;

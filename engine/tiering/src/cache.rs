@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_base::io::Action;
+use corelog_base::io::{Action, Mark};
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::remote::RemoteSegment;
@@ -241,6 +241,7 @@ impl Cache {
         let missing = range.start + prefix.len()..range.end;
         assert!(!missing.is_empty() && missing.end <= chunk.bytes as usize, "the range has new bytes of the chunk");
         if !self.has_room(range.len()) {
+            actions.push(Action::Mark(Mark::DownloadWithoutRoom));
             return;
         }
 
@@ -341,6 +342,7 @@ impl Cache {
     fn download_object(&mut self, key: &EntryKey, bytes: u32, download: Download, actions: &mut Vec<Action>) -> bool {
         let bytes = bytes as usize;
         if !self.has_room(bytes) {
+            actions.push(Action::Mark(Mark::DownloadWithoutRoom));
             return false;
         }
         let request = StoreRequest::Get { key: key.object.clone(), bytes_max: bytes };

@@ -15,7 +15,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::io::LogLevel;
+use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::store::{StoreRequest, StoreResponse};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
 use corelog_metadata::MetadataRecord;
@@ -509,8 +509,11 @@ impl Directory {
 
         let own_last = sweep.basis.log.segments.last().filter(|last| last.topic_id == self.key.0.0);
         let is_purged = sweep.replaced.is_empty() && own_last.is_some_and(|last| !found.contains(&Entry::of(last)));
-        if is_purged && matches!(sweep.basis.goal, Goal::Save(_)) && !sweep.basis.is_taking_over {
-            return Err(End::Purged);
+        if is_purged && matches!(sweep.basis.goal, Goal::Save(_)) {
+            if !sweep.basis.is_taking_over {
+                return Err(End::Purged);
+            }
+            cx.actions.push(Action::Mark(Mark::PurgedPartitionTakenOver));
         }
 
         match keys::legacy_manifests(found).max() {

@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::io::{Action, LogLevel};
+use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId};
@@ -288,6 +288,9 @@ impl Session {
             table.low_disk_brokers.push(self.follower);
         }
         table.set_at_producer_limit(cx.logs, self.connection, request.is_at_producer_limit);
+        if request.is_at_producer_limit && !cx.logs.is_at_producer_limit() {
+            cx.actions.push(Action::Mark(Mark::FollowerAtProducerLimit));
+        }
 
         for id in &request.cancellations {
             self.end_stream(cx, table, *id);

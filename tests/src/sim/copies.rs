@@ -16,7 +16,7 @@ use corelog_wire::ids::TopicId;
 use super::disk::FaultDisk;
 use super::objects::{Objects, describe};
 use super::random::Random;
-use super::report::Report;
+use super::report::{Report, mark_label};
 use super::tiered_node::{TieredNode, number_in};
 use super::trace::{self, Level};
 
@@ -154,6 +154,9 @@ impl Simulation<'_> {
                 let Some(running) = &mut copy.running else { continue };
                 running.node.advance_time_us(TICK_US);
                 running.node.run_until_idle();
+                for mark in running.node.marks.drain(..) {
+                    self.report.increment(mark_label(mark));
+                }
 
                 for _ in 0..self.random.below(6) {
                     if running.node.store_requests.is_empty() {

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{Action, LogLevel, Piece};
+use corelog_base::io::{Mark, Action, LogLevel, Piece};
 use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;
@@ -44,6 +44,8 @@ pub struct Node {
     pub authenticated: Vec<ConnectionId>,
     /// Log output.
     pub messages: Vec<(LogLevel, String)>,
+    /// The rare paths that were taken.
+    pub marks: Vec<Mark>,
     /// The fatal error, if any. No shard runs after one.
     pub fatal: Option<String>,
     /// The connections that were closed.
@@ -110,6 +112,7 @@ impl Node {
             now,
             authenticated: Vec::new(),
             messages: Vec::new(),
+            marks: Vec::new(),
             fatal: None,
             closed: Vec::new(),
             store_requests: Vec::new(),
@@ -223,7 +226,8 @@ impl Node {
                 }
                 Action::Store { id, request } => self.store_requests.push((id, *request)),
                 Action::Move { .. } => panic!("moves are disabled"),
-                Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) => {}
+                Action::Mark(mark) => self.marks.push(mark),
                 Action::Verify { connection, .. } => refused.push(connection),
                 Action::Authenticated(connection) => self.authenticated.push(connection),
                 Action::Stopped => {

@@ -35,7 +35,7 @@ pub(super) const CONNECTION_MOVED: &str = "connection moved";
 pub(super) const CORRUPTION_FOUND: &str = "scrub: corruption found";
 
 /// Returns the counter label of a mark.
-pub(super) fn mark_label(mark: Mark) -> &'static str {
+pub fn mark_label(mark: Mark) -> &'static str {
     match mark {
         Mark::DivergedLogTruncated => "replication: diverged log truncated",
         Mark::LogReset => "replication: log reset",
@@ -46,6 +46,11 @@ pub(super) fn mark_label(mark: Mark) -> &'static str {
         Mark::TransactionIndexRebuilt => "transaction: index rebuilt",
         Mark::JournalFileRetired => "journal: file retired",
         Mark::ReplicaMoved => "log directories: replica moved",
+        Mark::FollowerAtProducerLimit => "producers: only the follower is full",
+        Mark::MarkerStatesEvicted => "producers: states of markers evicted",
+        Mark::MoveReadRepeated => "log directories: read repeated",
+        Mark::DownloadWithoutRoom => "tiering: no room for a download",
+        Mark::PurgedPartitionTakenOver => "tiering: purged partition taken over",
     }
 }
 

@@ -45,6 +45,9 @@ struct Options {
     /// Stop after this many failing seeds
     #[arg(long, value_name = "N", default_value_t = 10, conflicts_with = "seed")]
     violations: usize,
+    /// Stop at the first seed that has this counter of the report, and fail if none has it
+    #[arg(long, value_name = "LABEL", conflicts_with = "seed")]
+    until: Option<String>,
     /// Run one seed and print a trace if it fails
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
@@ -153,6 +156,7 @@ fn run_many(options: &Options) -> ExitCode {
     let mut all = Report::default();
     let mut failed = 0;
     let mut run = 0;
+    let mut unreached = options.until.clone();
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} seeds, {msg}").expect("valid template");
     let progress = ProgressBar::new(options.seeds).with_style(style);
     workers::run_all(seeds, jobs, &|seed| options.job(seed), |seed, outcome| {
@@ -168,6 +172,11 @@ fn run_many(options: &Options) -> ExitCode {
         }
         progress.set_message(format!("{failed} violations"));
         progress.inc(1);
+
+        if let Some(label) = unreached.take_if(|label| all.counters.contains_key(label)) {
+            progress.suspend(|| println!("seed {seed} reaches {label:?}"));
+            return false;
+        }
         failed < options.violations
     });
     progress.finish_and_clear();
@@ -176,7 +185,7 @@ fn run_many(options: &Options) -> ExitCode {
 
     // Fixed, fault-free, directed and shortened plans are not meant to reach every path.
     let is_random = !options.steady && !options.fault_free && options.scenario.is_none() && options.length.is_none();
-    let gaps = if is_random { all.missing(options.cluster, run) } else { Vec::new() };
+    let gaps = if is_random && options.until.is_none() { all.missing(options.cluster, run) } else { Vec::from_iter(unreached) };
     for label in &gaps {
         println!("coverage gap: {label:?} never occurred in {run} seeds");
     }

@@ -5,6 +5,7 @@ mod connecting;
 mod consuming;
 mod grouping;
 mod producing;
+mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
 
