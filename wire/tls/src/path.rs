@@ -7,7 +7,10 @@
 //!   [`Originals`] verifies the original's signature when webpki asks about the copy's.
 //!
 //! webpki ignores the other extensions or is stricter than Java, so [`check_extensions`] applies Java's rules to them.
-//! A chain that requires an explicit policy is refused.
+//! A chain that requires an explicit policy is refused. `docs/decisions/0009-certificate-validation.md` gives the reasons.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashSet;
 use std::net::IpAddr;

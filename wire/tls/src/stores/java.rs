@@ -1,7 +1,6 @@
 //! JKS stores.
 //!
-//! The `jks` crate is of no use here: its reader requires the store password, which is optional for a trust store,
-//! accepts only ASCII passwords, and allocates by declared lengths.
+//! As in Java, a trust store can be read without its password, and a password may have any characters.
 
 use pkcs8::der::Decode;
 use pkcs8::der::asn1::{AnyRef, OctetStringRef};
@@ -124,5 +123,44 @@ impl<'a> Reader<'a> {
     fn certificate(&mut self) -> Result<Vec<u8>, StoreError> {
         let _type = self.field(2)?;
         Ok(self.field(4)?.to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Made by this command, with `RSA` and then `EC` as `$a`:
+    ///
+    /// ```text
+    /// keytool -genkeypair -storetype JKS -keystore keytool.jks -storepass store-secret \
+    ///     -keyalg $a -alias $a -dname CN=$a -keypass $a-sécret
+    /// ```
+    const STORE: &[u8] = include_bytes!("../../fixtures/keytool.jks");
+    const PASSWORD: Option<&str> = Some("store-secret");
+
+    #[test]
+    fn each_password_decrypts_its_own_key() {
+        for name in ["RSA", "EC"] {
+            let store = Store::parse(STORE, PASSWORD, Some(&format!("{name}-sécret"))).unwrap();
+            assert_eq!(store.keys.len(), 1);
+
+            // An identity requires that the key matches the certificate.
+            assert_eq!(store.identity().unwrap().certificate.subject(), format!("CN={name}"));
+        }
+    }
+
+    #[test]
+    fn wrong_passwords_are_told_apart() {
+        for wrong in ["RSA-secret", "store-secret", ""] {
+            assert_eq!(Store::parse(STORE, PASSWORD, Some(wrong)).err(), Some(StoreError::KeyPassword));
+        }
+        assert_eq!(Store::parse(STORE, Some("wrong"), Some("RSA-sécret")).err(), Some(StoreError::StorePassword));
+    }
+
+    #[test]
+    fn certificates_need_no_password() {
+        let store = Store::parse(STORE, None, None).unwrap();
+        assert_eq!((store.trusted.len(), store.keys.len()), (2, 0));
     }
 }
