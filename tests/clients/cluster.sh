@@ -36,7 +36,6 @@ log.dirs=$scratch/$id
 broker.rack=${racks[id]}
 replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector
 auto.leader.rebalance.enable=false
-broker.session.timeout.ms=18000
 END
     if [ "$system" = --kafka ]; then
         voters=$(for voter in 1 2 3; do echo "$voter@$(peer $voter):node${voter}AAAAAAAAAAAAAAAAA"; done | paste -sd,)

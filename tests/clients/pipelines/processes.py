@@ -80,7 +80,6 @@ listeners=PLAINTEXT://{client},CONTROLLER://{peer}
 advertised.listeners=PLAINTEXT://{client},CONTROLLER://{peer}
 controller.listener.names=CONTROLLER
 log.dirs={directory}/node-{node}
-broker.session.timeout.ms=9000
 default.replication.factor=3
 min.insync.replicas=2
 offsets.topic.num.partitions=6

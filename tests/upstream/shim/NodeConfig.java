@@ -65,9 +65,6 @@ final class NodeConfig {
         String jaasFile = System.getProperty("java.security.auth.login.config", "");
         if (new File(jaasFile).exists()) properties.put("corelog.sasl.jaas.file", jaasFile);
         addStorage();
-
-        // Kafka's default, which is safer on a busy machine.
-        properties.putIfAbsent("broker.session.timeout.ms", "9000");
     }
 
     /** Whether other nodes can log in to this one as its configuration requires. */

@@ -21,7 +21,7 @@ fn options() -> Options {
     let settings = "corelog.memory.bytes=67108864 corelog.journal.file.bytes=262144 message.max.bytes=16384 \
         corelog.metadata.journal.file.bytes=262144 log.retention.ms=-1 offsets.retention.minutes=2147483647 \
         offsets.topic.num.partitions=2 transaction.state.log.num.partitions=2 share.coordinator.state.topic.num.partitions=2 \
-        group.initial.rebalance.delay.ms=0 broker.session.timeout.ms=30000 allow.everyone.if.no.acl.found=true \
+        group.initial.rebalance.delay.ms=0 allow.everyone.if.no.acl.found=true \
         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     settings.split(' ').fold(Options::new().cores(1), |options, setting| options.argument("--set").argument(setting))
 }

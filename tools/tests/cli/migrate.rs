@@ -275,7 +275,7 @@ fn detects_a_source_that_lost_or_replaced_records() {
 #[test]
 fn survives_failures_of_both_clusters() {
     let mut source = Cluster::spawn(&[]);
-    let mut nodes = Nodes::start_with(3, Nodes::small().set("broker.session.timeout.ms", "30000"));
+    let mut nodes = Nodes::start_with(3, Nodes::small());
     let target = Cluster { bootstrap: nodes.bootstrap(), broker: None };
     source.run_ok(&words("topic create t --partitions 6"));
     let produce_everywhere = |source: &Cluster, lines: &[u8]| {

@@ -47,8 +47,7 @@ fn start_nodes(count: i32) -> (Nodes, Cluster) {
 }
 
 pub(crate) fn start_nodes_with(count: i32, options: Options) -> (Nodes, Cluster) {
-    // A loaded machine must not fence a node. A killed one is detected without the timeout.
-    let nodes = Nodes::start_with(count, options.set("broker.session.timeout.ms", "30000"));
+    let nodes = Nodes::start_with(count, options);
     let cli = client(&nodes);
     // The number of voters is odd.
     let all: Value = (1..=count - (1 - count % 2)).collect();

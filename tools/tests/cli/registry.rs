@@ -181,7 +181,7 @@ impl Drop for SetOnDrop<'_> {
 fn concurrent_registrations_survive_node_kills() {
     // Each node has its own loopback address, so one reserved port serves all.
     let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut nodes = Nodes::new(3, Nodes::small().set("broker.session.timeout.ms", "30000"));
+    let mut nodes = Nodes::new(3, Nodes::small());
     let registries = [1, 2, 3].map(|id| {
         let address = format!("{}:{}", nodes.address(id).ip(), reserved.local_addr().unwrap().port());
         nodes.spawn(id, nodes.options(id).argument(&format!("--schema-registry={address}")));

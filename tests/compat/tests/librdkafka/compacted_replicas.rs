@@ -6,6 +6,7 @@ use std::time::Duration;
 use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
 use corelog_client::call::Call;
 use corelog_client::cluster_admin;
+use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, wait_until};
@@ -57,12 +58,10 @@ struct Fixture {
 
 impl Fixture {
     /// Creates the partition on `replicas`, the first of which leads. Compaction starts with [`Self::compact`].
-    fn start(replicas: &[i32], replica_lag_time_max_ms: &str) -> Self {
-        let options = Cluster::small()
+    fn start(replicas: &[i32], options: Options) -> Self {
+        let options = options
             .set("corelog.segment.bytes.min", "4096")
             .set("log.cleaner.backoff.ms", "100")
-            .set("broker.session.timeout.ms", "15000")
-            .set("replica.lag.time.max.ms", replica_lag_time_max_ms)
             .set("transaction.state.log.num.partitions", "1");
         let mut cluster = Cluster::new(3, options);
         for id in 1..=3 {
@@ -249,7 +248,7 @@ fn latest<'a>(records: &'a [Record], key: &str) -> Option<&'a str> {
 
 #[test]
 fn diverged_replica_discards_its_record_when_the_leader_has_copied_a_compacted_log() {
-    let mut fixture = Fixture::start(&[3, 1], "30000");
+    let mut fixture = Fixture::start(&[3, 1], Cluster::small());
     send(&fixture.producer(3, "all"), "kept", Some("yes"));
     let producer = fixture.producer(3, "1");
     send(&producer, "before", Some("the pause"));
@@ -283,7 +282,7 @@ fn diverged_replica_discards_its_record_when_the_leader_has_copied_a_compacted_l
 
 #[test]
 fn throttled_replica_gets_the_tombstone_and_the_marker_without_starting_over() {
-    let mut fixture = Fixture::start(&[1, 2], "30000");
+    let mut fixture = Fixture::start(&[1, 2], Cluster::small());
     let transactional = fixture.write_doomed_records();
 
     // A new replica copies the doomed records, and then stalls at a batch that overdraws the throttle.
@@ -317,7 +316,8 @@ fn throttled_replica_gets_the_tombstone_and_the_marker_without_starting_over() {
 
 #[test]
 fn offline_replica_starts_over_when_the_leader_has_copied_a_log_without_the_tombstone_and_the_marker() {
-    let mut fixture = Fixture::start(&[1, 2], "1000");
+    // This setting limits the time for which a leader retains tombstones for an absent replica.
+    let mut fixture = Fixture::start(&[1, 2], Cluster::small().set("replica.lag.time.max.ms", "1000"));
     let transactional = fixture.write_doomed_records();
     assert!(fixture.cluster.node_mut(2).stop().success());
     fixture.delete_and_abort(&transactional);

@@ -190,7 +190,7 @@ fn retry_after_a_fail_over_is_recognized_despite_many_other_producers() {
     /// The smallest limit of a shard, and with it that of this memory budget.
     const STATES_MAX: i32 = 16_384;
 
-    let options = Cluster::small().set("corelog.memory.bytes", "134217728").set("broker.session.timeout.ms", "6000");
+    let options = Cluster::small().set("corelog.memory.bytes", "134217728");
     let (mut cluster, discards) = start_with_proxy(options);
 
     let mut admin = ClusterClient::new(&cluster.address(2).to_string());
@@ -240,7 +240,7 @@ fn retry_after_a_fail_over_is_recognized_despite_many_other_producers() {
 #[test]
 #[ignore = "full tier"]
 fn duplicate_after_a_conditional_refusal_is_reported() {
-    let (mut cluster, discards) = start_with_proxy(Cluster::small().set("broker.session.timeout.ms", "6000"));
+    let (mut cluster, discards) = start_with_proxy(Cluster::small());
     let mut admin = ClusterClient::new(&cluster.address(2).to_string());
     admin.wait_for_brokers(&[1, 2, 3]);
     admin.create_topic(TOPIC, 3, 3);

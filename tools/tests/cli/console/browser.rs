@@ -136,8 +136,7 @@ impl Drop for Browser {
 #[test]
 #[ignore = "full tier"]
 fn every_page_works_while_a_node_is_dead() {
-    // A loaded machine must not fence a node. A killed one is detected without the timeout.
-    let mut nodes = Nodes::start_with(3, options().set("broker.session.timeout.ms", "60000"));
+    let mut nodes = Nodes::start_with(3, options());
     let browser = Browser::start();
     let bootstrap = nodes.bootstrap();
     browser.open(nodes.node(1), "/");
