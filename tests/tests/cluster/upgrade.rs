@@ -1,5 +1,4 @@
-//! Rolling upgrades of Kafka-style configurations. The previous release has one peer listener with one security protocol, and
-//! its brokers without the controller role listen on a random port.
+//! Rolling upgrades of Kafka-style configurations, with security protocols between the nodes.
 
 use corelog_tests::harness::broker::{Options, binary, previous_binary};
 use corelog_tests::harness::cluster::Cluster;

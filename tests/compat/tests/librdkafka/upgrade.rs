@@ -5,12 +5,13 @@
 
 mod features;
 mod queue;
+mod tiered;
 mod transactions;
 mod workload;
 
 use std::fs;
 use std::io::Write;
-use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -47,9 +48,7 @@ struct Upgrade {
     workload: Workload,
     cluster: Cluster,
     /// The object store of tiered storage.
-    store: TempDir,
-    /// Reserves the port of the schema registries.
-    registry_port: TcpListener,
+    _store: TempDir,
     /// The number of completed calls of [`Self::exercise`], and the offset that the idle groups have committed.
     rounds: i64,
     started: Instant,
@@ -58,19 +57,16 @@ struct Upgrade {
 impl Upgrade {
     /// Forms a cluster of the previous release, and starts the workload.
     fn start() -> Self {
-        let cluster = Cluster::start_with(3, previous_options());
+        let store = new_work_dir();
+        let cluster = Cluster::start_with(3, previous_options(store.path()));
         let mut client = ClusterClient::new(&cluster.bootstrap());
         client.wait_for_brokers(&NODES);
         client.wait_for_voters(&NODES);
 
         let workload = Workload::start(&cluster.bootstrap(), 3);
         workload.wait_for_progress();
-        let registry_port = TcpListener::bind(ANY_PORT).unwrap();
-        Self { workload, cluster, store: new_work_dir(), registry_port, rounds: 0, started: Instant::now() }
-    }
-
-    fn registry(&self, node: i32) -> String {
-        format!("{}:{}", self.cluster.address(node).ip(), self.registry_port.local_addr().unwrap().port())
+        tiered::create(&cluster.bootstrap(), 3);
+        Self { workload, cluster, _store: store, rounds: 0, started: Instant::now() }
     }
 
     fn client(&self) -> ClusterClient {
@@ -87,38 +83,35 @@ impl Upgrade {
         if executable == fs::canonicalize(binary()).unwrap() { Release::Current } else { Release::Previous }
     }
 
-    /// Follows the documented procedure of a rolling restart. The nodes below `node` must have been upgraded.
+    /// Follows the documented procedure of a rolling restart.
     fn upgrade(&mut self, node: i32) {
         self.log(&format!("upgrade node {node}"));
         assert_eq!(self.release(node), Release::Previous);
         let bootstrap = self.cluster.bootstrap();
         corelog(&bootstrap, &format!("cluster health --wait {}", WAIT_MAX.as_secs()), "").unwrap();
-        // The previous release lacks this probe, so automation must not take its response for a pass.
-        self.wait_for_probe(node, "/safe-to-stop", 404);
+        self.wait_for_probe(node, "/safe-to-stop", 200);
         assert!(self.cluster.node_mut(node).stop().success());
 
         // The new release has to catch up on records that it missed.
         self.workload.wait_for_progress();
         let problems = corelog(&bootstrap, "cluster health", "").unwrap_err();
         assert!(problems.contains(&format!("node {node} is")) && problems.contains("under-replicated"), "{problems}");
-        for upgraded in 1..node {
-            self.wait_for_probe(upgraded, "/safe-to-stop", 503);
+        for other in NODES.into_iter().filter(|other| *other != node) {
+            self.wait_for_probe(other, "/safe-to-stop", 503);
         }
 
-        let registry = self.registry(node);
-        let upgraded = |options: Options| features::configure(options.binary(&binary()), self.store.path(), &registry);
-        self.cluster.node_mut(node).change_options(upgraded);
+        self.cluster.node_mut(node).change_options(|options| options.binary(&binary()));
         self.cluster.restart(node);
         assert_eq!(self.release(node), Release::Current);
 
         self.wait_for_probe(node, "/in-sync", 200);
-        for upgraded in 1..=node {
-            self.wait_for_probe(upgraded, "/safe-to-stop", 200);
+        for any in NODES {
+            self.wait_for_probe(any, "/safe-to-stop", 200);
         }
         self.wait_until_balanced();
     }
 
-    /// Returns a node to the previous release. That refuses the data directory, so the node gets an empty one.
+    /// Returns a node to the previous release, with an empty data directory.
     fn roll_back(&mut self, node: i32) {
         self.log(&format!("roll back node {node}"));
         assert!(self.cluster.node_mut(node).stop().success());
@@ -141,7 +134,6 @@ impl Upgrade {
         for node in NODES {
             features::check_refused(&mut client, node, self.release(node));
         }
-        features::check_registry_refuses(&self.cluster.bootstrap(), &self.registry(1));
     }
 
     /// Replaces the controller until a node of `release` has that role throughout a call of [`Self::exercise`].
@@ -189,6 +181,7 @@ impl Upgrade {
     /// Checks the earlier commits, and then writes metadata, records and offsets through all nodes.
     fn exercise(&mut self) {
         self.check_commits();
+        tiered::append_and_check(&self.cluster.bootstrap(), self.rounds);
         self.rounds += 1;
 
         let topic = format!("round-{}", self.rounds);
@@ -238,8 +231,8 @@ impl Upgrade {
     }
 }
 
-fn previous_options() -> Options {
-    Cluster::small()
+fn previous_options(store: &Path) -> Options {
+    tiered::configure(Cluster::small(), store)
         .binary(&previous_binary())
         .metrics()
         .set("offsets.topic.num.partitions", &IDLE_GROUPS.len().to_string())
@@ -291,7 +284,7 @@ fn a_cluster_is_upgraded_node_by_node() {
     upgrade.upgrade(3);
     upgrade.exercise();
 
-    features::check_working(&upgrade.cluster.bootstrap(), &NODES, upgrade.store.path(), &upgrade.registry(1));
+    features::check_working(&upgrade.cluster.bootstrap(), &NODES);
     upgrade.verify();
 }
 
@@ -300,26 +293,29 @@ fn upgrade_standalone(stop: impl FnOnce(&mut Broker)) {
     // The ports stay reserved on 127.0.0.1 while the broker is down.
     let reserved = Cluster::new(0, Options::new());
     let address = reserved.address(1);
-    let registry = reserved.peer_address(1).to_string();
     let store = new_work_dir();
-    let mut broker = previous_options().cores(2).spawn(address);
+    let mut broker = previous_options(store.path()).cores(2).spawn(address);
     broker.wait_ready();
     let mut workload = Workload::start(&broker.bootstrap(), 1);
     workload.wait_for_progress();
+    tiered::create(&broker.bootstrap(), 1);
+    tiered::append_and_check(&broker.bootstrap(), 0);
 
     stop(&mut broker);
-    broker.change_options(|options| features::configure(options.binary(&binary()), store.path(), &registry));
+    broker.change_options(|options| options.binary(&binary()));
     broker.restart_at(address);
     workload.wait_for_progress();
-    features::check_working(&broker.bootstrap(), &[1], store.path(), &registry);
+    features::check_working(&broker.bootstrap(), &[1]);
+    tiered::append_and_check(&broker.bootstrap(), 1);
     workload.verify();
     drop(workload);
     assert!(broker.stop().success());
     assert_no_errors_logged(&broker);
 
     // The changelog rules out a downgrade.
-    let failure = previous_options().try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
-    assert!(failure.stderr.contains("unsupported format version"), "{failure:?}");
+    let failure =
+        previous_options(store.path()).try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
+    assert!(failure.stderr.contains("unknown metadata record kind"), "{failure:?}");
 }
 
 #[test]
