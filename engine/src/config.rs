@@ -369,6 +369,11 @@ mod tests {
     }
 
     #[test]
+    fn removed_key_is_accepted() {
+        loaded("corelog.remote.storage.added.latency.ms=30", "").unwrap();
+    }
+
+    #[test]
     fn unknown_security_keys_are_rejected() {
         for (text, variables) in [
             ("ssl.client.authentication=hunter2", ""),

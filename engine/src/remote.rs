@@ -7,7 +7,6 @@ mod check;
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 use std::{io, thread};
 
 pub use check::{BucketProblem, check};
@@ -25,6 +24,10 @@ fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().thread_name("remote-io").enable_all().build()
 }
 
+fn environment() -> Vec<(String, String)> {
+    std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())).collect()
+}
+
 /// One reactor's link to its `remote` thread. The thread ends when this is dropped.
 pub(crate) struct StoreLink {
     requests: UnboundedSender<(StoreRequestId, StoreRequest)>,
@@ -40,7 +43,7 @@ impl StoreLink {
         }
         let Some(url) = &config.url else { return Ok(None) };
 
-        let bucket = Arc::new(Bucket::new(url, Duration::from_micros(config.added_latency.0)));
+        let bucket = Arc::new(Bucket::new(url, environment()));
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (requests, mut queue) = unbounded_channel::<(StoreRequestId, StoreRequest)>();
         let (sender, results) = mpsc::channel();
@@ -90,12 +93,20 @@ pub struct StoreClient {
 }
 
 impl StoreClient {
-    /// Creates a client for `url`, as in `corelog.remote.storage.url`, that delays each request by `added_latency`.
+    /// Creates a client for `url`, as in `corelog.remote.storage.url`.
     ///
     /// # Errors
     /// The runtime cannot be created. A bad URL makes the requests fail.
-    pub fn new(url: &str, added_latency: Duration) -> io::Result<Self> {
-        Ok(Self { runtime: runtime()?, bucket: Arc::new(Bucket::new(url, added_latency)) })
+    pub fn new(url: &str) -> io::Result<Self> {
+        Self::with_variables(url, environment())
+    }
+
+    /// Like [`Self::new`], with these `AWS_` variables in place of the environment.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn with_variables(url: &str, variables: Vec<(String, String)>) -> io::Result<Self> {
+        Ok(Self { runtime: runtime()?, bucket: Arc::new(Bucket::new(url, variables)) })
     }
 
     /// Runs one request.

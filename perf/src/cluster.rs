@@ -20,6 +20,7 @@ use crate::load::worker_pool::Progress;
 use crate::metrics::percentiles_ms;
 use crate::outcome::Outcome;
 use crate::run::Run;
+use crate::s3_server::S3Server;
 use crate::workload::failover::{Failover, write_to_all};
 use crate::workload::options::{TopicOptions, parse};
 use crate::workload::produce::Produce;
@@ -60,7 +61,7 @@ enum Scenario {
     Partitions,
     /// Leader changes during --load-minutes of full load
     Stability,
-    /// Corelog's tiered storage with 30 ms per request: remote reads, producers' latency and replacing a node
+    /// Corelog's tiered storage: remote reads, producers' latency and replacing a node
     Tiering,
 }
 
@@ -97,7 +98,7 @@ pub struct ClusterBench {
     /// Duration of the stability scenario
     #[arg(long, value_name = "MINUTES", default_value = "10")]
     load_minutes: f64,
-    /// Object store of the tiering scenario, which should be empty and not share the nodes' disk [default: in /dev/shm]
+    /// Object store of the tiering scenario, which should be empty and not share the nodes' disk [default: in /dev/shm, with 30 ms per request]
     #[arg(long, value_name = "URL")]
     store: Option<String>,
     /// Data of the node that the tiering scenario replaces
@@ -132,8 +133,8 @@ pub struct Row {
 pub struct Limits {
     /// The synced writes that the disk of a directory allows, unless the flag interrupts the measurement.
     pub write: fn(&Path, &AtomicBool) -> Result<f64>,
-    /// Downloads of the segments at a URL, with a delay for each request and a number of them in parallel.
-    pub download: fn(&str, Duration, usize) -> Result<f64>,
+    /// Downloads of the segments at a URL, from the benchmark's own server if it has one, with a number of requests in parallel.
+    pub download: fn(&str, Option<&S3Server>, usize) -> Result<f64>,
 }
 
 /// One scenario of one system.
@@ -168,10 +169,11 @@ impl ClusterBench {
                     None if scenario == Scenario::Stability => RETENTION_SETTINGS.to_vec(),
                     None => Vec::new(),
                 };
+                let variables = store.as_ref().map(tiering::Store::variables).unwrap_or_default();
 
                 // Do not charge the previous scenario's writes to this one.
                 nix::unistd::sync();
-                let result = Nodes::start(system, &self.dir, &settings, stop).and_then(|nodes| {
+                let result = Nodes::start(system, &self.dir, &settings, variables, stop).and_then(|nodes| {
                     let trial = Trial { options: self, system, nodes, stop, limits, results: &mut results, log };
                     trial.run(scenario, store.as_ref())
                 });

@@ -14,6 +14,7 @@ pub mod number;
 pub mod outcome;
 pub mod report;
 pub mod run;
+pub mod s3_server;
 pub mod server;
 pub mod terminal;
 #[cfg(test)]

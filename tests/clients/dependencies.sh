@@ -65,6 +65,16 @@ find_go() {
     chmod -R +x "${go%/bin/go}"/{pkg/tool,bin}
 }
 
+# Uses `weed` from the PATH, or else installs it from conda-forge with micromamba.
+install_seaweedfs() {
+    local seaweedfs=$cache/seaweedfs-4.18
+    PATH=$PATH:$seaweedfs/bin
+    if ! command -v weed >/dev/null; then
+        command -v micromamba >/dev/null || { echo "needs SeaweedFS or micromamba"; exit 77; }
+        micromamba create --quiet --yes --prefix "$seaweedfs" --channel conda-forge seaweedfs=4.18
+    fi
+}
+
 # install_go [SOURCE TARGET]
 install_go() {
     local go source=${1:-$clients/go} go_client=${2:-$go_client}

@@ -27,7 +27,8 @@ const DELETIONS_MAX: usize = 16;
 /// The store behind one URL.
 pub(super) struct Bucket {
     url: String,
-    added_latency: Duration,
+    /// The environment variables, of which the S3 client reads those that start with `AWS_`.
+    variables: Vec<(String, String)>,
     /// The client of an `s3://` store. Set by the first request that can create it.
     s3: OnceLock<Arc<dyn ObjectStore>>,
 }
@@ -56,15 +57,11 @@ async fn within<T>(timeout: Duration, operation: impl Future<Output = Result<T, 
 }
 
 impl Bucket {
-    pub(super) fn new(url: &str, added_latency: Duration) -> Self {
-        Self { url: url.to_owned(), added_latency, s3: OnceLock::new() }
+    pub(super) fn new(url: &str, variables: Vec<(String, String)>) -> Self {
+        Self { url: url.to_owned(), variables, s3: OnceLock::new() }
     }
 
     pub(super) async fn run(&self, request: StoreRequest) -> StoreResult {
-        if !self.added_latency.is_zero() {
-            tokio::time::sleep(self.added_latency).await;
-        }
-
         self.run_in(self.store().await?, request).await
     }
 
@@ -135,7 +132,7 @@ impl Bucket {
         let Some(location) = self.url.strip_prefix("s3://") else {
             return Err(format!("{} is neither s3://BUCKET/PREFIX nor file:///DIRECTORY", self.url));
         };
-        let store = s3(location)?;
+        let store = s3(location, &self.variables)?;
         Ok(Arc::clone(self.s3.get_or_init(|| store)))
     }
 }
@@ -152,13 +149,22 @@ fn directory(root: &std::path::Path) -> Result<Arc<dyn ObjectStore>, String> {
 }
 
 /// Creates the client for `BUCKET/PREFIX` from the `AWS_` variables, or else with the instance's credentials.
-fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, String> {
+fn s3(location: &str, variables: &[(String, String)]) -> Result<Arc<dyn ObjectStore>, String> {
     // This fails only if a provider is installed already.
     #[allow(deprecated, reason = "the broker uses ring throughout, which needs only a C compiler")]
     let _ = rustls::crypto::ring::default_provider().install_default();
 
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in variables {
+        if name.starts_with("AWS_")
+            && let Ok(key) = name.to_ascii_lowercase().parse()
+        {
+            builder = builder.with_config(key, value);
+        }
+    }
+
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-    let mut builder = AmazonS3Builder::from_env()
+    builder = builder
         .with_bucket_name(bucket)
         .with_retry(RetryConfig { max_retries: RETRIES, retry_timeout: TIMEOUT, ..RetryConfig::default() })
         // Some servers fail a bulk deletion of a missing key.
@@ -170,10 +176,7 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, String> {
     }
 
     // The client refuses an http:// endpoint without saying why.
-    let is_plain = |(name, value): (String, String)| name.starts_with("AWS_ENDPOINT") && value.starts_with("http://");
-    let mut variables =
-        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    if variables.any(is_plain) {
+    if variables.iter().any(|(name, value)| name.starts_with("AWS_ENDPOINT") && value.starts_with("http://")) {
         builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
     }
     Ok(Arc::new(PrefixStore::new(builder.build().map_err(describe)?, Path::parse(prefix).map_err(describe)?)))

@@ -1,6 +1,6 @@
 //! Tests that the object store allows all that a broker does with it.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use corelog_base::store::{StoreRequest, StoreResponse};
@@ -25,7 +25,7 @@ pub fn check(url: &str) -> Result<(), BucketProblem> {
         remediation: remediation(url, &error),
         observed: format!("cannot {action} {url}: {error}"),
     };
-    let client = StoreClient::new(url, Duration::ZERO).map_err(|error| problem("open", error.to_string()))?;
+    let client = StoreClient::new(url).map_err(|error| problem("open", error.to_string()))?;
     let run = |action, request| client.run(request).map_err(|error| problem(action, error));
 
     // Only a listing tells a missing bucket from a missing object, and some servers create the bucket on a write.

@@ -677,7 +677,13 @@ impl Directory {
     }
 
     /// Starts deleting the manifests that the sweep has replaced, and `paths`.
-    fn start_deleting(&self, cx: &mut Context<'_>, shared: &mut Shared<'_>, sweep: &mut Sweep, mut paths: Vec<String>) -> Step {
+    fn start_deleting(
+        &self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared<'_>,
+        sweep: &mut Sweep,
+        mut paths: Vec<String>,
+    ) -> Step {
         let (topic_id, index) = self.key;
         let is_own_history = sweep.listing.manifests.iter().all(|name| sweep.basis.supersedes(name));
         assert!(is_own_history, "a manifest of another history ends the sweep");

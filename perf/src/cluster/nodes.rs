@@ -92,6 +92,8 @@ pub(super) struct Nodes<'a> {
     dir: PathBuf,
     /// Broker settings as `KEY=VALUE`.
     settings: &'a [&'a str],
+    /// Additional environment variables.
+    variables: Vec<(String, String)>,
     ports: [Ports; 3],
     servers: [Option<Server>; 3],
     stop: &'a AtomicBool,
@@ -107,12 +109,13 @@ impl<'a> Nodes<'a> {
         system: &'a System,
         parent: &Path,
         settings: &'a [&'a str],
+        variables: Vec<(String, String)>,
         stop: &'a AtomicBool,
     ) -> Result<Self> {
         let ports = free_ports()?;
         let dir = parent.join(format!("corelog-bench-{}", std::process::id()));
         fs::create_dir(&dir).map_err(Error::at_path(&dir))?;
-        let mut nodes = Self { system, dir, settings, ports, servers: [None, None, None], stop };
+        let mut nodes = Self { system, dir, settings, variables, ports, servers: [None, None, None], stop };
 
         if let System::Kafka { jars } = system {
             nodes.format_kafka(jars)?;
@@ -194,7 +197,7 @@ impl<'a> Nodes<'a> {
         if !arguments.iter().any(|argument| argument.starts_with("--memory")) {
             start.args(["--memory", "1G"]);
         }
-        start.args(arguments);
+        start.args(arguments).envs(self.variables.iter().cloned());
         start
     }
 

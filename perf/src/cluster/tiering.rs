@@ -9,6 +9,7 @@ use corelog_client::driver::Driver;
 
 use super::nodes::IDS;
 use super::{Trial, ack_p99_ms, completed, workload};
+use crate::s3_server::S3Server;
 use crate::workload::consume::Consume;
 use crate::workload::fill::FillOptions;
 use crate::workload::options::{RecordOptions, parse};
@@ -16,7 +17,7 @@ use crate::workload::produce::Produce;
 use crate::workload::topic::{Topic, call, delete, describe};
 use crate::{Error, Result};
 
-/// The delay of each request to the store.
+/// The delay of each request to a temporary store.
 const LATENCY: Duration = Duration::from_millis(30);
 const PARALLEL_DOWNLOADS: usize = 8;
 /// Each node leads one.
@@ -34,6 +35,8 @@ pub(super) struct Store {
     url: String,
     /// The directory to delete afterwards, if the store is temporary.
     directory: Option<PathBuf>,
+    /// Serves that directory.
+    server: Option<S3Server>,
     /// The nodes' settings, as `KEY=VALUE`.
     pub(super) settings: Vec<String>,
 }
@@ -43,20 +46,26 @@ impl Store {
     pub(super) fn open(url: Option<&str>) -> Result<Self> {
         let temporary = format!("/dev/shm/corelog-bench-{}", std::process::id());
         let directory = url.is_none().then(|| PathBuf::from(&temporary));
+        let mut server = None;
         if let Some(directory) = &directory {
+            server = Some(S3Server::start(directory, LATENCY).map_err(Error::other)?);
             fs::create_dir(directory).map_err(Error::at_path(directory))?;
         }
 
-        let url = url.map_or_else(|| format!("file://{temporary}"), str::to_owned);
+        let url = url.unwrap_or(S3Server::URL).to_owned();
         let settings = vec![
             "remote.log.storage.system.enable=true".to_owned(),
             format!("corelog.remote.storage.url={url}"),
-            format!("corelog.remote.storage.added.latency.ms={}", LATENCY.as_millis()),
             "remote.log.manager.task.interval.ms=1000".to_owned(),
             "log.retention.check.interval.ms=1000".to_owned(),
             "log.segment.delete.delay.ms=1000".to_owned(),
         ];
-        Ok(Self { url, directory, settings })
+        Ok(Self { url, directory, server, settings })
+    }
+
+    /// Returns the environment variables that the nodes need.
+    pub(super) fn variables(&self) -> Vec<(String, String)> {
+        self.server.as_ref().map(S3Server::variables).unwrap_or_default()
     }
 }
 
@@ -122,7 +131,7 @@ fn read(trial: &mut Trial<'_>, store: &Store) -> Result<()> {
     wait_for_uploads(trial, "read", 0)?;
     nix::unistd::sync();
 
-    let raw = (trial.limits.download)(&store.url, LATENCY, PARALLEL_DOWNLOADS)?;
+    let raw = (trial.limits.download)(&store.url, store.server.as_ref(), PARALLEL_DOWNLOADS)?;
     let arguments = format!("--topic read --consumers 1 --read-bytes --warm-up 1 --duration {}", trial.options.seconds);
     let outcome = completed(workload::<Consume>("remote read", &arguments)?.run(&mut trial.bench(&mut |_| {}))?)?;
     let consumed = outcome.output.bytes as f64 / outcome.seconds;

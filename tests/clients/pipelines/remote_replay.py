@@ -12,6 +12,7 @@ from pathlib import Path
 from aiokafka import AIOKafkaConsumer, TopicPartition
 from confluent_kafka import Producer
 from processes import Failure, Process, free_port, run_scenario, wait_until
+from s3 import BUCKET, Proxy, SeaweedFs
 
 CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 TOPIC, RECORD_BYTES = "replay", 10_000
@@ -24,8 +25,8 @@ parser.add_argument("--consumers", type=int, default=4, help="consumers that div
 parser.add_argument("--work", type=float, default=3, help="seconds that a consumer works after each fetch")
 parser.add_argument("--prefetch", action="store_true", help="keep fetching during the work")
 parser.add_argument("--memory", default="1G", help="memory of the broker's one shard")
-parser.add_argument("--store", help="URL of the store, instead of a directory")
-parser.add_argument("--latency", type=int, default=30, help="milliseconds added to each download")
+parser.add_argument("--store", help="URL of the store, instead of a local SeaweedFS")
+parser.add_argument("--latency", type=int, default=30, help="milliseconds added to each download from SeaweedFS")
 parser.add_argument("--writer", type=Path, default=CORELOG, help="absolute path of the broker that uploads the records")
 options = parser.parse_args()
 bootstrap, metrics = (f"127.0.0.1:{free_port()}" for _ in range(2))
@@ -40,12 +41,21 @@ def metric(name):
         return sum(int(line.split()[-1]) for line in page if line.startswith(f"corelog_shard_remote_{name}{{".encode()))
 
 
-def start_broker(binary, directory, latency):
+def start_store(directory):
+    """Starts SeaweedFS, and returns the proxy through which brokers reach it."""
+    store = SeaweedFs(directory)
+    store.start()
+    wait_until("the bucket is created", lambda: store.request("PUT") is not None)
+    proxy = Proxy(store.port)
+    proxy.set_environment()
+    return proxy
+
+
+def start_broker(binary, directory):
     settings = {
         "remote.log.storage.system.enable": "true",
         "remote.log.manager.task.interval.ms": 1000,
-        "corelog.remote.storage.url": options.store or f"file://{directory}/store",
-        "corelog.remote.storage.added.latency.ms": latency,
+        "corelog.remote.storage.url": options.store or f"s3://{BUCKET}/replay",
     }
     command = [binary, "start", "--data-dir", "data", "--cores", 1, "--memory", options.memory, "--listen", bootstrap, "--metrics", metrics]
     broker = Process(directory, "broker", command + [f"--set={key}={value}" for key, value in settings.items()])
@@ -96,13 +106,15 @@ async def consume_all():
 
 
 def measure(directory):
-    (directory / "store").mkdir()
-    writer = start_broker(options.writer, directory, 0)
+    proxy = None if options.store else start_store(directory)
+    writer = start_broker(options.writer, directory)
     upload()
     writer.child.terminate()
     writer.child.wait()
 
-    start_broker(CORELOG, directory, options.latency)
+    if proxy:
+        proxy.latency_seconds = options.latency / 1000
+    start_broker(CORELOG, directory)
     start = time.monotonic()
     rounds = asyncio.run(consume_all())
     seconds = time.monotonic() - start

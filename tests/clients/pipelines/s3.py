@@ -2,6 +2,7 @@
 
 import http.client
 import itertools
+import os
 import re
 import subprocess
 import threading
@@ -38,7 +39,7 @@ class SeaweedFs(Process):
 
 
 class Proxy(ThreadingHTTPServer):
-    """Drops the responses to some writes, and sends the objects under slow/ at one byte in five seconds."""
+    """Delays requests, drops the responses to some writes, and sends the objects under slow/ at one byte in five seconds."""
 
     daemon_threads = True
     request_queue_size = 128
@@ -46,10 +47,18 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, store_port):
         super().__init__(("127.0.0.1", free_port()), Forwarder)
         self.store_port = store_port
+        self.latency_seconds = 0
         self.requests = []
         self.writes = itertools.count(1)
         self.lost_responses = 0
         threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def set_environment(self):
+        """Directs the processes that start from now on to this proxy."""
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            del os.environ[name]
+        os.environ.update(AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET, NO_PROXY="127.0.0.1")
+        os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{self.server_port}"
 
     def handle_error(self, request, client_address):
         """Either side may be killed, which closes the connection."""
@@ -62,6 +71,7 @@ class Forwarder(BaseHTTPRequestHandler):
     def forward(self):
         proxy = self.server
         proxy.requests.append((self.command, self.path, {name.lower() for name in self.headers}))
+        time.sleep(proxy.latency_seconds)
         store = http.client.HTTPConnection("127.0.0.1", proxy.store_port)
         store.request(self.command, self.path, self.rfile.read(int(self.headers.get("content-length", 0))), dict(self.headers))
         response = store.getresponse()

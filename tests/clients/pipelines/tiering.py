@@ -12,7 +12,7 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from processes import CACHE, JAVA, Failure, Process, free_port, run_scenario, start_cluster, wait_until
-from s3 import BUCKET, KEY, SECRET, Proxy, SeaweedFs
+from s3 import BUCKET, SECRET, Proxy, SeaweedFs
 
 CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 KAFKA_TOOL = [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*"]
@@ -83,10 +83,7 @@ class Scenario:
         self.store = SeaweedFs(directory)
         self.store.start()
         self.proxy = Proxy(self.store.port)
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            del os.environ[name]
-        os.environ.update(AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET, NO_PROXY="127.0.0.1")
-        os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{self.proxy.server_port}"
+        self.proxy.set_environment()
         self.wait("the bucket is created", lambda: self.store.request("PUT") is not None)
 
     def wait(self, label, condition):

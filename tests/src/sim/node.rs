@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{Mark, Action, LogLevel, Piece};
+use corelog_base::io::{Action, LogLevel, Mark, Piece};
 use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;

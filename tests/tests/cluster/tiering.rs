@@ -14,8 +14,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::LazyLock;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use corelog_perf::s3_server::S3Server;
 use corelog_tests::harness::broker::{Broker, Options, binary, new_work_dir, shard_metrics};
 use corelog_tests::harness::client::{Client, decode};
 use corelog_tests::harness::cluster::Cluster;
@@ -75,6 +76,11 @@ impl Store {
             .set("group.initial.rebalance.delay.ms", "0")
     }
 
+    /// Serves the same objects over S3, with a delay for each request.
+    fn serve(&self, latency_ms: u64) -> S3Server {
+        S3Server::start(&self.objects(), Duration::from_millis(latency_ms)).unwrap()
+    }
+
     fn restore_options(&self) -> Options {
         self.options().set("corelog.remote.restore.enable", "true")
     }
@@ -112,6 +118,14 @@ impl Store {
             fs::read_dir(self.objects()).unwrap().count() == self.files(".identity").len()
         });
     }
+}
+
+/// Makes a node reach its store through `server`.
+fn through(server: &S3Server, mut options: Options) -> Options {
+    for (name, value) in server.variables() {
+        options = options.environment(&name, &value);
+    }
+    options.set("corelog.remote.storage.url", S3Server::URL)
 }
 
 fn flip_last_byte(path: &Path) {

@@ -124,6 +124,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "engine/shard",
             "engine/tiering",
             "engine",
+            "perf",
             "tests/disk",
             "tests/harness",
         ],

@@ -185,7 +185,11 @@ fn run_many(options: &Options) -> ExitCode {
 
     // Fixed, fault-free, directed and shortened plans are not meant to reach every path.
     let is_random = !options.steady && !options.fault_free && options.scenario.is_none() && options.length.is_none();
-    let gaps = if is_random && options.until.is_none() { all.missing(options.cluster, run) } else { Vec::from_iter(unreached) };
+    let gaps = if is_random && options.until.is_none() {
+        all.missing(options.cluster, run)
+    } else {
+        Vec::from_iter(unreached)
+    };
     for label in &gaps {
         println!("coverage gap: {label:?} never occurred in {run} seeds");
     }

@@ -127,9 +127,8 @@ fn read_that_outlasts_the_fetch_is_kept() {
     partition.wait_until_remote(3);
 
     broker.kill();
-    broker.change_options(|it| {
-        it.set("corelog.remote.storage.added.latency.ms", "300").set("remote.fetch.max.wait.ms", "10")
-    });
+    let slow = store.serve(300);
+    broker.change_options(|it| through(&slow, it).set("remote.fetch.max.wait.ms", "10"));
     broker.restart();
     Partition::connect(&broker, "t").assert_has(0..4);
 }

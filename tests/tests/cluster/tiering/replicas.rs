@@ -125,10 +125,11 @@ fn writes_after_the_last_sweep_of_a_deleted_topic_are_removed() {
     // Node 1 sweeps deleted topics. It takes a fraction of the time that one request of node 2 takes.
     let store = Store::new();
     let mut cluster = Cluster::new(3, store.options().set("remote.log.manager.task.interval.ms", "10"));
+    // A write takes two requests, the first of which checks the store's identity.
+    let slow = store.serve(250);
     for id in 1..=3 {
-        let latency_ms = if id == 2 { "500" } else { "0" };
         let options = cluster.options(id).environment("RUST_LOG", "debug,glommio=error");
-        cluster.spawn(id, options.set("corelog.remote.storage.added.latency.ms", latency_ms));
+        cluster.spawn(id, if id == 2 { through(&slow, options) } else { options });
     }
     cluster.wait_ready();
     let mut admin = ClusterClient::new(&cluster.bootstrap());

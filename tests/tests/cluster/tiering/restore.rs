@@ -244,16 +244,22 @@ fn restore_can_be_interrupted_and_repeated() {
     wait_until("every partition is saved", || try_run(&old, &dry_run).status.success());
     drop(old);
 
+    // Only the brokers are slow, so that the command can be killed while it waits for them.
+    let slow_server = store.serve(30);
+    let fast_server = store.serve(0);
+    let restore = |broker: &Broker| {
+        let mut command = Command::new(binary());
+        command.args(["restore", "--from", S3Server::URL]).envs(fast_server.variables());
+        command.env("CORELOG_BOOTSTRAP", broker.bootstrap()).spawn().unwrap()
+    };
     let interrupt = |broker: &Broker| {
         let pins = store.files(".pin").len();
-        let mut command = Command::new(binary());
-        command.args(store.restore_command().split(' ')).env("CORELOG_BOOTSTRAP", broker.bootstrap());
-        let mut child = command.spawn().unwrap();
+        let mut child = restore(broker);
         wait_until("the topic is created", || store.files(".pin").len() > pins);
         child.kill().unwrap();
         child.wait().unwrap();
     };
-    let slow = || store.restore_options().set("corelog.remote.storage.added.latency.ms", "50").start();
+    let slow = || through(&slow_server, store.restore_options()).start();
 
     // This cluster saves a manifest but no offsets, and is lost too.
     let second = slow();
@@ -263,11 +269,11 @@ fn restore_can_be_interrupted_and_repeated() {
 
     let third = slow();
     interrupt(&third);
-    run(&third, &store.restore_command());
+    assert!(restore(&third).wait().unwrap().success());
     Partition::connect(&third, "t").append(10..12);
     assert_eq!(run(&third, "consume t --group g --exit"), lines(4..12));
 
-    run(&third, &store.restore_command());
+    assert!(restore(&third).wait().unwrap().success());
     assert_eq!(run(&third, "consume t --group g --exit"), "");
     assert_eq!(run(&third, "consume t --exit"), lines(0..12));
 }

@@ -4,15 +4,20 @@ use std::time::{Duration, Instant};
 
 use corelog_base::store::{StoreRequest, StoreResponse};
 use corelog_engine::remote::StoreClient;
+use corelog_perf::s3_server::S3Server;
 use corelog_perf::{Error, Result};
 use corelog_tiering::format::OBJECT_BYTES_MAX;
 
 /// The chunks are downloaded again until this much time has passed.
 const DURATION_MIN: Duration = Duration::from_secs(3);
 
-/// Returns the bytes per second at which `parallelism` requests, each delayed by `latency`, download the chunks at `url`.
-pub(super) fn rate(url: &str, latency: Duration, parallelism: usize) -> Result<f64> {
-    let client = StoreClient::new(url, latency).map_err(|error| Error::Process(error.to_string()))?;
+/// Returns the bytes per second at which `parallelism` requests download the chunks at `url`, from `server` if it is given.
+pub(super) fn rate(url: &str, server: Option<&S3Server>, parallelism: usize) -> Result<f64> {
+    let client = match server {
+        Some(server) => StoreClient::with_variables(url, server.variables()),
+        None => StoreClient::new(url),
+    };
+    let client = client.map_err(|error| Error::Process(error.to_string()))?;
     let mut requests = Vec::new();
     let mut directories = vec![String::new()];
     while let Some(directory) = directories.pop() {

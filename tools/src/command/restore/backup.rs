@@ -3,7 +3,6 @@
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
-use std::time::Duration;
 
 use corelog_base::store::StoreRequest;
 use corelog_engine::remote::StoreClient;
@@ -30,7 +29,7 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn open(url: &str) -> Result<Self, Failure> {
-        let client = StoreClient::new(url, Duration::ZERO).map_err(Failure::new)?;
+        let client = StoreClient::new(url).map_err(Failure::new)?;
         Ok(Self { url: url.trim_end_matches('/').to_owned(), client })
     }
 

@@ -1,8 +1,8 @@
 //! Compares the verdicts on ordinary chains with those of webpki, which gets the originals and its own algorithms.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
-    KeyPair, NameConstraints, SignatureAlgorithm, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    Issuer, KeyPair, NameConstraints, SignatureAlgorithm, date_time_ymd,
 };
 
 use super::*;

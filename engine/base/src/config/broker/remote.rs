@@ -23,8 +23,6 @@ pub struct RemoteConfig {
     pub orphan_grace: Micros,
     /// `corelog.remote.chunk.bytes`.
     pub chunk_bytes: usize,
-    /// `corelog.remote.storage.added.latency.ms`.
-    pub added_latency: Micros,
     /// `remote.log.manager.task.interval.ms`.
     pub task_interval: Micros,
     /// `remote.fetch.max.wait.ms`.
@@ -107,16 +105,6 @@ pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Whether `corelog restore` may be used. While it is set, whoever can create a topic can read the whole bucket.",
         |config, value| {
             config.remote.allows_restore = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.remote.storage.added.latency.ms",
-        Kind::Int(0, 10_000),
-        Some("0"),
-        "Delay of each request to the object store, for benchmarks and tests.",
-        |config, value| {
-            config.remote.added_latency = duration(value.unsigned());
             Ok(())
         },
     ),

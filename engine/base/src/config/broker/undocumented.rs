@@ -1,5 +1,5 @@
-//! Internal and obsolete Kafka broker keys. They are accepted so that existing files load, but are not validated or
-//! described.
+//! Kafka's internal and obsolete broker keys, and those that Corelog has removed. They are accepted so that existing
+//! files load, but are not validated or described.
 
 use super::row;
 use crate::config::error::Hint;
@@ -79,6 +79,7 @@ pub(super) const UNUSED: &[&str] = &[
     "controlled.shutdown.retry.backoff.ms",
     "controller.performance.always.log.threshold.ms",
     "controller.performance.sample.period.ms",
+    "corelog.remote.storage.added.latency.ms",
     "eligible.leader.replicas.enable",
     "enable.zookeeper.migration",
     "group.consumer.assignor.offload.enable",

@@ -21,14 +21,15 @@ fn validate(client: &mut ClusterClient, node: i32) -> Vec<(&'static str, Result<
     let mut results = Vec::new();
     for (name, value) in CONFIGS {
         let change = ConfigChange { name: name.to_owned(), operation: SET_OPERATION, value: Some(value.to_owned()) };
-        let call = admin::alter_configs(vec![(Resource { kind: TOPIC_RESOURCE, name: TOPIC.to_owned() }, vec![change])], true);
+        let call =
+            admin::alter_configs(vec![(Resource { kind: TOPIC_RESOURCE, name: TOPIC.to_owned() }, vec![change])], true);
         let response = client.0.call(call.to(Target::Broker(node))).unwrap();
         results.push((name, admin::decode_alter_configs(&response).unwrap().remove(0).1));
 
-            let configs = vec![(name.to_owned(), value.to_owned())];
-            let topic = NewTopic { name: "new".to_owned(), partitions: Some(1), replication_factor: Some(1), configs };
-            let response = client.0.call(admin::create_topics(vec![topic], true).to(Target::Broker(node))).unwrap();
-            results.push((name, admin::decode_create_topics(&response).unwrap().remove(0).result));
+        let configs = vec![(name.to_owned(), value.to_owned())];
+        let topic = NewTopic { name: "new".to_owned(), partitions: Some(1), replication_factor: Some(1), configs };
+        let response = client.0.call(admin::create_topics(vec![topic], true).to(Target::Broker(node))).unwrap();
+        results.push((name, admin::decode_create_topics(&response).unwrap().remove(0).result));
     }
     results
 }

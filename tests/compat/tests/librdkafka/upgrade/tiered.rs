@@ -36,7 +36,9 @@ pub(super) fn append_and_check(bootstrap: &str, offset: i64) {
     }
 
     wait_until("the records are only in the store", || {
-        let Ok(json) = corelog(bootstrap, &format!("cluster log-dirs --topic {TOPIC} --json"), "") else { return false };
+        let Ok(json) = corelog(bootstrap, &format!("cluster log-dirs --topic {TOPIC} --json"), "") else {
+            return false;
+        };
         serde_json::from_str::<Vec<Value>>(&json).unwrap().iter().all(|entry| entry["bytes"] == 0)
     });
 
