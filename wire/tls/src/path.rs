@@ -156,6 +156,9 @@ impl Trust {
 
     /// Applies the rules that do not depend on other certificates.
     fn check_certificate(&self, fields: &X509Certificate<'_>, role: Role) -> Result<(), CertificateError> {
+        if !has_well_formed_signature(fields) {
+            return Err(CertificateError::BadEncoding);
+        }
         PublicKey::from_x509(fields.public_key()).ok_or(Refusal::UnsupportedKey)?;
         match Algorithm::from_x509(&fields.signature_algorithm) {
             Some(algorithm) if !(self.is_public && algorithm.uses_sha1()) => {}
@@ -201,6 +204,15 @@ impl Trust {
         let anchor = self.anchors.iter().position(|anchor| anchor == path.anchor()).expect("the anchor is trusted");
         self.revoked.check(certificate, &self.anchor_keys[anchor])
     }
+}
+
+/// Checks the encoding of the part that the signature does not cover, where x509-parser ignores some errors.
+fn has_well_formed_signature(fields: &X509Certificate<'_>) -> bool {
+    let signed = fields.tbs_certificate.as_ref();
+    let signature = tagged(BIT_STRING, &[&[0], &fields.signature_value.data]);
+    let Some(rest) = contents(fields.as_raw()).and_then(|all| all.strip_prefix(signed)) else { return false };
+    let Some(algorithm) = rest.strip_suffix(&*signature).and_then(contents) else { return false };
+    algorithm.starts_with(&[OBJECT_IDENTIFIER])
 }
 
 /// Whether a certificate may issue others when it is in a trust store.
