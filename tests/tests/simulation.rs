@@ -107,12 +107,6 @@ mod regressions {
 
     #[test]
     #[ignore = "full tier"]
-    fn remote_read_finds_the_cache_full() {
-        check_case(&["--scenario", "tiering"], 52, Mark::DownloadWithoutRoom);
-    }
-
-    #[test]
-    #[ignore = "full tier"]
     fn takeover_finds_a_partition_purged() {
         check_case(&["--scenario", "copies"], 26, Mark::PurgedPartitionTakenOver);
     }

@@ -684,8 +684,6 @@ pub enum Mark {
     MarkerStatesEvicted,
     /// Two reads of a replica that is being moved differ, and are repeated.
     MoveReadRepeated,
-    /// A download that a reader needs must wait for room in the cache.
-    DownloadWithoutRoom,
     /// A takeover accepts a partition whose objects another copy of the cluster has deleted.
     PurgedPartitionTakenOver,
 }

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_base::io::{Action, Mark};
+use corelog_base::io::Action;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::remote::RemoteSegment;
@@ -241,7 +241,6 @@ impl Cache {
         let missing = range.start + prefix.len()..range.end;
         assert!(!missing.is_empty() && missing.end <= chunk.bytes as usize, "the range has new bytes of the chunk");
         if !self.has_room(range.len()) {
-            actions.push(Action::Mark(Mark::DownloadWithoutRoom));
             return;
         }
 
@@ -342,7 +341,6 @@ impl Cache {
     fn download_object(&mut self, key: &EntryKey, bytes: u32, download: Download, actions: &mut Vec<Action>) -> bool {
         let bytes = bytes as usize;
         if !self.has_room(bytes) {
-            actions.push(Action::Mark(Mark::DownloadWithoutRoom));
             return false;
         }
         let request = StoreRequest::Get { key: key.object.clone(), bytes_max: bytes };
@@ -425,5 +423,35 @@ impl Download {
             Self::Part { bytes, .. } if data.len() != bytes => None,
             Self::Part { prefix, .. } => Some(Object::Batches([prefix, data].concat().into())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::types::Offset;
+
+    use super::*;
+
+    /// A read that waited for the pins to expire would wait for ever, because its retries renew them.
+    #[test]
+    fn needed_chunk_is_downloaded_although_later_ones_fill_the_cache() {
+        let data = Bytes::from_static(&[0; ENTRY_BYTES_MIN]);
+        let chunk = Chunk { end_offset: Offset(1), max_timestamp_ms: 0, bytes: data.len() as u32, crc: crc_of(&data) };
+        let mut cache = Cache { bytes_max: 8 * data.len(), ..Cache::default() };
+
+        let download = |cache: &mut Cache, number| {
+            let key = EntryKey::chunk(&RemoteSegment::default(), 0, number);
+            cache.download_chunk(&key, &chunk, &mut Vec::new());
+            let id = *cache.downloads.keys().next().expect("the download has started");
+            cache.handle_response(id, Some(StoreResponse::Data(data.clone())), &mut Vec::new());
+            cache.evict(0);
+            assert_eq!(cache.batches(&key), Some(Ok(data.clone())));
+        };
+        for number in 1..=8 {
+            download(&mut cache, number);
+        }
+        assert_eq!(cache.queue(Class::Pinned).bytes, cache.bytes_max);
+
+        download(&mut cache, 0);
     }
 }

@@ -49,7 +49,6 @@ pub fn mark_label(mark: Mark) -> &'static str {
         Mark::FollowerAtProducerLimit => "producers: only the follower is full",
         Mark::MarkerStatesEvicted => "producers: states of markers evicted",
         Mark::MoveReadRepeated => "log directories: read repeated",
-        Mark::DownloadWithoutRoom => "tiering: no room for a download",
         Mark::PurgedPartitionTakenOver => "tiering: purged partition taken over",
     }
 }
