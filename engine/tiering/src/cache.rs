@@ -425,3 +425,33 @@ impl Download {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::types::Offset;
+
+    use super::*;
+
+    /// A read that waited for the pins to expire would wait for ever, because its retries renew them.
+    #[test]
+    fn needed_chunk_is_downloaded_although_later_ones_fill_the_cache() {
+        let data = Bytes::from_static(&[0; ENTRY_BYTES_MIN]);
+        let chunk = Chunk { end_offset: Offset(1), max_timestamp_ms: 0, bytes: data.len() as u32, crc: crc_of(&data) };
+        let mut cache = Cache { bytes_max: 8 * data.len(), ..Cache::default() };
+
+        let download = |cache: &mut Cache, number| {
+            let key = EntryKey::chunk(&RemoteSegment::default(), 0, number);
+            cache.download_chunk(&key, &chunk, &mut Vec::new());
+            let id = *cache.downloads.keys().next().expect("the download has started");
+            cache.handle_response(id, Some(StoreResponse::Data(data.clone())), &mut Vec::new());
+            cache.evict(0);
+            assert_eq!(cache.batches(&key), Some(Ok(data.clone())));
+        };
+        for number in 1..=8 {
+            download(&mut cache, number);
+        }
+        assert_eq!(cache.queue(Class::Pinned).bytes, cache.bytes_max);
+
+        download(&mut cache, 0);
+    }
+}
