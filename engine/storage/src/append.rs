@@ -20,8 +20,8 @@ use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::log::placed::PlacementMode;
 use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
 use crate::log::segment::can_span;
-use crate::partitions::Partitions;
-use crate::placement::Placement;
+use crate::log_table::LogTable;
+use crate::placement::PlacementFiles;
 use crate::producer_limit::ProducerLimit;
 use crate::refusals::Refusals;
 use crate::tail_cache::TailCache;
@@ -79,9 +79,9 @@ struct StampedBatch<'a> {
 
 /// The parts of the store that appends borrow.
 pub(crate) struct AppendContext<'a> {
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
-    pub(crate) placement: &'a mut Placement,
+    pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a mut DiskSpace,
     pub(crate) producer_limit: &'a mut ProducerLimit,
@@ -519,7 +519,7 @@ fn placement_mode(log: &PartitionLog, batch: &NewBatch) -> PlacementMode {
 fn placement_target(
     log: &mut PartitionLog,
     batch: &NewBatch,
-    placement: &mut Placement,
+    placement: &mut PlacementFiles,
     journal: &Journal,
 ) -> Option<SegmentFile> {
     // A reference must restore the producer state even after the segment is deleted, and it has no marker's record.

@@ -40,7 +40,7 @@ use transactions::Transactions;
 use crate::disk_space::DiskSpace;
 use crate::job_slots::JobSlots;
 use crate::journal::Journal;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::Io;
@@ -100,7 +100,7 @@ struct Pacer {
 /// The parts of the store that compaction borrows.
 pub(crate) struct CompactionContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a mut DiskSpace,

@@ -21,7 +21,7 @@ use crate::job_slots::JobSlots;
 use crate::log::index_files;
 use crate::log::index_files::NewEntries;
 use crate::log::segment::{AppendedToSegment, Segment};
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -48,7 +48,7 @@ pub(crate) struct IndexRepair {
 /// The parts of the store that index repair borrows.
 pub(crate) struct RepairContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) slots: &'a mut JobSlots,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
@@ -126,14 +126,14 @@ impl IndexRepair {
     }
 
     /// Queues a segment if it is sealed. Repeated calls have no effect, since the start time is the segment's.
-    fn enqueue(&mut self, id: PartitionId, base_offset: Offset, partitions: &Partitions) {
+    fn enqueue(&mut self, id: PartitionId, base_offset: Offset, partitions: &LogTable) {
         if let Some(segment) = partitions.get(id).and_then(|p| p.sealed(base_offset)) {
             self.waiting.insert((segment.index_rebuild_at, id, base_offset));
         }
     }
 
     /// Starts the backoff after a rebuild has ended. Returns its length.
-    fn back_off(now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut Partitions) -> Micros {
+    fn back_off(now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut LogTable) -> Micros {
         let Some(p) = partitions.get_mut(id).filter(|p| p.sealed(base_offset).is_some()) else { return BACKOFF_MIN };
         let at = p.segment_of(base_offset);
         let segment = &mut p.segments[at];
@@ -145,7 +145,7 @@ impl IndexRepair {
     }
 
     /// Queues a segment again after its backoff, since reads may have cached its index and not report it again.
-    fn retry(&mut self, now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut Partitions) -> Micros {
+    fn retry(&mut self, now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut LogTable) -> Micros {
         let backoff = Self::back_off(now, id, base_offset, partitions);
         self.enqueue(id, base_offset, partitions);
         backoff
@@ -160,7 +160,7 @@ impl IndexRepair {
 
     /// Returns whether the segment's file is still the one that was read. Otherwise retries if the segment still exists,
     /// because the generation also changes when another segment is compacted.
-    fn check_current(&mut self, now: Instant, job: &IndexRebuild, partitions: &mut Partitions) -> bool {
+    fn check_current(&mut self, now: Instant, job: &IndexRebuild, partitions: &mut LogTable) -> bool {
         let Some(p) = partitions.get(job.id).filter(|p| p.sealed(job.rebuilt.base_offset).is_some()) else {
             return false;
         };

@@ -4,7 +4,7 @@
 
 use crate::PartitionId;
 use crate::log::partition_log::PartitionLog;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::removal::Removals;
 
 const JOBS_MAX: usize = 8;
@@ -39,7 +39,7 @@ impl JobSlots {
     }
 
     /// Returns the slot and unlocks the directory.
-    pub(crate) fn release(&mut self, id: PartitionId, partitions: &mut Partitions, removals: &mut Removals) {
+    pub(crate) fn release(&mut self, id: PartitionId, partitions: &mut LogTable, removals: &mut Removals) {
         self.release_slot();
         Self::unlock(id, partitions, removals);
     }
@@ -50,7 +50,7 @@ impl JobSlots {
     }
 
     /// Unlocks a directory, which allows its removal if the partition was deleted meanwhile.
-    pub(crate) fn unlock(id: PartitionId, partitions: &mut Partitions, removals: &mut Removals) {
+    pub(crate) fn unlock(id: PartitionId, partitions: &mut LogTable, removals: &mut Removals) {
         match partitions.get_mut(id) {
             Some(log) => log.busy = false,
             None => removals.dirs.job_ended(id),

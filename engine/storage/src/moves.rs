@@ -29,9 +29,9 @@ use crate::compaction::Compactor;
 use crate::job_slots::JobSlots;
 use crate::log::partition_log::PartitionLog;
 use crate::log_dirs::LogDirs;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::paths::{self, MovePaths};
-use crate::placement::Placement;
+use crate::placement::PlacementFiles;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -114,12 +114,12 @@ struct MoveJob {
 /// The parts of the store that moves borrow.
 pub(crate) struct MoveContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) slots: &'a JobSlots,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
     pub(crate) compactor: &'a Compactor,
-    pub(crate) placement: &'a mut Placement,
+    pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) log_dirs: &'a LogDirs,
 }
 
@@ -190,7 +190,7 @@ impl Moves {
     }
 
     /// Iterates over the moves that have yet to change a replica's directory.
-    pub(crate) fn futures<'a>(&'a self, partitions: &'a Partitions) -> impl Iterator<Item = FutureReplica> {
+    pub(crate) fn futures<'a>(&'a self, partitions: &'a LogTable) -> impl Iterator<Item = FutureReplica> {
         self.jobs.iter().filter_map(|job| {
             let log = partitions.get(job.id)?;
             if job.is_cancelled || job.stage == MoveStage::Abandoning || log.log_dir == job.target {

@@ -27,7 +27,7 @@ use crate::journal::Journal;
 use crate::journal::runs::SegmentFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::placed::PlacementMode;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::removal::Removals;
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
@@ -124,7 +124,7 @@ struct PlacementFile {
 /// The parts of the store that placement borrows.
 pub(crate) struct PlacementContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a DiskSpace,
@@ -133,7 +133,7 @@ pub(crate) struct PlacementContext<'a> {
 }
 
 /// The segment files that a shard's commits may write to.
-pub(crate) struct Placement {
+pub(crate) struct PlacementFiles {
     load: Load,
     files: BTreeMap<SegmentKey, PlacementFile>,
     files_max: usize,
@@ -143,7 +143,7 @@ pub(crate) struct Placement {
     next_sweep: Instant,
 }
 
-impl Placement {
+impl PlacementFiles {
     pub(crate) fn new(limits: &LogLimits) -> Self {
         Self {
             load: Load::new(limits.placement),
@@ -322,7 +322,7 @@ impl Placement {
     }
 
     /// Retires the files that are idle, or whose segment has rolled.
-    fn sweep(&mut self, partitions: &Partitions) {
+    fn sweep(&mut self, partitions: &LogTable) {
         for (&key, state) in &mut self.files {
             state.idle_sweeps = state.idle_sweeps.saturating_add(1);
             if state.idle_sweeps > IDLE_SWEEPS_MAX || !is_active_segment(key, partitions) {
@@ -378,7 +378,7 @@ impl Placement {
     }
 }
 
-fn is_active_segment((id, segment): SegmentKey, partitions: &Partitions) -> bool {
+fn is_active_segment((id, segment): SegmentKey, partitions: &LogTable) -> bool {
     partitions.get(id).is_some_and(|log| log.active().base_offset == segment)
 }
 

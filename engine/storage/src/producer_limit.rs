@@ -23,7 +23,7 @@ use corelog_base::types::{Instant, Micros, Now};
 
 use crate::LogLimits;
 use crate::log::producer_state::{LastWrite, Producer};
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 
 /// Minimum interval between warnings.
 const WARNING_INTERVAL: Micros = Micros::from_secs(60);
@@ -87,7 +87,7 @@ impl ProducerLimit {
     }
 
     /// Returns whether another transaction may be opened.
-    pub(crate) fn can_open(&mut self, partitions: &Partitions) -> bool {
+    pub(crate) fn can_open(&mut self, partitions: &LogTable) -> bool {
         if self.open >= self.limit / 2 {
             self.count_open(partitions);
         }
@@ -95,7 +95,7 @@ impl ProducerLimit {
     }
 
     /// Returns the number of open transactions, counting each partition.
-    pub(crate) fn count_open(&mut self, partitions: &Partitions) -> usize {
+    pub(crate) fn count_open(&mut self, partitions: &LogTable) -> usize {
         if self.open > 0 {
             self.open = partitions.iter().map(|p| p.producers.open_transactions()).sum();
         }
@@ -104,7 +104,7 @@ impl ProducerLimit {
 
     /// Evicts idle producers if there are many.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, partitions: &mut Partitions, actions: &mut Vec<Action>) {
+    pub(crate) fn poll(&mut self, now: Now, partitions: &mut LogTable, actions: &mut Vec<Action>) {
         if self.count <= self.limit / 2 {
             return;
         }
@@ -115,7 +115,7 @@ impl ProducerLimit {
     }
 
     #[cold]
-    fn scan(&mut self, now: Now, partitions: &mut Partitions) {
+    fn scan(&mut self, now: Now, partitions: &mut LogTable) {
         self.count = 0;
         for log in partitions.iter_mut() {
             log.producers.start_windows(now.monotonic);
@@ -155,7 +155,7 @@ impl ProducerLimit {
     fn evict<R: Copy + Ord>(
         &mut self,
         now: Now,
-        partitions: &mut Partitions,
+        partitions: &mut LogTable,
         target: usize,
         rank: impl Fn(&Producer, i64) -> Option<R>,
     ) {

@@ -41,7 +41,7 @@ use crate::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::ahead::ReadAhead;
 use crate::read::cache::{ReadCache, is_corrupt};
 use crate::read::fetch::Gathered;
@@ -473,7 +473,7 @@ impl Reads {
 
     /// Starts deferred lookups and queued reads as far as the scan budget and the memory limit allow.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Instant, partitions: &Partitions, cx: &mut ReadContext<'_>) {
+    pub(crate) fn poll(&mut self, now: Instant, partitions: &LogTable, cx: &mut ReadContext<'_>) {
         self.now = now;
         if now >= self.expire_at {
             self.expire_at = now.saturating_add(EXPIRY_INTERVAL);

@@ -11,7 +11,7 @@ use corelog_base::types::{Instant, Micros, Now, Offset};
 
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::partition_log::PartitionLog;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::Io;
@@ -22,7 +22,7 @@ use crate::{AckPoint, Durability, PartitionId};
 /// The parts of the store that segment deletion borrows.
 pub(crate) struct RetentionContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
@@ -64,7 +64,7 @@ impl Retention {
 
     /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, partitions: &mut Partitions, journal: &mut Journal) {
+    pub(crate) fn poll(&mut self, now: Now, partitions: &mut LogTable, journal: &mut Journal) {
         if now.monotonic < self.next_check {
             return;
         }
@@ -163,7 +163,7 @@ impl Retention {
 
     /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
     /// already be gone.
-    pub(crate) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
+    pub(crate) fn resume_trims(&mut self, partitions: &mut LogTable, tails: &mut TailCache) {
         for log in partitions.iter_mut() {
             if log.log_start <= Offset(0) || log.segments[0].next_offset > log.log_start {
                 continue;

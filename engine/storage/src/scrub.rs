@@ -25,7 +25,7 @@ use crate::index_repair::RepairContext;
 use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::{check_batch, on_disk_len};
 use crate::submit::{Io, opened_files};
 use crate::throttle::Throttle;
@@ -154,7 +154,7 @@ impl Cursor {
     }
 
     /// Returns the start of a partition, unless it is removed or has no flushed data.
-    fn start_of(id: PartitionId, partitions: &Partitions) -> Option<Self> {
+    fn start_of(id: PartitionId, partitions: &LogTable) -> Option<Self> {
         let log = partitions.get(id)?;
         Self::first(log, Offset::NONE, log.flushed.offset)
     }

@@ -26,9 +26,9 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{ProducerBatch, ProducerState};
 use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
+use crate::log_table::LogTable;
 use crate::moves::{FutureReplica, MoveContext, Moves};
-use crate::partitions::Partitions;
-use crate::placement::{Placement, PlacementContext};
+use crate::placement::{PlacementContext, PlacementFiles};
 use crate::producer_limit::ProducerLimit;
 use crate::read::{ReadContext, Reads};
 use crate::recompression::RecompressionBudget;
@@ -67,9 +67,9 @@ pub struct LogStore {
     journal: Journal,
     /// The applied metadata offset, which journal commits and checkpoints record.
     metadata_offset: u64,
-    partitions: Partitions,
+    partitions: LogTable,
     appender: Appender,
-    placement: Placement,
+    placement: PlacementFiles,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
@@ -161,9 +161,9 @@ impl LogStore {
             ids,
             journal,
             metadata_offset: 0,
-            partitions: Partitions::default(),
+            partitions: LogTable::default(),
             appender: Appender::new(reached),
-            placement: Placement::new(&limits),
+            placement: PlacementFiles::new(&limits),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),

@@ -14,7 +14,7 @@ use corelog_base::types::{Instant, Micros};
 use crate::PartitionId;
 use crate::log::partition_log::PartitionLog;
 use crate::log::tail::ChunkPool;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
 const SPARE_DIVISOR: usize = 16;
@@ -134,7 +134,7 @@ impl TailCache {
     }
 
     /// Evicts the flushed data that readers are unlikely to need, or that exceeds the limit.
-    pub(crate) fn evict(&mut self, now: Instant, partitions: &mut Partitions) {
+    pub(crate) fn evict(&mut self, now: Instant, partitions: &mut LogTable) {
         self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
 
         let target = self.target_memory(now);
@@ -155,7 +155,7 @@ impl TailCache {
     }
 
     /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.
-    fn shrink_open_chunks(&mut self, partitions: &mut Partitions) {
+    fn shrink_open_chunks(&mut self, partitions: &mut LogTable) {
         for _ in 0..partitions.id_count().min(SHRINK_BATCH) {
             self.shrink_cursor = (self.shrink_cursor + 1) % partitions.id_count();
             let Some(log) = partitions.get_mut(PartitionId(self.shrink_cursor as u32)) else { continue };

@@ -28,8 +28,8 @@ use crate::log::aborted_search::AbortedFile;
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerState;
-use crate::partitions::Partitions;
-use crate::placement::Placement;
+use crate::log_table::LogTable;
+use crate::placement::PlacementFiles;
 use crate::producer_limit::ProducerLimit;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -99,7 +99,7 @@ struct TruncationJob {
 /// The parts of the store that truncation borrows.
 pub(crate) struct TruncationContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) slots: &'a JobSlots,
@@ -107,7 +107,7 @@ pub(crate) struct TruncationContext<'a> {
     pub(crate) write_back: &'a mut WriteBack,
     pub(crate) producer_limit: &'a mut ProducerLimit,
     pub(crate) compactor: &'a Compactor,
-    pub(crate) placement: &'a Placement,
+    pub(crate) placement: &'a PlacementFiles,
     pub(crate) events: &'a mut LogEvents,
 }
 

@@ -43,7 +43,7 @@ use crate::journal::format::ENTRY_HEADER_LEN;
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::index_files;
 use crate::log::partition_log::{PartitionLog, WRITE_BACK_BYTES_MAX, WriteBackPlan};
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -146,7 +146,7 @@ enum Shutdown {
 /// The parts of the store that write-back borrows.
 pub(crate) struct WriteBackContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a DiskSpace,
@@ -905,7 +905,7 @@ fn first_sync(steps: &[Step]) -> Option<usize> {
 
 /// Returns whether `job` failed to sync buffered runs. The kernel may then drop their pages, and a retry would succeed
 /// without writing them.
-fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &Partitions) -> bool {
+fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &LogTable) -> bool {
     match job {
         WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, first_sync, .. }
         | WriteBackJob::Finalize { id, first_sync } => {

@@ -12,12 +12,12 @@ use crate::log::partition_log::PartitionLog;
 
 /// Partition logs by id. Ids are never reused; indexing with that of a removed partition panics.
 #[derive(Default)]
-pub(crate) struct Partitions {
+pub(crate) struct LogTable {
     by_id: Vec<Option<Box<PartitionLog>>>,
     by_key: BTreeMap<(TopicId, i32), PartitionId>,
 }
 
-impl Partitions {
+impl LogTable {
     /// Returns the number of ids assigned so far, including those of removed partitions.
     pub(crate) fn id_count(&self) -> usize {
         self.by_id.len()
@@ -80,7 +80,7 @@ impl Partitions {
     }
 }
 
-impl Index<PartitionId> for Partitions {
+impl Index<PartitionId> for LogTable {
     type Output = PartitionLog;
 
     #[inline]
@@ -89,7 +89,7 @@ impl Index<PartitionId> for Partitions {
     }
 }
 
-impl IndexMut<PartitionId> for Partitions {
+impl IndexMut<PartitionId> for LogTable {
     #[inline]
     fn index_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         self.get_mut(id).expect("the partition exists")
