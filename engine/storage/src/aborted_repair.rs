@@ -18,6 +18,7 @@ use smallvec::smallvec;
 use crate::index_repair::{CHUNK_BYTES, RepairContext, WAITING_MAX};
 use crate::log::aborted::{AbortedSummary, AbortedTransaction};
 use crate::log::aborted_search::AbortedFile;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
@@ -40,6 +41,8 @@ pub(crate) struct AbortedRepair {
     job: Option<AbortedRebuild>,
     /// The job's operation in flight, with the files that it opens.
     pending: Option<(OpId, Vec<FileId>)>,
+    /// Held, with a job slot, while that operation is a write.
+    lock: Option<LockToken>,
 }
 
 #[derive(Debug)]
@@ -100,10 +103,10 @@ impl AbortedRepair {
         let job = self.job.as_ref().expect("set above");
         let log = &mut cx.partitions[job.id];
         if matches!(job.stage, RebuildStage::Write) {
-            if log.busy || cx.slots.is_full() {
+            if !log.lock.admits(Holder::IndexRepair) || cx.slots.is_full() {
                 return;
             }
-            cx.slots.acquire(log);
+            self.lock = Some(cx.slots.acquire(log, Holder::IndexRepair));
         }
 
         let steps = job.steps(log, &mut cx.io);
@@ -117,8 +120,8 @@ impl AbortedRepair {
         if result.is_err() {
             cx.io.close(opened);
         }
-        if matches!(job.stage, RebuildStage::Write) {
-            cx.slots.release(job.id, cx.partitions, cx.removals);
+        if let Some(lock) = self.lock.take() {
+            cx.slots.release(lock, cx.partitions, cx.removals);
         }
 
         let Some(log) = cx.partitions.get(job.id).filter(|log| job.is_current(log)) else { return };
@@ -157,7 +160,7 @@ impl AbortedRepair {
 impl AbortedRebuild {
     /// Returns `None` if there is nothing to rebuild.
     fn begin((id, segment): Key, cx: &mut RepairContext<'_>) -> Option<Self> {
-        let log = cx.partitions.get_mut(id).filter(|log| !log.is_truncating && !log.compaction.is_swapping)?;
+        let log = cx.partitions.get_mut(id).filter(|log| !log.is_truncating() && !log.compaction.is_swapping)?;
         let at = log.segment_of(segment);
         let file = AbortedFile::of(log, at);
         if file.segment != segment || file.summary.count == 0 {
@@ -181,7 +184,7 @@ impl AbortedRebuild {
     /// Returns false if the segment was deleted, compacted or truncated.
     fn is_current(&self, log: &PartitionLog) -> bool {
         log.compaction.file_generation == self.file_generation
-            && !log.is_truncating
+            && !log.is_truncating()
             && log.segments[log.segment_of(self.file.segment)].base_offset == self.file.segment
     }
 

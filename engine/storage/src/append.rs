@@ -322,7 +322,7 @@ impl Appender {
         let StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic } = batch;
         let size = new.size as usize;
         let partition = &mut cx.partitions[id];
-        assert!(!partition.is_truncating, "nothing is appended during a truncation");
+        assert!(!partition.is_truncating(), "nothing is appended during a truncation");
 
         // The journal entry names the batch's segment and offsets, so these are settled first.
         if partition.roll_if_due(&new, now.wall_ms) {

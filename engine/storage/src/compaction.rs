@@ -347,6 +347,7 @@ impl Compactor {
             bytes_read: 0,
             bytes_written: 0,
             writing: None,
+            lock: None,
         };
         self.run_job(now, Box::new(job), cx);
     }

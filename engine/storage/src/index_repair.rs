@@ -18,6 +18,7 @@ use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 use crate::job_slots::JobSlots;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::index_files::NewEntries;
 use crate::log::segment::{AppendedToSegment, Segment};
@@ -41,8 +42,16 @@ pub(crate) struct IndexRepair {
     /// Start time, partition and base offset of each queued segment.
     waiting: BTreeSet<(Instant, PartitionId, Offset)>,
     job: Option<IndexRebuild>,
-    /// Index writes in flight: partition, segment base offset and opened files.
-    writes: BTreeMap<OpId, (PartitionId, Offset, Vec<FileId>)>,
+    /// Index writes in flight.
+    writes: BTreeMap<OpId, IndexWrite>,
+}
+
+/// The write of one segment's rebuilt index files.
+#[derive(Debug)]
+struct IndexWrite {
+    lock: LockToken,
+    base_offset: Offset,
+    opened: Vec<FileId>,
 }
 
 /// The parts of the store that index repair borrows.
@@ -122,7 +131,7 @@ impl IndexRepair {
 
     fn is_rebuilding(&self, id: PartitionId, base_offset: Offset) -> bool {
         self.job.as_ref().is_some_and(|job| job.id == id && job.rebuilt.base_offset == base_offset)
-            || self.writes.values().any(|(partition, segment, _)| *partition == id && *segment == base_offset)
+            || self.writes.values().any(|write| write.lock.partition() == id && write.base_offset == base_offset)
     }
 
     /// Queues a segment if it is sealed. Repeated calls have no effect, since the start time is the segment's.
@@ -176,14 +185,14 @@ impl IndexRepair {
             return;
         }
         let p = &mut cx.partitions[job.id];
-        if p.busy || cx.slots.is_full() {
+        if !p.lock.admits(Holder::IndexRepair) || cx.slots.is_full() {
             self.job = Some(job);
             return;
         }
 
-        cx.slots.acquire(p);
+        let lock = cx.slots.acquire(p, Holder::IndexRepair);
         let steps = rewrite_steps(&p.dir(), &job.rebuilt, cx.io.ids);
-        let write = (job.id, job.rebuilt.base_offset, opened_files(&steps));
+        let write = IndexWrite { lock, base_offset: job.rebuilt.base_offset, opened: opened_files(&steps) };
         self.writes.insert(cx.io.submit(StorageTask::IndexRepair, steps), write);
     }
 
@@ -200,11 +209,14 @@ impl IndexRepair {
     }
 
     pub(crate) fn handle_completion(&mut self, now: Instant, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
-        let Some((id, base_offset, opened)) = self.writes.remove(&op) else { return self.handle_read(now, result, cx) };
+        let Some(IndexWrite { lock, base_offset, opened }) = self.writes.remove(&op) else {
+            return self.handle_read(now, result, cx);
+        };
         if result.is_err() {
             cx.io.close(opened);
         }
-        cx.slots.release(id, cx.partitions, cx.removals);
+        let id = lock.partition();
+        cx.slots.release(lock, cx.partitions, cx.removals);
         let Some(path) = cx.partitions.get(id).map(|p| p.segment_path(base_offset)) else { return };
 
         match result {

@@ -1,8 +1,8 @@
 //! Concurrency limit for background writes (write-back, compaction, index repair).
 //!
-//! A job holds a slot and an exclusive lock on its partition's directory.
+//! A job holds a slot and is the writer of its partition's directory.
 
-use crate::PartitionId;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::log_table::LogTable;
 use crate::removal::Removals;
@@ -32,28 +32,28 @@ impl JobSlots {
     }
 
     /// Takes a slot and locks the partition's directory.
-    pub(crate) fn acquire(&mut self, log: &mut PartitionLog) {
-        assert!(!log.busy, "a partition has one job at a time");
-        log.busy = true;
+    pub(crate) fn acquire(&mut self, log: &mut PartitionLog, holder: Holder) -> LockToken {
         self.in_use += 1;
+        log.lock.acquire(holder)
     }
 
     /// Returns the slot and unlocks the directory.
-    pub(crate) fn release(&mut self, id: PartitionId, partitions: &mut LogTable, removals: &mut Removals) {
+    pub(crate) fn release(&mut self, token: LockToken, partitions: &mut LogTable, removals: &mut Removals) {
         self.release_slot();
-        Self::unlock(id, partitions, removals);
+        unlock(token, partitions, removals);
     }
 
-    /// Returns only the slot. The directory stays locked until [`Self::unlock`].
+    /// Returns only the slot. The directory stays locked until [`unlock`].
     pub(crate) fn release_slot(&mut self) {
         self.in_use -= 1;
     }
+}
 
-    /// Unlocks a directory, which allows its removal if the partition was deleted meanwhile.
-    pub(crate) fn unlock(id: PartitionId, partitions: &mut LogTable, removals: &mut Removals) {
-        match partitions.get_mut(id) {
-            Some(log) => log.busy = false,
-            None => removals.dirs.job_ended(id),
-        }
+/// Releases a directory lock. If the partition was deleted meanwhile, the removal of its directory has waited for the writer.
+pub(crate) fn unlock(token: LockToken, partitions: &mut LogTable, removals: &mut Removals) {
+    match partitions.get_mut(token.partition()) {
+        Some(log) => log.lock.release(token),
+        None if token.is_writer() => removals.dirs.job_ended(token.partition()),
+        None => {}
     }
 }

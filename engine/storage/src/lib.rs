@@ -15,6 +15,7 @@ mod append;
 pub mod checkpoint;
 pub mod compaction;
 mod disk_space;
+mod drain;
 mod error;
 mod index_repair;
 mod job_slots;

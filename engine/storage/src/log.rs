@@ -3,6 +3,7 @@
 pub mod aborted;
 pub(crate) mod aborted_search;
 pub mod compaction_state;
+pub(crate) mod directory_lock;
 pub mod index;
 pub mod index_files;
 pub mod leader_epochs;

@@ -26,7 +26,9 @@ use corelog_base::io::{
 use corelog_base::types::{Instant, Micros};
 
 use crate::compaction::Compactor;
-use crate::job_slots::JobSlots;
+use crate::drain::is_drained;
+use crate::job_slots::{JobSlots, unlock};
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::log_dirs::LogDirs;
 use crate::log_table::LogTable;
@@ -100,8 +102,14 @@ struct MoveJob {
     copier: FileCopier,
     /// The log's file generation when copying began. A truncation changes it.
     file_generation: u64,
-    /// Set while the directory is locked: whether the partition then had files.
-    lock: Option<bool>,
+    /// Held from the job's turn in [`MoveStage::Queued`] on.
+    move_lock: Option<LockToken>,
+    /// Held from [`MoveStage::Draining`] on.
+    drain_lock: Option<LockToken>,
+    /// Held from [`MoveStage::Completing`] on.
+    commit_lock: Option<LockToken>,
+    /// Whether the partition has a directory. Valid while `commit_lock` is held.
+    owns_dir: bool,
     /// Whether an empty directory of this job holds the partition's name in the target.
     has_reservation: bool,
     is_cancelled: bool,
@@ -171,7 +179,10 @@ impl Moves {
             stage: MoveStage::Preparing,
             copier: FileCopier::default(),
             file_generation: 0,
-            lock: None,
+            move_lock: None,
+            drain_lock: None,
+            commit_lock: None,
+            owns_dir: false,
             has_reservation: false,
             is_cancelled: false,
             remaining: Vec::new(),
@@ -237,7 +248,7 @@ impl Moves {
     fn next_job(&self, cx: &MoveContext<'_>) -> Option<usize> {
         let is_brief =
             |job: &MoveJob| matches!(job.stage, MoveStage::Preparing | MoveStage::Abandoning) || job.is_unwanted(cx);
-        if self.jobs.front()?.lock.is_some() {
+        if self.jobs.front()?.commit_lock.is_some() {
             return Some(0);
         }
         Some(self.jobs.iter().position(is_brief).unwrap_or(0))
@@ -308,7 +319,7 @@ impl MoveJob {
 
     /// Returns whether the copy may have records that a truncation removes. None changes a file under the lock.
     fn is_outdated(&self, log: &PartitionLog) -> bool {
-        self.lock.is_none() && (log.is_truncating || log.compaction.file_generation != self.file_generation)
+        self.commit_lock.is_none() && (log.is_truncating() || log.compaction.file_generation != self.file_generation)
     }
 
     /// Does the work of the current stage.
@@ -341,7 +352,7 @@ impl MoveJob {
             }
             MoveStage::Copying | MoveStage::Completing => {
                 let log = &cx.partitions[self.id];
-                let is_locked = self.lock.is_some();
+                let is_locked = self.commit_lock.is_some();
                 if let Some(steps) = self.copier.next_steps(log, &self.paths.future, is_locked, chunk_bytes, &mut cx.io)
                 {
                     return Progress::Submit(steps);
@@ -389,8 +400,10 @@ impl MoveJob {
     /// Pauses the partition's compaction, as Kafka does, and starts copying once its files are stable.
     fn begin_copy(&mut self, cx: &mut MoveContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        log.is_moving = true;
-        if log.is_truncating || cx.compactor.is_compacting(self.id) {
+        if self.move_lock.is_none() {
+            self.move_lock = Some(log.lock.acquire(Holder::Move));
+        }
+        if log.is_truncating() || cx.compactor.is_compacting(self.id) {
             return Progress::Wait;
         }
 
@@ -409,16 +422,17 @@ impl MoveJob {
     /// Locks the partition's directory once no other task has work in it.
     fn drain(&mut self, cx: &mut MoveContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        log.placement.is_suspended = true;
+        if self.drain_lock.is_none() {
+            self.drain_lock = Some(log.lock.acquire(Holder::MoveDrain));
+        }
         cx.placement.close_partition(self.id);
 
-        let has_removals = cx.removals.files.pending_count(self.id) > 0;
-        if log.busy || has_removals || cx.compactor.is_compacting(self.id) || cx.placement.has_files(self.id) {
+        if !is_drained(log, cx.removals, cx.compactor, cx.placement) {
             return Progress::Wait;
         }
 
-        log.busy = true;
-        self.lock = Some(log.may_have_files());
+        self.commit_lock = Some(log.lock.acquire(Holder::MoveCommit));
+        self.owns_dir = log.may_have_files();
         self.stage = MoveStage::Completing;
         Progress::Next
     }
@@ -452,14 +466,15 @@ impl MoveJob {
 
     /// Points the log to the committed copy, and plans the removal of the directory that is now obsolete.
     fn switch(&mut self, cx: &mut MoveContext<'_>) {
-        let had_files = self.lock.expect("the directory is locked");
+        assert!(self.commit_lock.is_some(), "the directory is locked");
+        let had_files = self.owns_dir;
         let obsolete = match cx.partitions.get_mut(self.id) {
             Some(log) => {
                 let source = (log.log_dir, log.dir());
                 log.log_dir = self.target;
                 log.has_dir = true;
                 log.has_partial_dir = false;
-                self.lock = Some(true);
+                self.owns_dir = true;
 
                 // Reads in flight may find the source gone. The new generation makes them start again.
                 log.compaction.file_generation += 1;
@@ -504,16 +519,12 @@ impl MoveJob {
 
     /// Lets the partition's other tasks go on.
     fn release(&mut self, cx: &mut MoveContext<'_>) {
-        if let Some(log) = cx.partitions.get_mut(self.id) {
-            log.is_moving = false;
-            log.placement.is_suspended = false;
-        }
-
-        let Some(had_files) = self.lock.take() else { return };
-        if !had_files {
+        if self.commit_lock.is_some() && !self.owns_dir {
             // If the topic was deleted meanwhile, a directory of that name belongs to another topic.
             cx.removals.dirs.cancel(self.id);
         }
-        JobSlots::unlock(self.id, cx.partitions, cx.removals);
+        for lock in [self.commit_lock.take(), self.drain_lock.take(), self.move_lock.take()].into_iter().flatten() {
+            unlock(lock, cx.partitions, cx.removals);
+        }
     }
 }

@@ -22,9 +22,10 @@ use corelog_base::types::{Instant, Micros, Offset};
 use load::{Load, Totals};
 
 use crate::disk_space::DiskSpace;
-use crate::job_slots::JobSlots;
+use crate::job_slots::unlock;
 use crate::journal::Journal;
 use crate::journal::runs::SegmentFile;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::log::placed::PlacementMode;
 use crate::log_table::LogTable;
@@ -61,21 +62,25 @@ fn segments_of(id: PartitionId) -> RangeInclusive<SegmentKey> {
 }
 
 /// The purpose of an operation in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum FileJob {
-    /// Opens the file and allocates `len` bytes. The partition's directory is locked.
+    /// Opens the file and allocates `len` bytes.
     Open {
         file: FileId,
         len: u64,
+        lock: LockToken,
     },
     /// Extends the allocation to `len` bytes.
     Grow {
         len: u64,
+        lock: LockToken,
     },
     /// Syncs the buffered writes of a file that is to be closed.
     Sync,
-    /// Returns the unused space of an idle file. The partition's directory is locked.
-    Shrink,
+    /// Returns the unused space of an idle file.
+    Shrink {
+        lock: LockToken,
+    },
     Close,
 }
 
@@ -217,7 +222,7 @@ impl PlacementFiles {
     fn request_file(&mut self, log: &mut PartitionLog, size: u64, mode: PlacementMode, journal: &Journal) {
         let commit_bytes = log.placement.last_commit.add(journal.open_sequence(), size);
         let is_busy = commit_bytes >= self.run_bytes_min(mode, self.files.len() + 1, journal) as u64;
-        if !is_busy || self.files.len() >= self.files_max || log.placement.is_suspended {
+        if !is_busy || self.files.len() >= self.files_max || log.lock.is_held_by(Holder::MoveDrain) {
             return;
         }
 
@@ -339,30 +344,27 @@ impl PlacementFiles {
         cx: &mut PlacementContext<'_>,
     ) -> Result<(), StorageError> {
         let (key, job) = self.in_flight.remove(&op).expect("the operation is in flight");
-        let (id, _) = key;
         let state = self.files.get_mut(&key).expect("a file stays until its operation completes");
         state.is_scheduled = false;
 
         match job {
-            FileJob::Open { file, len } => {
-                JobSlots::unlock(id, cx.partitions, cx.removals);
+            FileJob::Open { file, len, lock } => {
+                unlock(lock, cx.partitions, cx.removals);
                 // Even after a failure, the file may be open.
                 state.file = Some(file);
                 state.handle_allocation(len, &result, &mut cx.io);
             }
-            FileJob::Grow { len } => {
-                if let Some(log) = cx.partitions.get_mut(id) {
-                    log.placement.is_allocating = false;
-                }
+            FileJob::Grow { len, lock } => {
+                unlock(lock, cx.partitions, cx.removals);
                 state.handle_allocation(len, &result, &mut cx.io);
             }
             FileJob::Sync => {
                 result.map_err(StorageError::Io)?;
                 state.has_unsynced_writes = false;
             }
-            FileJob::Shrink => {
+            FileJob::Shrink { lock } => {
                 // After a failure, sealing returns the space.
-                JobSlots::unlock(id, cx.partitions, cx.removals);
+                unlock(lock, cx.partitions, cx.removals);
                 state.allocated = 0;
             }
             FileJob::Close => {
@@ -412,14 +414,14 @@ impl PlacementFile {
     fn grow(&mut self, key: SegmentKey, file: FileId, growth: Growth, cx: &mut PlacementContext<'_>) -> NextStep {
         let (id, _) = key;
         let log = &mut cx.partitions[id];
-        if log.placement.is_allocating {
+        if !log.lock.admits(Holder::Allocation) {
             return NextStep::Wait;
         }
         let Some(len) = self.plan_growth(log, growth.bytes_max, cx.journal) else { return NextStep::Done };
 
         let is_large = log.active().len > log.config.segment_bytes / ROLL_SIZE_DIVISOR;
         if growth.may_roll && is_large && self.mode == PlacementMode::Direct {
-            assert!(!log.is_truncating, "a truncation retires the partition's files");
+            assert!(!log.is_truncating(), "a truncation retires the partition's files");
             // The first append sets the time of the new segment.
             log.roll(0);
             cx.tails.account_roll(log);
@@ -427,8 +429,8 @@ impl PlacementFile {
             return self.close(key, file, cx);
         }
 
-        log.placement.is_allocating = true;
-        NextStep::Submit(FileJob::Grow { len }, vec![Step::Allocate { file, len }])
+        let lock = log.lock.acquire(Holder::Allocation);
+        NextStep::Submit(FileJob::Grow { len, lock }, vec![Step::Allocate { file, len }])
     }
 
     /// Returns the next step towards closing the open `file`.
@@ -446,11 +448,11 @@ impl PlacementFile {
             // An idle segment may not be sealed for days. The length is exact, since shutdown may already have set it.
             let len = log.active().len;
             if self.idle_sweeps > IDLE_SWEEPS_MAX && log.active().base_offset == segment && len < self.allocated {
-                if log.busy {
+                if !log.lock.admits(Holder::Placement) {
                     return NextStep::Wait;
                 }
-                log.busy = true;
-                return NextStep::Submit(FileJob::Shrink, vec![Step::SetLen { file, len }]);
+                let lock = log.lock.acquire(Holder::Placement);
+                return NextStep::Submit(FileJob::Shrink { lock }, vec![Step::SetLen { file, len }]);
             }
         }
 
@@ -462,7 +464,7 @@ impl PlacementFile {
     fn open(&mut self, id: PartitionId, growth_max: u64, cx: &mut PlacementContext<'_>) -> NextStep {
         let log = &mut cx.partitions[id];
         let open_after = *self.open_after.get_or_insert_with(|| cx.journal.request_sync(cx.io.ids, cx.io.actions));
-        if open_after > cx.journal.durable_sequence() || log.busy {
+        if open_after > cx.journal.durable_sequence() || !log.lock.admits(Holder::Placement) {
             return NextStep::Wait;
         }
 
@@ -489,11 +491,11 @@ impl PlacementFile {
             steps.push(Step::SyncDir { path: log.dir() });
         }
 
-        log.busy = true;
+        let lock = log.lock.acquire(Holder::Placement);
         if !direct {
             log.mark_buffered();
         }
-        NextStep::Submit(FileJob::Open { file, len }, steps)
+        NextStep::Submit(FileJob::Open { file, len, lock }, steps)
     }
 
     /// Returns the next length of the file, or `None` if it cannot grow. It is then closed once it has been idle.

@@ -72,7 +72,7 @@ impl Retention {
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
         // Timestamps alone would expire an active producer that writes old ones, and its retry would be stored twice.
         let idle_min = self.retry_window.min(Micros(self.producer_expiration_ms.saturating_mul(1_000)));
-        for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
+        for log in partitions.iter_mut().filter(|log| !log.is_truncating()) {
             log.producers.start_windows(now.monotonic);
             log.remove_producers(|producer| {
                 producer.last_timestamp_ms <= expired_ms && producer.idle_since(now.monotonic, idle_min).is_some()
@@ -94,7 +94,7 @@ impl Retention {
         offset: Offset,
         journal: &mut Journal,
     ) -> AckPoint {
-        assert!(!log.is_truncating, "the log start does not move during a truncation");
+        assert!(!log.is_truncating(), "the log start does not move during a truncation");
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
 
         if offset <= log.log_start {
@@ -140,7 +140,7 @@ impl Retention {
     /// Deletes the segments below the log start offset, in memory and on disk.
     fn trim(&mut self, now: Now, id: PartitionId, cx: &mut RetentionContext<'_>) {
         let Some(log) = cx.partitions.get_mut(id) else { return };
-        if log.busy {
+        if log.lock.has_writer() {
             return self.deferred.push(id);
         }
 

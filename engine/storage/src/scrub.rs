@@ -322,7 +322,7 @@ impl Scrubber {
                 pass.cursor = None;
                 continue;
             };
-            if p.is_truncating || p.compaction.is_swapping {
+            if p.is_truncating() || p.compaction.is_swapping {
                 self.wake_at = Some(now + RETRY_DELAY);
                 return;
             }
@@ -361,7 +361,7 @@ impl Scrubber {
         let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
         let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
         let is_unchanged = |p: &&PartitionLog| {
-            p.compaction.file_generation == file_generation && !p.is_truncating && cursor.is_current(p)
+            p.compaction.file_generation == file_generation && !p.is_truncating() && cursor.is_current(p)
         };
         let Some(p) = cx.partitions.get(cursor.id).filter(is_unchanged) else {
             cursor.is_confirming = false;

@@ -665,7 +665,7 @@ impl LogStore {
         }
 
         // The files are about to change. The client retries after it has refreshed its metadata.
-        if partition.is_truncating {
+        if partition.is_truncating() {
             return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
@@ -709,7 +709,7 @@ impl LogStore {
         end: Offset,
         actions: &mut Vec<Action>,
     ) -> Lookup {
-        if self.partitions[id].is_truncating {
+        if self.partitions[id].is_truncating() {
             return Lookup::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.reads.lookup(&self.partitions[id], owner, target, end, context!(Read, self, actions))
@@ -828,7 +828,7 @@ impl LogStore {
         if offset < log_start {
             return Err(TruncateError::BelowLogStart);
         }
-        if offset >= log.log_end && !log.is_truncating {
+        if offset >= log.log_end && !log.is_truncating() {
             self.events.truncated.push((id, Ok(log.log_end)));
             return Ok(());
         }
@@ -908,7 +908,7 @@ impl LogStore {
         change: Change,
         actions: &mut Vec<Action>,
     ) -> Result<(), TruncateError> {
-        if self.partitions[id].is_truncating {
+        if self.partitions[id].is_truncating() {
             return Err(TruncateError::InProgress);
         }
 

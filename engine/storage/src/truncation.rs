@@ -22,9 +22,11 @@ use prefix::Prefix;
 
 use crate::checkpoint::PartitionCheckpoint;
 use crate::compaction::Compactor;
-use crate::job_slots::JobSlots;
+use crate::drain::is_drained;
+use crate::job_slots::{JobSlots, unlock};
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedFile;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerState;
@@ -86,6 +88,10 @@ struct TruncationJob {
     id: PartitionId,
     change: Change,
     stage: TruncationStage,
+    /// Held for the whole job.
+    lock: LockToken,
+    /// Held once the state is journaled.
+    commit_lock: Option<LockToken>,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
     /// The producers with which an emptied log begins.
@@ -133,12 +139,12 @@ impl Truncations {
     }
 
     pub(crate) fn add(&mut self, log: &mut PartitionLog, change: Change) {
-        assert!(!log.is_truncating, "a partition has one change at a time");
-        log.is_truncating = true;
         self.waiting.push(TruncationJob {
             id: log.id,
             change,
             stage: TruncationStage::Draining,
+            lock: log.lock.acquire(Holder::Truncation),
+            commit_lock: None,
             prefix: None,
             producers: ProducerState::default(),
             state: None,
@@ -253,7 +259,8 @@ impl Truncations {
         let log = &mut cx.partitions[job.id];
 
         // Do not starve a pending checkpoint, unless it may need the space that this job frees.
-        if log.busy || (cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space()) {
+        let awaits_checkpoint = cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space();
+        if awaits_checkpoint || !log.lock.admits(Holder::TruncationCommit) {
             return Ok(Progress::Wait);
         }
 
@@ -292,7 +299,7 @@ impl Truncations {
         };
         let location = cx.journal.append(entry, &[&payload]);
 
-        log.busy = true;
+        job.commit_lock = Some(log.lock.acquire(Holder::TruncationCommit));
         job.state = Some(state);
         job.owns_dir = log.may_have_files();
         self.journaled += 1;
@@ -337,19 +344,24 @@ impl Truncations {
 
     /// Installs the journaled state, if there is one, and reports the outcome.
     fn finish(&mut self, job: TruncationJob, outcome: Result<(), TruncateError>, cx: &mut TruncationContext<'_>) {
-        if job.state.is_some() {
+        if let Some(lock) = job.commit_lock {
             self.journaled -= 1;
             if !job.owns_dir {
                 // If the topic was deleted meanwhile, a directory of that name belongs to another topic.
                 cx.removals.dirs.cancel(job.id);
             }
-            JobSlots::unlock(job.id, cx.partitions, cx.removals);
+            unlock(lock, cx.partitions, cx.removals);
         }
 
         let Some(log) = cx.partitions.get_mut(job.id) else {
             return cx.events.truncated.push((job.id, Err(TruncateError::Cancelled)));
         };
-        log.is_truncating = false;
+        if job.change == Change::Drop && job.state.is_some() {
+            // The log stays locked until the store removes it.
+            self.dropped.push(job.id);
+        } else {
+            log.lock.release(job.lock);
+        }
         if let Err(TruncateError::Unreadable(..)) = outcome {
             cx.events.corrupt.push(job.id);
         }
@@ -369,10 +381,6 @@ impl Truncations {
 
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
-            if job.change == Change::Drop {
-                log.is_truncating = true;
-                self.dropped.push(job.id);
-            }
         }
         cx.events.truncated.push((job.id, outcome.map(|()| log.log_end)));
     }
@@ -382,8 +390,7 @@ impl TruncationJob {
     /// Waits for the partition's other tasks. For a truncation, then has write-back seal the segment to be cut.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        let has_removals = log.log_start_pending.is_some() || cx.removals.files.pending_count(log.id) > 0;
-        if log.busy || has_removals || cx.compactor.is_compacting(log.id) || cx.placement.has_files(log.id) {
+        if log.log_start_pending.is_some() || !is_drained(log, cx.removals, cx.compactor, cx.placement) {
             return Progress::Wait;
         }
 

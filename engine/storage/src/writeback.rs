@@ -38,9 +38,10 @@ use placed_backlog::PlacedBacklog;
 use crate::ab_file::Slot;
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::disk_space::DiskSpace;
-use crate::job_slots::JobSlots;
+use crate::job_slots::{JobSlots, unlock};
 use crate::journal::format::ENTRY_HEADER_LEN;
 use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::{PartitionLog, WRITE_BACK_BYTES_MAX, WriteBackPlan};
 use crate::log_table::LogTable;
@@ -77,9 +78,9 @@ enum WriteBackJob {
     /// Syncs the file system, and with it the `written` segments.
     Syncfs { written: Vec<SegmentWrite> },
     /// Reads the index files that a previous process began, before they are appended to.
-    LoadIndex { id: PartitionId, segment: Offset },
+    LoadIndex { lock: LockToken, segment: Offset },
     /// Completes the files of an active segment at shutdown.
-    Finalize { id: PartitionId, first_sync: Option<usize> },
+    Finalize { lock: LockToken, first_sync: Option<usize> },
     /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
     Checkpoint { first_ordinal: u64 },
 }
@@ -466,7 +467,7 @@ impl WriteBack {
         freed_files: u64,
         cx: &WriteBackContext<'_>,
     ) -> FlushAction {
-        if log.busy || log.placement.is_allocating || cx.removals.dirs.contains(&log.dir()) {
+        if !log.lock.admits(Holder::WriteBack) || cx.removals.dirs.contains(&log.dir()) {
             return FlushAction::AwaitDirectory;
         }
 
@@ -544,7 +545,7 @@ impl WriteBack {
     /// Starts writing `plan`, unless the segment's index files must be read first. The partition is then requeued.
     fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
         let p = &mut cx.partitions[id];
-        cx.slots.acquire(p);
+        let lock = cx.slots.acquire(p, Holder::WriteBack);
         let dir = p.dir();
 
         let segment = &p.segments[p.segment_of(plan.segment)];
@@ -552,7 +553,7 @@ impl WriteBack {
         let writes_index = plan.seal.is_some() || offset_entries >= INDEX_ENTRIES_BUFFERED;
         if writes_index && !segment.index_loaded {
             let steps = index_files::read_steps(&dir, segment, cx.io.ids);
-            return self.submit(WriteBackJob::LoadIndex { id, segment: plan.segment }, steps, cx);
+            return self.submit(WriteBackJob::LoadIndex { lock, segment: plan.segment }, steps, cx);
         }
 
         let preallocates =
@@ -562,7 +563,7 @@ impl WriteBack {
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
 
         let bytes = p.unplaced(&plan).iter().map(|range| range.end - range.start).sum();
-        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default(), bytes };
+        let write = SegmentWrite { lock, plan, indexed: indexed.unwrap_or_default(), bytes };
         if steps.is_empty() {
             cx.slots.release_slot();
             return self.written_back(write, cx);
@@ -588,15 +589,16 @@ impl WriteBack {
 
         match (job, result) {
             // Indexes are only hints, so unreadable files count as empty.
-            (WriteBackJob::LoadIndex { id, segment }, result) => {
+            (WriteBackJob::LoadIndex { lock, segment }, result) => {
                 if result.is_err() {
                     cx.io.close(opened);
                 }
+                let id = lock.partition();
                 if let Some(p) = cx.partitions.get_mut(id) {
                     apply_index_files(p, segment, &result.unwrap_or_default());
                     self.queue.push_front(id);
                 }
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
             (WriteBackJob::WriteBack { write, syncfs: true, .. }, Ok(_)) => {
@@ -613,11 +615,11 @@ impl WriteBack {
                     self.written_back(write, cx);
                 }
             }
-            (WriteBackJob::Finalize { id, .. }, Ok(_)) => {
-                if let Some(p) = cx.partitions.get_mut(id) {
+            (WriteBackJob::Finalize { lock, .. }, Ok(_)) => {
+                if let Some(p) = cx.partitions.get_mut(lock.partition()) {
                     p.has_dir = true;
                 }
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             (WriteBackJob::Checkpoint { first_ordinal }, Ok(_)) => {
                 self.out_of_space = false;
@@ -653,10 +655,10 @@ impl WriteBack {
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
 
         if is_path_taken
-            && let WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, .. } | WriteBackJob::Finalize { id, .. } =
-                &job
+            && let WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, .. }
+            | WriteBackJob::Finalize { lock, .. } = &job
         {
-            self.handle_path_taken(now, *id, error, cx);
+            self.handle_path_taken(now, lock.partition(), error, cx);
         }
 
         match job {
@@ -665,18 +667,19 @@ impl WriteBack {
                     self.syncfs.ended(None);
                 }
                 cx.slots.release_slot();
-                self.requeue(write.id, error.step > 0, cx);
+                self.requeue(write.lock, error.step > 0, cx);
             }
             WriteBackJob::Syncfs { written } => {
                 self.syncfs.synced();
                 for write in written.into_iter().rev() {
-                    self.requeue(write.id, true, cx);
+                    self.requeue(write.lock, true, cx);
                 }
             }
-            WriteBackJob::Finalize { id, .. } => {
+            WriteBackJob::Finalize { lock, .. } => {
+                let id = lock.partition();
                 Self::mark_partial_dir(id, error.step > 0, cx);
                 self.to_finalize.push_back(id);
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             WriteBackJob::Checkpoint { first_ordinal } => {
                 self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
@@ -702,14 +705,15 @@ impl WriteBack {
     }
 
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
-    fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+    fn requeue(&mut self, lock: LockToken, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        let id = lock.partition();
         Self::mark_partial_dir(id, has_begun, cx);
         if has_begun {
             self.queue.push_front(id);
         } else {
             self.queue.push_back(id);
         }
-        JobSlots::unlock(id, cx.partitions, cx.removals);
+        unlock(lock, cx.partitions, cx.removals);
     }
 
     /// Records that a failed job has already created the directory, which is its first step.
@@ -720,9 +724,10 @@ impl WriteBack {
     }
 
     /// Advances a partition's flush point after its write-back became durable.
-    fn written_back(&mut self, SegmentWrite { id, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+    fn written_back(&mut self, SegmentWrite { lock, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
         self.out_of_space = false;
-        JobSlots::unlock(id, cx.partitions, cx.removals);
+        let id = lock.partition();
+        unlock(lock, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
 
         let had_placed = !p.placement.ranges.is_empty();
@@ -743,7 +748,7 @@ impl WriteBack {
         if let Pass::Flushing(FlushProgress { target, .. }) = self.pass {
             let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let is_stopping = self.stop != Shutdown::Running;
-            let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
+            let is_awaited = p.is_truncating() || cleaner_awaits_seal(p);
             // Data that was placed meanwhile is left to the next pass, or this one might never end.
             let has_more = if had_placed { was_cut_short } else { cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 };
             if blocks_release || is_stopping || is_awaited || has_more {
@@ -834,15 +839,15 @@ impl WriteBack {
             let Some(id) = self.to_finalize.pop_front() else { break };
             let Some(p) = cx.partitions.get_mut(id) else { continue };
             let dir = p.dir();
-            if p.busy || p.placement.is_allocating || cx.removals.dirs.contains(&dir) {
+            if !p.lock.admits(Holder::WriteBack) || cx.removals.dirs.contains(&dir) {
                 self.to_finalize.push_back(id);
                 break;
             }
 
-            cx.slots.acquire(p);
+            let lock = cx.slots.acquire(p, Holder::WriteBack);
             let active = p.active();
             if !active.index_loaded {
-                let job = WriteBackJob::LoadIndex { id, segment: active.base_offset };
+                let job = WriteBackJob::LoadIndex { lock, segment: active.base_offset };
                 let steps = index_files::read_steps(&dir, active, cx.io.ids);
                 self.to_finalize.push_back(id);
                 self.submit(job, steps, cx);
@@ -850,7 +855,7 @@ impl WriteBack {
             }
 
             let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
-            self.submit(WriteBackJob::Finalize { id, first_sync: first_sync(&steps) }, steps, cx);
+            self.submit(WriteBackJob::Finalize { lock, first_sync: first_sync(&steps) }, steps, cx);
         }
 
         let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
@@ -907,10 +912,10 @@ fn first_sync(steps: &[Step]) -> Option<usize> {
 /// without writing them.
 fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &LogTable) -> bool {
     match job {
-        WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, first_sync, .. }
-        | WriteBackJob::Finalize { id, first_sync } => {
+        WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, first_sync, .. }
+        | WriteBackJob::Finalize { lock, first_sync } => {
             *first_sync == Some(error.step)
-                && partitions.get(*id).is_some_and(PartitionLog::has_unflushed_buffered_runs)
+                && partitions.get(lock.partition()).is_some_and(PartitionLog::has_unflushed_buffered_runs)
         }
         WriteBackJob::Syncfs { .. } => partitions.iter().any(PartitionLog::has_unflushed_buffered_runs),
         WriteBackJob::LoadIndex { .. } | WriteBackJob::Checkpoint { .. } => false,

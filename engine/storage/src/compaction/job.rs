@@ -21,6 +21,7 @@ use crate::compaction::transactions::Transactions;
 use crate::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
 use crate::journal::{EntryKind, NewEntry};
 use crate::log::aborted_search::AbortedSearch;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::read::ReadContext;
 use crate::submit::opened_files;
@@ -49,6 +50,8 @@ pub(super) struct CompactionJob {
     pub(super) bytes_written: u64,
     /// The files that the write in flight opens.
     pub(super) writing: Option<Vec<FileId>>,
+    /// Held, with a job slot, during a write, and from the journal entry of a replacement to the end of its swap.
+    pub(super) lock: Option<LockToken>,
 }
 
 #[derive(Debug)]
@@ -144,10 +147,10 @@ impl CompactionJob {
 
         // Nothing is journaled in the remaining stages, so the job can be abandoned.
         let Some(p) = cx.partitions.get(self.id) else { return StepResult::Aborted };
-        if !pacer.config.is_enabled || cx.slots.is_stopping || !p.config.cleanup_policy.compact || p.is_truncating {
+        if !pacer.config.is_enabled || cx.slots.is_stopping || !p.config.cleanup_policy.compact {
             return StepResult::Aborted;
         }
-        if p.is_moving {
+        if p.is_truncating() || p.lock.is_held_by(Holder::Move) {
             return StepResult::Aborted;
         }
 
@@ -311,7 +314,7 @@ impl CompactionJob {
 
     /// Writes the buffered output. With `last`, also finishes and syncs the segment.
     fn write_output(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
-        if cx.partitions[self.id].busy || !cx.slots.has_capacity() {
+        if !cx.partitions[self.id].lock.admits(Holder::Compaction) || !cx.slots.has_capacity() {
             pacer.wake_at(now.monotonic + RETRY_DELAY);
             return StepResult::Wait;
         }
@@ -348,7 +351,7 @@ impl CompactionJob {
         self.bytes_written += bytes;
         pacer.stats.bytes_written += bytes;
         pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
-        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.lock = Some(cx.slots.acquire(&mut cx.partitions[self.id], Holder::Compaction));
         self.writing = Some(submit_write(steps, cx));
         self.stage = CompactionStage::Writing { output, at, last };
         StepResult::Wait
@@ -385,7 +388,7 @@ impl CompactionJob {
         let replacement = Replacement::new(output.number, &output.segment, first_dirty);
         let payload = replacement.encode();
 
-        let is_free = !p.busy && cx.slots.has_capacity();
+        let is_free = p.lock.admits(Holder::Compaction) && cx.slots.has_capacity();
         if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
             pacer.wake_at(now.monotonic + RETRY_DELAY);
             return StepResult::Wait;
@@ -411,7 +414,7 @@ impl CompactionJob {
         compaction.raise_compacted_end(replacement.segment.next_offset.max(self.offset_map.latest() + 1));
         compaction.is_expiring = is_expiring;
 
-        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.lock = Some(cx.slots.acquire(&mut cx.partitions[self.id], Holder::Compaction));
         self.stage = CompactionStage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
         StepResult::Wait
     }
@@ -423,7 +426,7 @@ impl CompactionJob {
         };
         let Some(p) = cx.partitions.get_mut(self.id) else {
             // The topic was deleted. Unblock the removal of its directory.
-            cx.slots.release(self.id, cx.partitions, cx.removals);
+            self.unlock(cx);
             return StepResult::Aborted;
         };
 
@@ -449,6 +452,11 @@ impl CompactionJob {
         let done = *done;
         self.stage = CompactionStage::Swapping { sequence, replacement, sources, done };
         StepResult::Wait
+    }
+
+    fn unlock(&mut self, cx: &mut CompactionContext<'_>) {
+        let lock = self.lock.take().expect("the job holds the lock");
+        cx.slots.release(lock, cx.partitions, cx.removals);
     }
 
     /// Installs the compacted segment in memory after the file swap.
@@ -478,7 +486,12 @@ impl CompactionJob {
         if result.is_err() {
             cx.io.close(opened);
         }
-        cx.slots.release(self.id, cx.partitions, cx.removals);
+
+        // A failed swap is retried, and no other task may use the files in between.
+        let is_failed_swap = result.is_err() && matches!(self.stage, CompactionStage::Swapping { .. });
+        if !is_failed_swap {
+            self.unlock(cx);
+        }
 
         match (core::mem::replace(&mut self.stage, CompactionStage::Mapping), result) {
             (CompactionStage::Writing { output, last: true, .. }, Ok(_)) => {
@@ -504,8 +517,10 @@ impl CompactionJob {
                     return Err(StorageError::Io(error));
                 }
                 cx.io.log(LogLevel::Error, format!("{error}; retrying"));
-                let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(StepResult::Aborted) };
-                cx.slots.acquire(p);
+                if cx.partitions.get(self.id).is_none() {
+                    self.unlock(cx);
+                    return Ok(StepResult::Aborted);
+                }
                 self.stage = CompactionStage::Journaled { sequence, replacement, sources, done: done + error.step };
                 pacer.retry_at = now.monotonic + RETRY_DELAY;
             }

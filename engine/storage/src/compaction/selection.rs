@@ -44,7 +44,7 @@ impl LogToClean {
 /// `max.compaction.lag.ms` ago. Record timestamps are ignored, or loading old records would roll in every round.
 pub(super) fn is_active_overdue(p: &PartitionLog, now_ms: i64) -> bool {
     let active = p.active();
-    !p.is_truncating && active.len > 0 && active.created_ms < now_ms.saturating_sub(p.config.max_compaction_lag_ms)
+    !p.is_truncating() && active.len > 0 && active.created_ms < now_ms.saturating_sub(p.config.max_compaction_lag_ms)
 }
 
 /// Returns the cleanable range below the last stable offset for the high watermark `end`, or `None` if it has no dirty

@@ -22,6 +22,7 @@ use corelog_wire::record_batch::RecordBatch;
 
 use crate::log::aborted::{self, AbortedTransaction};
 use crate::log::compaction_state::CompactionState;
+use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
 use crate::log::placed::{PlacedRanges, PlacementMode, PlacementState};
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
@@ -80,12 +81,8 @@ pub struct PartitionLog {
     pub(crate) has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
     pub(crate) has_partial_dir: bool,
-    /// Whether a background job has locked the directory.
-    pub(crate) busy: bool,
-    /// Whether a truncation, reset, assignment or drop is running.
-    pub(crate) is_truncating: bool,
-    /// Whether the files are being copied to another log directory, which pauses compaction.
-    pub(crate) is_moving: bool,
+    /// The background tasks that are working in the directory.
+    pub(crate) lock: DirectoryLock,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
     pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
@@ -258,7 +255,7 @@ impl PartitionLog {
     /// Returns whether a truncation, reset, assignment or drop is running.
     #[inline]
     pub fn is_truncating(&self) -> bool {
-        self.is_truncating
+        self.lock.is_held_by(Holder::Truncation)
     }
 
     /// Returns all segments, oldest first. There is at least one.
@@ -351,9 +348,7 @@ impl PartitionLog {
             log_dir: 0,
             has_dir: false,
             has_partial_dir: false,
-            busy: false,
-            is_truncating: false,
-            is_moving: false,
+            lock: DirectoryLock::new(id),
             assigned_at: 0,
             replicated_end: Offset::MAX,
             retention_floor: Offset(0),
@@ -904,9 +899,9 @@ impl PartitionLog {
     }
 
     /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
-    /// directory must not be locked.
+    /// directory must have no writer.
     pub fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
-        assert!(!self.busy, "no job is running on the partition");
+        assert!(!self.lock.has_writer(), "no task is changing the files");
         assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
 

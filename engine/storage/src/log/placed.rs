@@ -39,10 +39,6 @@ pub(crate) struct PlacementState {
     pub(crate) last_commit: CommitBytes,
     /// Whether placement waits for write-back to create the directory.
     pub(crate) wants_dir: bool,
-    /// Whether placement is extending a segment file, which must not be cut to its length meanwhile.
-    pub(crate) is_allocating: bool,
-    /// Whether no file may be opened, because a move is about to change the directory.
-    pub(crate) is_suspended: bool,
 }
 
 /// The bytes that one log has in one commit.

@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use crate::PartitionId;
+use crate::log::directory_lock::LockToken;
 use crate::log::partition_log::WriteBackPlan;
 
 /// Number of unsynced write-backs that triggers a sync.
@@ -17,7 +17,7 @@ const TAIL_DIVISOR: u64 = 16;
 /// A write-back's plan, and the number of offset and time index entries it writes.
 #[derive(Debug)]
 pub(super) struct SegmentWrite {
-    pub(super) id: PartitionId,
+    pub(super) lock: LockToken,
     pub(super) plan: WriteBackPlan,
     pub(super) indexed: (usize, usize),
     /// The bytes that the job writes to the segment, which exclude the placed ones.
@@ -87,12 +87,14 @@ mod tests {
     use corelog_base::types::Offset;
 
     use super::*;
-    use crate::FlushPoint;
+    use crate::log::directory_lock::{DirectoryLock, Holder};
+    use crate::{FlushPoint, PartitionId};
 
     fn written(id: u32) -> SegmentWrite {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
-        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0), bytes: 4096 }
+        let lock = DirectoryLock::new(PartitionId(id)).acquire(Holder::WriteBack);
+        SegmentWrite { lock, plan, indexed: (0, 0), bytes: 4096 }
     }
 
     #[test]
