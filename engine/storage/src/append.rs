@@ -306,8 +306,7 @@ impl Appender {
 
         // Index entries have 32-bit relative offsets, so a wide gap needs a new segment.
         if base > log.log_end && !can_span(log.active().base_offset, next) {
-            log.roll_at(base, now.wall_ms);
-            cx.tails.account_roll(log);
+            cx.tails.roll_at(log, base, now.wall_ms);
         }
 
         let new = NewBatch::of(batch);
@@ -325,15 +324,14 @@ impl Appender {
         assert!(!partition.is_truncating(), "nothing is appended during a truncation");
 
         // The journal entry names the batch's segment and offsets, so these are settled first.
-        if partition.roll_if_due(&new, now.wall_ms) {
-            cx.tails.account_roll(partition);
+        if partition.is_roll_due(&new, now.wall_ms) {
+            cx.tails.roll(partition, now.wall_ms);
         }
         let ends_buffering =
             partition.placement.has_buffered_writes && placement_mode(partition, &new) == PlacementMode::Direct;
         if ends_buffering && partition.active().is_buffered {
             // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
-            partition.roll(now.wall_ms);
-            cx.tails.account_roll(partition);
+            cx.tails.roll(partition, now.wall_ms);
         }
         if let Some(offset) = after_gap {
             partition.skip_to(offset);
@@ -392,7 +390,6 @@ impl Appender {
             cx.placement.sync_buffered(id, cx.journal);
         }
 
-        let memory_before = partition.tail.memory();
         let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
         let placement = JournalPlacement {
             ordinal: location.ordinal,
@@ -403,7 +400,7 @@ impl Appender {
         };
         let position = partition.active().len;
         let producers_before = partition.producers.len();
-        let filled_chunks = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
+        cx.tails.append(partition, &new, placement, &pieces, now.wall_ms);
 
         match route {
             PayloadRoute::Copied => {}
@@ -427,11 +424,6 @@ impl Appender {
             cx.refusals.handle_append(partition, producer);
         }
 
-        cx.tails.closed_chunks.push(id, filled_chunks);
-        cx.tails.memory += partition.tail.memory() - memory_before;
-        cx.tails.dirty_bytes += u64::from(new.size);
-        cx.tails.appended_bytes += u64::from(new.size);
-        cx.tails.set_dirty(partition, true);
         cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
         if partition.tracked_ordinal != location.ordinal {
             partition.tracked_ordinal = location.ordinal;

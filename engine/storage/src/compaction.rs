@@ -258,8 +258,7 @@ impl Compactor {
 
             // Appends roll a segment that exceeds `max.compaction.lag.ms`, but an idle partition has none.
             if scan.begins_round && selection::is_active_overdue(partition, now.wall_ms) {
-                partition.roll(now.wall_ms);
-                cx.tails.account_roll(partition);
+                cx.tails.roll(partition, now.wall_ms);
                 cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id);
             }
 

@@ -63,6 +63,7 @@ pub use refusals::RefusedTopic;
 pub use scheduler::Device;
 use smallvec::SmallVec;
 pub use store::LogStore;
+pub use tail_cache::TailAccounts;
 
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

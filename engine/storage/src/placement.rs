@@ -423,8 +423,7 @@ impl PlacementFile {
         if growth.may_roll && is_large && self.mode == PlacementMode::Direct {
             assert!(!log.is_truncating(), "a truncation retires the partition's files");
             // The first append sets the time of the new segment.
-            log.roll(0);
-            cx.tails.account_roll(log);
+            cx.tails.roll(log, 0);
             self.is_retired = true;
             return self.close(key, file, cx);
         }

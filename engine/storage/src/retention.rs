@@ -144,13 +144,7 @@ impl Retention {
             return self.deferred.push(id);
         }
 
-        let dirty = log.dirty_bytes();
-        let memory = log.tail.memory();
-        let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
-        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
-        cx.tails.update_dirty(log);
-        cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
-
+        let deleted = cx.tails.update(log, |log, pool| log.advance_log_start(log.log_start, now.wall_ms, pool));
         if !deleted.is_empty() && log.may_have_files() {
             let mut steps = removal_steps(log, &deleted);
             steps.push(Step::SyncDir { path: log.dir() });
@@ -170,9 +164,7 @@ impl Retention {
             }
 
             if log.active().len > 0 && log.active().next_offset <= log.log_start {
-                let dirty = log.dirty_bytes();
-                log.roll(0);
-                tails.dirty_bytes = tails.dirty_bytes - dirty + log.dirty_bytes();
+                tails.update(log, |log, _| log.roll(0));
             }
             self.deferred.push(log.id);
         }

@@ -112,8 +112,8 @@ impl Pressure {
         let prepared = journal.prepared_bytes();
 
         Self {
-            write_back_cost: tails.dirty_bytes + tails.dirty_partitions as u64 * 2 * OPERATION_COST,
-            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes).min(placed_headroom),
+            write_back_cost: tails.dirty_bytes() + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
+            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes()).min(placed_headroom),
             journal_headroom: (prepared + journal.growth_bytes()).saturating_sub(journal_margin),
             prepared_headroom: prepared.saturating_sub(journal_margin),
             is_awaited: is_awaited || journal.awaits_files() || journal.is_low_on_files(),

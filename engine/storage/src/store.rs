@@ -39,7 +39,7 @@ use crate::retention::{Retention, RetentionContext, log_start_entry};
 use crate::scheduler::{Device, Input, Pressure, Scheduler};
 use crate::scrub::Integrity;
 use crate::submit::Io;
-use crate::tail_cache::TailCache;
+use crate::tail_cache::{TailAccounts, TailCache};
 use crate::truncation::{Change, TruncationContext, Truncations};
 use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
@@ -267,7 +267,7 @@ impl LogStore {
     pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
         // A failed write overrides the measurement, which does not reflect disk quotas.
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
-        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
+        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes()), &mut self.journal, actions);
     }
 
     /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
@@ -282,12 +282,6 @@ impl LogStore {
         if !self.slots.is_stopping {
             self.journal.shrink(now, delay, &mut self.ids, actions);
         }
-    }
-
-    /// Overrides the disk space that appends may use, in bytes. For tests.
-    #[doc(hidden)]
-    pub fn set_available_disk_bytes(&mut self, bytes: u64) {
-        self.disk.available = bytes;
     }
 
     /// Sets the leader epoch stamped on subsequent appends.
@@ -307,12 +301,6 @@ impl LogStore {
     /// Returns the last measurement of the data directory's file system.
     pub fn volume(&self) -> Option<Volume> {
         self.disk.volume
-    }
-
-    /// Shrinks the tail cache so that it accepts about `bytes` more.
-    #[doc(hidden)]
-    pub fn set_capacity(&mut self, bytes: usize) {
-        self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
     }
 
     /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
@@ -337,9 +325,9 @@ impl LogStore {
         self.journal.files()
     }
 
-    /// Memory of the tail cache, clean and dirty, in bytes.
-    pub fn tail_memory(&self) -> usize {
-        self.tails.memory
+    /// Returns the tail cache's running totals.
+    pub fn tail_accounts(&self) -> TailAccounts {
+        self.tails.accounts()
     }
 
     /// Returns the counters that belong to no live partition.
@@ -386,9 +374,9 @@ impl LogStore {
 
         LogStats {
             counts: self.counts,
-            tail_bytes: self.tails.memory as u64,
-            tail_bytes_max: self.tails.limit as u64,
-            dirty_bytes: self.tails.dirty_bytes,
+            tail_bytes: self.tails.accounts().memory as u64,
+            tail_bytes_max: self.tails.limit() as u64,
+            dirty_bytes: self.tails.dirty_bytes(),
             write_back_jobs: jobs as u64,
             spare_io_rate: self.scheduler.spare_rate(),
             commit_stall_us: self.scheduler.stalled().0,
@@ -447,9 +435,7 @@ impl LogStore {
     /// Holds `frame`, and with it the node's frame memory, while this shard is above its dirty limit.
     #[inline]
     pub fn hold_until_flushed(&mut self, frame: &Bytes) {
-        if self.tails.is_above_dirty_limit() {
-            self.tails.held_frames.push(frame.clone());
-        }
+        self.tails.hold_frame(frame);
     }
 
     /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
@@ -473,11 +459,8 @@ impl LogStore {
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
     #[inline]
     pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
-        let admitted = bytes.min(self.tails.admitted_bytes_max);
-        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
-            && !self.tails.has_too_many_dirty_partitions()
-            && !self.write_back.placed.is_full(&self.journal);
-        if !fits {
+        let admitted = self.tails.admitted_bytes(bytes);
+        if !self.tails.has_room(admitted) || self.write_back.placed.is_full(&self.journal) {
             // Nothing else may trigger a write-back pass.
             self.write_back.request_capacity(admitted);
             return false;
@@ -671,8 +654,9 @@ impl LogStore {
 
         self.counts.tail_misses += 1;
         // A coordinator reads its partition only once.
-        self.tails.has_missed |=
-            matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition);
+        if matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition) {
+            self.tails.record_miss();
+        }
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
         self.count_reads(id, request.owner.is_copy(), before);
@@ -944,10 +928,6 @@ impl LogStore {
         self.placement.close_partition(id);
         self.producer_limit.request_scan();
 
-        self.tails.memory -= partition.tail.memory();
-        self.tails.dirty_bytes -= partition.dirty_bytes();
-        self.tails.set_dirty(&mut partition, false);
-
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
         self.events.appended.retain(|appended| *appended != id);
@@ -955,7 +935,7 @@ impl LogStore {
         self.events.removed.push(id);
 
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
-        partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
+        self.tails.discard(&mut partition);
         self.removals.remove_dir(&partition);
     }
 
@@ -1052,7 +1032,7 @@ impl LogStore {
     /// Starts the background I/O and the fetches that the scheduler allows.
     #[inline(never)]
     fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let input = Input { appended: self.tails.appended_bytes, journaled: self.journal.submitted_bytes() };
+        let input = Input { appended: self.tails.appended_bytes(), journaled: self.journal.submitted_bytes() };
         let is_awaited = self.write_back.is_awaited() || self.slots.is_stopping || !self.truncations.is_idle();
         let placed_headroom = self.write_back.placed.headroom(&self.journal);
         let pressure = Pressure::new(&self.journal, &self.tails, placed_headroom, is_awaited);
@@ -1088,12 +1068,8 @@ impl LogStore {
         };
 
         // Held frames keep the node from receiving, so no blocked append would request the pass that releases them.
-        if !self.tails.held_frames.is_empty() {
-            if self.tails.is_above_dirty_limit() {
-                self.write_back.request_capacity(1);
-            } else {
-                self.tails.held_frames.clear();
-            }
+        if self.tails.poll_held_frames() {
+            self.write_back.request_capacity(1);
         }
 
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
@@ -1248,10 +1224,8 @@ impl LogStore {
 
     /// Adds a replayed partition to the memory accounting and the write-back schedule.
     pub fn account_recovered(&mut self, id: PartitionId) {
-        self.tails.update_dirty(&mut self.partitions[id]);
+        self.tails.add(&mut self.partitions[id]);
         let partition = &self.partitions[id];
-        self.tails.memory += partition.tail.memory();
-        self.tails.dirty_bytes += partition.dirty_bytes();
         self.producer_limit.add(partition.producers.len());
         self.producer_limit.add_open(partition.producers.open_transactions());
 
@@ -1265,7 +1239,5 @@ impl LogStore {
         for ordinal in ordinals {
             self.write_back.track(ordinal, id);
         }
-
-        self.tails.closed_chunks.push(id, partition.tail.chunk_count());
     }
 }

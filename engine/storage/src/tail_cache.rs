@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use closed_chunks::ClosedChunks;
-use corelog_base::types::{Instant, Micros};
+use corelog_base::types::{Instant, Micros, Offset};
 
 use crate::PartitionId;
-use crate::log::partition_log::PartitionLog;
+use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::log::tail::ChunkPool;
 use crate::log_table::LogTable;
 
@@ -29,28 +29,35 @@ const CLEAN_BYTES_MIN: usize = 32 << 20;
 /// How long the whole budget is used after a miss.
 const LAG_HOLD: Micros = Micros::from_secs(600);
 
-/// The memory of all tails of a shard. Tasks that change a tail update the counters.
+/// Sums over all logs of a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TailAccounts {
+    /// Memory in use, clean and dirty, in bytes.
+    pub memory: usize,
+    /// The sum of [`PartitionLog::dirty_bytes`].
+    pub dirty_bytes: u64,
+    /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
+    pub dirty_partitions: usize,
+}
+
+/// The memory of all tails of a shard. Tasks change a log's tail, unflushed segments and flush point through its methods,
+/// which keep the accounts equal to the sums over the logs.
 pub(crate) struct TailCache {
     /// Memory limit, in bytes.
-    pub(crate) limit: usize,
+    limit: usize,
     /// A larger batch counts as this size on admission, so that one shard's budget does not limit the batch size.
-    pub(crate) admitted_bytes_max: usize,
+    admitted_bytes_max: usize,
     /// Request frames whose batches exceeded the dirty limit. Holding them keeps the node from receiving more of them.
-    pub(crate) held_frames: Vec<Bytes>,
-    /// Memory in use, clean and dirty.
-    pub(crate) memory: usize,
-    /// Bytes not yet written back to segments.
-    pub(crate) dirty_bytes: u64,
-    /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
-    pub(crate) dirty_partitions: usize,
+    held_frames: Vec<Bytes>,
+    accounts: TailAccounts,
     dirty_partitions_max: usize,
     /// Bytes of all batches appended since startup.
-    pub(crate) appended_bytes: u64,
-    pub(crate) pool: ChunkPool,
-    pub(crate) closed_chunks: ClosedChunks,
+    appended_bytes: u64,
+    pool: ChunkPool,
+    closed_chunks: ClosedChunks,
     shrink_cursor: usize,
     /// Whether a consumer or follower has missed the cache since the last eviction.
-    pub(crate) has_missed: bool,
+    has_missed: bool,
     /// The whole budget is used until this time.
     uses_budget_until: Instant,
 }
@@ -63,9 +70,7 @@ impl TailCache {
             limit,
             admitted_bytes_max: limit / 2,
             held_frames: Vec::new(),
-            memory: 0,
-            dirty_bytes: 0,
-            dirty_partitions: 0,
+            accounts: TailAccounts::default(),
             dirty_partitions_max: limit / 4 * 3 / block,
             appended_bytes: 0,
             pool,
@@ -76,6 +81,32 @@ impl TailCache {
         }
     }
 
+    #[inline]
+    pub(crate) fn accounts(&self) -> TailAccounts {
+        self.accounts
+    }
+
+    #[inline]
+    pub(crate) fn dirty_bytes(&self) -> u64 {
+        self.accounts.dirty_bytes
+    }
+
+    #[inline]
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    #[inline]
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Returns the size as which a batch of `bytes` counts on admission.
+    #[inline]
+    pub(crate) fn admitted_bytes(&self, bytes: usize) -> usize {
+        bytes.min(self.admitted_bytes_max)
+    }
+
     /// Returns the dirty size at which producers are back-pressured.
     #[inline]
     pub(crate) fn dirty_bytes_max(&self) -> usize {
@@ -84,36 +115,140 @@ impl TailCache {
 
     /// Returns whether more data is dirty than [`Self::dirty_bytes_max`].
     #[inline]
-    pub(crate) fn is_above_dirty_limit(&self) -> bool {
-        self.dirty_bytes as usize > self.dirty_bytes_max()
+    fn is_above_dirty_limit(&self) -> bool {
+        self.accounts.dirty_bytes as usize > self.dirty_bytes_max()
+    }
+
+    /// Returns whether `bytes` more stay within the dirty limit, and one block per dirty partition does too.
+    #[inline]
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        (self.accounts.dirty_bytes as usize).saturating_add(bytes) <= self.dirty_bytes_max()
+            && self.accounts.dirty_partitions <= self.dirty_partitions_max
+    }
+
+    /// Holds `frame` if the dirty limit is exceeded.
+    #[inline]
+    pub(crate) fn hold_frame(&mut self, frame: &Bytes) {
+        if self.is_above_dirty_limit() {
+            self.held_frames.push(frame.clone());
+        }
+    }
+
+    /// Releases the held frames unless the dirty limit is exceeded. Returns whether any remain.
+    #[inline]
+    pub(crate) fn poll_held_frames(&mut self) -> bool {
+        if !self.held_frames.is_empty() && !self.is_above_dirty_limit() {
+            self.held_frames.clear();
+        }
+        !self.held_frames.is_empty()
+    }
+
+    /// Records that a consumer or follower had to read from disk.
+    pub(crate) fn record_miss(&mut self) {
+        self.has_missed = true;
+    }
+
+    /// Starts counting a log that recovery has filled.
+    pub(crate) fn add(&mut self, log: &mut PartitionLog) {
+        self.accounts.memory += log.tail.memory();
+        self.accounts.dirty_bytes += log.dirty_bytes();
+        self.update_dirty(log);
+        self.closed_chunks.push(log.id, log.tail.chunk_count());
+    }
+
+    /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data.
+    pub(crate) fn discard(&mut self, log: &mut PartitionLog) {
+        self.accounts.dirty_bytes -= log.dirty_bytes();
+        self.set_dirty(log, false);
+        self.drop_before(log, Offset::MAX);
+    }
+
+    /// See [`PartitionLog::append`].
+    #[inline(always)]
+    pub(crate) fn append(
+        &mut self,
+        log: &mut PartitionLog,
+        batch: &NewBatch,
+        placement: JournalPlacement,
+        pieces: &[&[u8]],
+        now_ms: i64,
+    ) {
+        let memory_before = log.tail.memory();
+        let filled_chunks = log.append(batch, placement, pieces, now_ms, &mut self.pool);
+
+        self.closed_chunks.push(log.id, filled_chunks);
+        self.accounts.memory += log.tail.memory() - memory_before;
+        self.accounts.dirty_bytes += u64::from(batch.size);
+        self.appended_bytes += u64::from(batch.size);
+        self.set_dirty(log, true);
+    }
+
+    /// See [`PartitionLog::roll`].
+    pub(crate) fn roll(&mut self, log: &mut PartitionLog, now_ms: i64) {
+        log.roll(now_ms);
+        self.account_roll(log);
+    }
+
+    /// See [`PartitionLog::roll_at`].
+    pub(crate) fn roll_at(&mut self, log: &mut PartitionLog, offset: Offset, now_ms: i64) {
+        log.roll_at(offset, now_ms);
+        self.account_roll(log);
     }
 
     /// Accounts for the roll of a log's active segment, which closes its last chunk and adds an unflushed segment.
     #[inline]
-    pub(crate) fn account_roll(&mut self, log: &PartitionLog) {
+    fn account_roll(&mut self, log: &PartitionLog) {
         self.closed_chunks.push(log.id, 1);
-        self.dirty_bytes += log.tail.segment_memory();
+        self.accounts.dirty_bytes += log.tail.segment_memory();
     }
 
-    /// Returns whether producers are back-pressured because one block per dirty partition exceeds the dirty limit.
-    #[inline]
-    pub(crate) fn has_too_many_dirty_partitions(&self) -> bool {
-        self.dirty_partitions > self.dirty_partitions_max
+    /// Applies any `change` to a log, such as a new flush point or log start offset, and counts the log anew.
+    pub(crate) fn update<T>(
+        &mut self,
+        log: &mut PartitionLog,
+        change: impl FnOnce(&mut PartitionLog, &mut ChunkPool) -> T,
+    ) -> T {
+        self.accounts.memory -= log.tail.memory();
+        self.accounts.dirty_bytes -= log.dirty_bytes();
+
+        let result = change(log, &mut self.pool);
+
+        self.accounts.memory += log.tail.memory();
+        self.accounts.dirty_bytes += log.dirty_bytes();
+        self.update_dirty(log);
+        result
+    }
+
+    /// Lets eviction try again the chunks of `log` that it found dirty.
+    pub(crate) fn handle_written_back(&mut self, log: &PartitionLog) {
+        self.closed_chunks.written_back(log.id, log.tail.chunk_count());
+    }
+
+    /// Frees the cached batches below `offset`.
+    pub(crate) fn drop_before(&mut self, log: &mut PartitionLog, offset: Offset) {
+        let memory_before = log.tail.memory();
+        log.tail.drop_before(offset, &mut self.pool);
+        self.accounts.memory -= memory_before - log.tail.memory();
+    }
+
+    /// Frees the unused capacity of a log's last chunk.
+    pub(crate) fn shrink(&mut self, log: &mut PartitionLog) {
+        self.accounts.memory -= log.tail.shrink();
     }
 
     /// Records whether a partition has unflushed batches.
     #[inline]
-    pub(crate) fn set_dirty(&mut self, log: &mut PartitionLog, is_dirty: bool) {
+    fn set_dirty(&mut self, log: &mut PartitionLog, is_dirty: bool) {
         match (log.is_counted_dirty, is_dirty) {
-            (false, true) => self.dirty_partitions += 1,
-            (true, false) => self.dirty_partitions -= 1,
+            (false, true) => self.accounts.dirty_partitions += 1,
+            (true, false) => self.accounts.dirty_partitions -= 1,
             (false, false) | (true, true) => return,
         }
         log.is_counted_dirty = is_dirty;
     }
 
     /// Counts a partition anew after its flush point has changed.
-    pub(crate) fn update_dirty(&mut self, log: &mut PartitionLog) {
+    fn update_dirty(&mut self, log: &mut PartitionLog) {
         let is_dirty = log.unflushed().next().is_some();
         self.set_dirty(log, is_dirty);
 
@@ -130,7 +265,7 @@ impl TailCache {
         if now < self.uses_budget_until {
             return self.limit;
         }
-        self.limit.min(self.dirty_bytes as usize + (self.limit / CLEAN_DIVISOR).max(CLEAN_BYTES_MIN))
+        self.limit.min(self.accounts.dirty_bytes as usize + (self.limit / CLEAN_DIVISOR).max(CLEAN_BYTES_MIN))
     }
 
     /// Evicts the flushed data that readers are unlikely to need, or that exceeds the limit.
@@ -138,20 +273,20 @@ impl TailCache {
         self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
 
         let target = self.target_memory(now);
-        while self.memory > target {
+        while self.accounts.memory > target {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };
             match log.tail.evict_oldest(&log.flushed, &mut self.pool) {
-                Some(freed) => self.memory -= freed,
+                Some(freed) => self.accounts.memory -= freed,
                 None => self.closed_chunks.set_aside(id),
             }
         }
 
-        if self.memory > self.limit {
-            self.pool.doubling_max = self.limit / DOUBLING_DIVISOR / self.dirty_partitions.max(1);
+        if self.accounts.memory > self.limit {
+            self.pool.doubling_max = self.limit / DOUBLING_DIVISOR / self.accounts.dirty_partitions.max(1);
             self.shrink_open_chunks(partitions);
         }
-        self.pool.shrink_to(self.limit.saturating_sub(self.memory).max(self.limit / SPARE_DIVISOR));
+        self.pool.shrink_to(self.limit.saturating_sub(self.accounts.memory).max(self.limit / SPARE_DIVISOR));
     }
 
     /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.
@@ -159,16 +294,14 @@ impl TailCache {
         for _ in 0..partitions.id_count().min(SHRINK_BATCH) {
             self.shrink_cursor = (self.shrink_cursor + 1) % partitions.id_count();
             let Some(log) = partitions.get_mut(PartitionId(self.shrink_cursor as u32)) else { continue };
-            let before = log.tail.memory();
-            log.tail.drop_before(log.flushed.offset, &mut self.pool);
-            log.tail.shrink();
-            self.memory -= before - log.tail.memory();
+            self.drop_before(log, log.flushed.offset);
+            self.shrink(log);
         }
     }
 
     /// Fills the pool up to the limit and faults in its pages.
     pub(crate) fn prefault(&mut self, block: usize) {
         self.uses_budget_until = Instant::MAX;
-        self.pool.fill_to(self.limit.saturating_sub(self.memory), block);
+        self.pool.fill_to(self.limit.saturating_sub(self.accounts.memory), block);
     }
 }

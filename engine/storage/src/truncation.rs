@@ -367,10 +367,7 @@ impl Truncations {
         }
 
         if let Some(state) = job.state {
-            cx.tails.memory -= log.tail.memory();
-            cx.tails.dirty_bytes -= log.dirty_bytes();
-            cx.tails.set_dirty(log, false);
-            log.tail.drop_before(Offset::MAX, &mut cx.tails.pool);
+            cx.tails.discard(log);
 
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
             let has_dir = log.has_dir;
@@ -403,8 +400,7 @@ impl TruncationJob {
         let prefix = self.prefix.insert(Prefix::new(log, offset));
         let segment = prefix.segment.base_offset;
         if segment == log.active().base_offset {
-            log.roll(now.wall_ms);
-            cx.tails.account_roll(log);
+            cx.tails.roll(log, now.wall_ms);
         }
         cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
         Progress::Next(TruncationStage::Sealing(segment))

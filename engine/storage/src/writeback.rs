@@ -351,9 +351,9 @@ impl WriteBack {
         match self.stop {
             Shutdown::Running => {
                 self.journal_needs_release(cx.journal)
-                    || cx.tails.dirty_bytes > self.dirty_trigger
+                    || cx.tails.dirty_bytes() > self.dirty_trigger
                     || self.placed.needs_pass(cx.journal)
-                    || (self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0)
+                    || (self.blocked_bytes > 0 && cx.tails.dirty_bytes() > 0)
                     || self.checkpoint_wanted
             }
             // Shutdown starts its last pass itself.
@@ -378,11 +378,10 @@ impl WriteBack {
         self.checkpoint_wanted = false;
 
         // With more dirty data than this, the normal rules free enough memory.
-        let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
+        let is_mostly_clean = cx.tails.dirty_bytes() <= cx.tails.limit() as u64 / 2;
         // The previous pass may already have freed enough.
         let wanted = core::mem::take(&mut self.blocked_bytes);
-        let exceeds_limit = cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
-        let is_blocked = wanted > 0 && (exceeds_limit || cx.tails.has_too_many_dirty_partitions());
+        let is_blocked = wanted > 0 && !cx.tails.has_room(wanted);
         self.writes_all = is_blocked && is_mostly_clean;
 
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
@@ -399,11 +398,11 @@ impl WriteBack {
 
         // Writing whole blocks leaves less than one block per partition.
         let partial_block_bytes = self.queue.len() * cx.io.block;
-        self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
+        self.has_many_partitions = partial_block_bytes > cx.tails.limit() / 4;
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
 
         self.placed.begin_pass(cx.journal, self.queue.len());
-        self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit);
+        self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit());
         self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
     }
 
@@ -434,8 +433,7 @@ impl WriteBack {
                 FlushAction::Roll => {
                     let log = &mut cx.partitions[id];
                     // The first append sets the time of the new segment.
-                    log.roll(0);
-                    cx.tails.account_roll(log);
+                    cx.tails.roll(log, 0);
                     self.queue.push_front(id);
                 }
                 FlushAction::AwaitJournal => {
@@ -487,7 +485,7 @@ impl WriteBack {
         }
 
         // Many small tails can fill the dirty budget. Then each of them is written, and if necessary sealed early.
-        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 2;
         let seals = self.seals_all || (is_under_pressure && self.has_many_partitions);
         let blocks_release = log.is_needed_below(progress.target, cx.journal.geometry().whole_batch_max());
         let must_free_memory = is_under_pressure && log.unflushed().next().is_some();
@@ -516,7 +514,7 @@ impl WriteBack {
     /// Re-appends a partition's unflushed batches from journal files below `target`. Returns the last commit sequence.
     fn carry(&mut self, id: PartitionId, target: u64, cx: &mut WriteBackContext<'_>) -> u64 {
         let p = &mut cx.partitions[id];
-        cx.tails.memory -= p.tail.shrink();
+        cx.tails.shrink(p);
 
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
@@ -734,15 +732,11 @@ impl WriteBack {
         let size_limit = p.placement.ranges.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
         let was_cut_short = plan.seal.is_some() || plan.to + cx.io.block as u64 > size_limit;
 
-        let dirty = p.dirty_bytes();
-        apply_write_back(p, &plan, indexed);
+        cx.tails.update(p, |log, _| apply_write_back(log, &plan, indexed));
+        cx.tails.handle_written_back(p);
         if indexed != (0, 0) || plan.seal.is_some() {
             cx.reads.index_written(id, plan.segment);
         }
-
-        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
-        cx.tails.update_dirty(p);
-        cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
 
         // One job has a size limit and stays within a segment, so the partition may need another.
         if let Pass::Flushing(FlushProgress { target, .. }) = self.pass {
@@ -750,7 +744,8 @@ impl WriteBack {
             let is_stopping = self.stop != Shutdown::Running;
             let is_awaited = p.is_truncating() || cleaner_awaits_seal(p);
             // Data that was placed meanwhile is left to the next pass, or this one might never end.
-            let has_more = if had_placed { was_cut_short } else { cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 };
+            let has_more =
+                if had_placed { was_cut_short } else { cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 8 };
             if blocks_release || is_stopping || is_awaited || has_more {
                 self.queue.push_back(id);
             }
@@ -800,8 +795,8 @@ impl WriteBack {
         }
 
         // The data that this pass left dirty must not start the next one at once.
-        let limit = cx.tails.limit as u64;
-        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
+        let limit = cx.tails.limit() as u64;
+        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes() + limit / 16);
         self.pass = Pass::Idle;
     }
 

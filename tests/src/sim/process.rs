@@ -51,7 +51,7 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(machines: Vec<Machine>, incarnation: u32) -> Self {
         let core = |machine: Machine| Core {
-            recovered_tail_bytes: machine.as_shard().map_or(0, |shard| shard.logs().tail_memory()),
+            recovered_tail_bytes: machine.as_shard().map_or(0, |shard| shard.logs().tail_accounts().memory),
             machine,
             inbox: VecDeque::new(),
             poll_timer: Timer::default(),

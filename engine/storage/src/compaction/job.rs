@@ -462,14 +462,12 @@ impl CompactionJob {
     /// Installs the compacted segment in memory after the file swap.
     fn segments_replaced(id: PartitionId, replacement: &Replacement, cx: &mut CompactionContext<'_>) {
         let Some(p) = cx.partitions.get_mut(id) else { return };
-        let memory = p.tail.memory();
         p.replace_segments(replacement).expect("the job held the partition's slot");
         // Cached batches have the byte positions of the old segments.
-        p.tail.drop_before(replacement.segment.next_offset, &mut cx.tails.pool);
+        cx.tails.drop_before(p, replacement.segment.next_offset);
         p.compaction.is_swapping = false;
         p.compaction.is_expiring = false;
         p.compaction.file_generation += 1;
-        cx.tails.memory -= memory - p.tail.memory();
 
         cx.reads.segments_replaced(p, &mut ReadContext { io: cx.io.reborrow(), events: cx.events });
     }

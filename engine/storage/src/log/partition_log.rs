@@ -442,9 +442,9 @@ impl PartitionLog {
         paths::file(&self.dir(), base_offset, "log")
     }
 
-    /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
+    /// Returns whether `batch` would exceed a size, offset or age limit of the active segment.
     #[inline(always)]
-    pub(crate) fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
+    pub(crate) fn is_roll_due(&self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
             return false;
@@ -463,11 +463,7 @@ impl PartitionLog {
             now_ms.saturating_sub(active.created_ms)
         };
 
-        let is_due = is_too_large || is_too_wide || is_index_full || age_ms > config.roll_ms(self.jitter_seed(active));
-        if is_due {
-            self.roll(now_ms);
-        }
-        is_due
+        is_too_large || is_too_wide || is_index_full || age_ms > config.roll_ms(self.jitter_seed(active))
     }
 
     /// Returns the pseudo-random input of `segment.jitter.ms`, which is the same for every append to the segment.

@@ -9,6 +9,7 @@ use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
 use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::{LogStore, TailAccounts};
 
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
@@ -540,7 +541,13 @@ impl World {
 
         for core in &mut process.cores {
             let Some(shard) = core.machine.as_shard() else { continue };
-            let bytes = shard.logs().tail_memory();
+            let accounts = shard.logs().tail_accounts();
+            let actual = sum_tails(shard.logs());
+            if accounts != actual {
+                self.history.fail(format!("the tail cache counts {accounts:?}, but the logs have {actual:?}"));
+            }
+
+            let bytes = actual.memory;
             if bytes <= budget {
                 core.recovered_tail_bytes = 0;
             }
@@ -636,4 +643,15 @@ impl World {
         }
         found.state = State::Closing;
     }
+}
+
+/// Computes the tail cache's accounts from the logs.
+fn sum_tails(logs: &LogStore) -> TailAccounts {
+    let mut sum = TailAccounts::default();
+    for log in logs.iter() {
+        sum.memory += log.tail().memory();
+        sum.dirty_bytes += log.dirty_bytes();
+        sum.dirty_partitions += usize::from(log.unflushed().next().is_some());
+    }
+    sum
 }

@@ -36,7 +36,7 @@ fn run_producers(memory: u64, producers: usize, seed: u64) {
         }
         // Time does not advance, so I/O completions alone must unblock the producers.
         world.node.run_until_idle();
-        peak = peak.max(world.node.shard().logs().tail_memory());
+        peak = peak.max(world.node.shard().logs().tail_accounts().memory);
         for (connection, pending) in pending {
             for pending in pending {
                 let reply = world.node.reply(connection);
@@ -80,7 +80,7 @@ fn small_writes_to_many_partitions_stay_within_the_tail_budget() {
         let reply = world.node.reply(connection).expect("produce response");
         world.model.handle_response(pending, &reply);
 
-        let bytes = world.node.shard().logs().tail_memory() as u64;
+        let bytes = world.node.shard().logs().tail_accounts().memory as u64;
         assert!(bytes <= MEMORY / 2 + (16 << 10), "{bytes} bytes after {index} partitions");
     }
     world.model.restart(world.node.disk.restart(1), Shutdown::PowerCut);

@@ -15,6 +15,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "take_while(|b| b.segment == segment && (b.end() <= to || MUTANT && b.position < to))",
     },
     Mutant {
+        name: "freed-tail-still-counted",
+        breaks: "the tail cache keeps counting the memory of batches that it has dropped",
+        file: "engine/storage/src/tail_cache.rs",
+        original: "self.accounts.memory -= memory_before - log.tail.memory();",
+        mutated: "if !MUTANT { self.accounts.memory -= memory_before - log.tail.memory(); }",
+    },
+    Mutant {
         name: "segment-not-synced",
         breaks: "a checkpoint covers unsynced segment data",
         file: STEPS,
