@@ -15,7 +15,7 @@ use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, Ti
 use crate::disk_space::DiskSpace;
 use crate::journal::reference::RUN_BYTES_MAX;
 use crate::journal::runs::{SegmentFile, StagedBatch};
-use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::journal::{EntryKind, EntryLocation, Journal, NewEntry};
 use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::log::placed::PlacementMode;
 use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
@@ -77,9 +77,8 @@ struct StampedBatch<'a> {
     is_historic: bool,
 }
 
-/// The parts of the store that appends borrow.
+/// The parts of the store that appends borrow, besides the log.
 pub(crate) struct AppendContext<'a> {
-    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) tails: &'a mut TailCache,
@@ -120,6 +119,7 @@ impl Appender {
     pub(crate) fn append(
         &mut self,
         now: Now,
+        partitions: &mut LogTable,
         id: PartitionId,
         batch: &RecordBatch<'_>,
         validated: &Validated,
@@ -130,7 +130,7 @@ impl Appender {
         assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
 
         let producer = ProducerBatch::of(batch);
-        let partition = &cx.partitions[id];
+        let partition = &partitions[id];
         assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
 
         if let Some(producer) = producer {
@@ -171,7 +171,7 @@ impl Appender {
 
         if validated.is_transactional
             && partition.open_transaction(validated.producer_id).is_none()
-            && !cx.producer_limit.can_open(cx.partitions)
+            && !cx.producer_limit.can_open(partitions)
         {
             return Err(AppendError::TooManyTransactions);
         }
@@ -182,7 +182,7 @@ impl Appender {
             return Err(AppendError::DiskFull);
         }
 
-        let partition = &mut cx.partitions[id];
+        let partition = &mut partitions[id];
         let base_offset = partition.log_end;
         let leader_epoch = partition.leader_epoch;
         let patch = HeaderPatch {
@@ -211,14 +211,14 @@ impl Appender {
         partition.counts.records_in += records;
 
         let stamped = StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false };
-        Ok(self.store(now, id, stamped, cx))
+        Ok(self.store(now, partition, stamped, cx))
     }
 
     /// Appends a marker that passed the checks of [`crate::LogStore::append_marker`].
     pub(crate) fn append_marker(
         &mut self,
         now: Now,
-        id: PartitionId,
+        log: &mut PartitionLog,
         marker: Marker,
         cx: &mut AppendContext<'_>,
     ) -> Appended {
@@ -232,7 +232,6 @@ impl Appender {
             now.wall_ms,
         );
 
-        let log = &cx.partitions[id];
         let leader_epoch = log.leader_epoch;
         let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, now.wall_ms));
         let patch = HeaderPatch { base_offset: log.log_end.0, leader_epoch: leader_epoch.0, timestamp };
@@ -242,7 +241,7 @@ impl Appender {
         let (batch, _) = RecordBatch::split_from(&bytes).expect("a marker is a valid batch");
 
         if log.is_replicated {
-            cx.events.appended.push(id);
+            cx.events.appended.push(log.id);
         }
 
         let stamped = StampedBatch {
@@ -253,7 +252,7 @@ impl Appender {
             after_gap: None,
             is_historic: false,
         };
-        self.store(now, id, stamped, cx)
+        self.store(now, log, stamped, cx)
     }
 
     /// See [`crate::LogStore::append_as_follower`] and [`Self::append`].
@@ -261,12 +260,11 @@ impl Appender {
     pub(crate) fn append_as_follower(
         &mut self,
         now: Now,
-        id: PartitionId,
+        log: &mut PartitionLog,
         batch: &RecordBatch<'_>,
         is_reserved: bool,
         cx: &mut AppendContext<'_>,
     ) -> Result<Appended, FollowerAppendError> {
-        let log = &mut cx.partitions[id];
         let base = Offset(batch.base_offset());
         let next = Offset(batch.next_offset());
         let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
@@ -312,73 +310,87 @@ impl Appender {
         let new = NewBatch::of(batch);
         let records = batch.record_count().unsigned_abs().into();
         let pieces = [batch.header(), batch.payload()];
-        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
+        Ok(self.store(now, log, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
     }
 
-    /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
+    /// Adds a batch to the journal and the tail. Inlined with its steps, so that the leader's path has no gap handling.
     #[inline(always)]
-    fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
-        let StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic } = batch;
-        let size = new.size as usize;
-        let partition = &mut cx.partitions[id];
-        assert!(!partition.is_truncating(), "nothing is appended during a truncation");
+    fn store(
+        &mut self,
+        now: Now,
+        log: &mut PartitionLog,
+        batch: StampedBatch<'_>,
+        cx: &mut AppendContext<'_>,
+    ) -> Appended {
+        assert!(!log.is_truncating(), "nothing is appended during a truncation");
 
         // The journal entry names the batch's segment and offsets, so these are settled first.
-        if partition.is_roll_due(&new, now.wall_ms) {
-            cx.tails.roll(partition, now.wall_ms);
+        let ends_buffering = roll_for(now, log, &batch.new, cx.tails);
+        if let Some(offset) = batch.after_gap {
+            log.skip_to(offset);
         }
-        let ends_buffering =
-            partition.placement.has_buffered_writes && placement_mode(partition, &new) == PlacementMode::Direct;
-        if ends_buffering && partition.active().is_buffered {
-            // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
-            cx.tails.roll(partition, now.wall_ms);
-        }
-        if let Some(offset) = after_gap {
-            partition.skip_to(offset);
-        }
-        let base_offset = partition.log_end;
+        let base_offset = log.log_end;
 
-        let mut level = partition.next_durability(records);
-        match new.producer {
-            None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
-            Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, base_sequence, .. }) => {
-                // An offset commit has no sequence. It must not be lost if the transaction's records survive.
-                if base_sequence < 0 {
-                    level = Durability::Fsync;
-                }
-                cx.producer_limit.add_open(partition.open_transaction(producer_id).is_none().into());
-            }
-            Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {
-                partition.unstable_markers.drop_before(partition.committed_end());
-                // The coordinator does not resend an acknowledged marker, so losing it would leave the transaction open.
-                level = Durability::Fsync;
-            }
-        }
+        let level = settle_durability(log, &batch, cx.producer_limit);
         if level != Durability::Fsync {
-            self.schedule_flush(now.monotonic, partition.config.flush_ms);
+            self.schedule_flush(now.monotonic, log.config.flush_ms);
         }
+
+        let location = self.journal(now, log, &batch, level, ends_buffering, cx);
+        account(log, &batch.new, location.ordinal, cx);
+
+        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
+        log.durable_at = self.reached.remaining(log.durable_at);
+        match level {
+            Durability::Fsync => push_once(&mut self.awaiting_durable, (location.sequence, log.id)),
+            Durability::Write => push_once(&mut self.awaiting_written, (location.sequence, log.id)),
+            Durability::Memory => self.advance(log, cx.events),
+        }
+
+        Appended {
+            base_offset,
+            log_append_time_ms: append_time(log, batch.new.max_timestamp_ms),
+            log_start_offset: log.first_offset(),
+            ack: log.durable_at,
+        }
+    }
+
+    /// Writes a batch to the open commit and to the tail. Returns its first journal file and its last commit.
+    #[inline(always)]
+    fn journal(
+        &mut self,
+        now: Now,
+        log: &mut PartitionLog,
+        batch: &StampedBatch<'_>,
+        level: Durability,
+        ends_buffering: bool,
+        cx: &mut AppendContext<'_>,
+    ) -> EntryLocation {
+        let StampedBatch { ref new, ref pieces, leader_epoch, after_gap, is_historic, .. } = *batch;
+        let size = new.size as usize;
+        let base_offset = log.log_end;
 
         // The tail records each batch's location in the journal, so that is reserved first.
         let entry = NewEntry {
             kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
             level,
-            topic_id: partition.topic_id.0,
-            partition: partition.index,
+            topic_id: log.topic_id.0,
+            partition: log.index,
             leader_epoch,
             base_offset,
             last_offset: base_offset + i64::from(new.last_offset_delta),
-            segment_base_offset: partition.active().base_offset,
+            segment_base_offset: log.active().base_offset,
             payload_crc: new.crc,
         };
         let mut route = PayloadRoute::of(cx.journal, size);
         if cx.placement.is_active()
             && after_gap.is_none()
-            && let Some(target) = placement_target(partition, &new, cx.placement, cx.journal)
+            && let Some(target) = placement_target(log, new, cx.placement, cx.journal)
         {
             route = PayloadRoute::Staged(target);
         }
         let mut location = match route {
-            PayloadRoute::Copied => cx.journal.append_inlined(entry, &pieces),
+            PayloadRoute::Copied => cx.journal.append_inlined(entry, pieces),
             PayloadRoute::ZeroCopy => cx.journal.reserve_zero_copy(size),
             PayloadRoute::Fragmented => cx.journal.reserve_fragment(),
             PayloadRoute::Staged(target) => cx.journal.reserve_staged(size, target),
@@ -386,8 +398,8 @@ impl Appender {
 
         // This batch may need to be durable, and the log must have no gap before it.
         if ends_buffering {
-            partition.placement.has_buffered_writes = false;
-            cx.placement.sync_buffered(id, cx.journal);
+            log.placement.has_buffered_writes = false;
+            cx.placement.sync_buffered(log.id, cx.journal);
         }
 
         let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
@@ -398,50 +410,23 @@ impl Appender {
             leader_epoch,
             last_write,
         };
-        let position = partition.active().len;
-        let producers_before = partition.producers.len();
-        cx.tails.append(partition, &new, placement, &pieces, now.wall_ms);
+        let position = log.active().len;
+        let producers_before = log.producers.len();
+        cx.tails.append(log, new, placement, pieces, now.wall_ms);
+        cx.producer_limit.add(log.producers.len() - producers_before);
 
         match route {
             PayloadRoute::Copied => {}
-            PayloadRoute::ZeroCopy => self.journal_zero_copy(partition, &entry, position, size, cx.journal),
+            PayloadRoute::ZeroCopy => self.journal_zero_copy(log, &entry, position, size, cx.journal),
             PayloadRoute::Fragmented => {
-                location.sequence = journal_fragments(partition, &entry, position, size, cx.journal);
+                location.sequence = journal_fragments(log, &entry, position, size, cx.journal);
             }
             PayloadRoute::Staged(target) => {
-                let is_placed = stage(partition, entry, pieces[0], position, target, cx.journal);
-                cx.placement.handle_staged(partition, location.sequence, is_placed);
+                let is_placed = stage(log, entry, pieces[0], position, target, cx.journal);
+                cx.placement.handle_staged(log, location.sequence, is_placed);
             }
         }
-
-        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
-        partition.durable_at = self.reached.remaining(partition.durable_at);
-
-        cx.producer_limit.add(partition.producers.len() - producers_before);
-        if !cx.refusals.is_empty()
-            && let Some(producer) = new.producer
-        {
-            cx.refusals.handle_append(partition, producer);
-        }
-
-        cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
-        if partition.tracked_ordinal != location.ordinal {
-            partition.tracked_ordinal = location.ordinal;
-            cx.write_back.track(location.ordinal, id);
-        }
-
-        let appended = Appended {
-            base_offset,
-            log_append_time_ms: append_time(partition, new.max_timestamp_ms),
-            log_start_offset: partition.first_offset(),
-            ack: partition.durable_at,
-        };
-        match level {
-            Durability::Fsync => push_once(&mut self.awaiting_durable, (location.sequence, id)),
-            Durability::Write => push_once(&mut self.awaiting_written, (location.sequence, id)),
-            Durability::Memory => self.advance(id, cx),
-        }
-        appended
+        location
     }
 
     /// Ensures a journal sync within `flush_ms` milliseconds.
@@ -470,28 +455,92 @@ impl Appender {
         self.slices.clear();
     }
 
-    /// Advances a partition's durable end offset as far as the journal has reached.
-    fn advance(&self, id: PartitionId, cx: &mut AppendContext<'_>) {
-        let reached = self.reached;
-        let Some(partition) = cx.partitions.get_mut(id) else { return };
-        if partition.advance_durable_end(reached) {
-            if partition.is_replicated {
-                partition.high_watermark_hint = partition.committed_end();
+    /// Advances a log's durable end offset as far as the journal has reached.
+    fn advance(&self, log: &mut PartitionLog, events: &mut LogEvents) {
+        if log.advance_durable_end(self.reached) {
+            if log.is_replicated {
+                log.high_watermark_hint = log.committed_end();
             }
-            cx.events.advanced.push(id);
+            events.advanced.push(log.id);
         }
     }
 
     /// Advances the durable end offsets that were waiting for the journal to reach `reached`.
     #[inline]
-    pub(crate) fn handle_progress(&mut self, reached: JournalWatermarks, cx: &mut AppendContext<'_>) {
+    pub(crate) fn handle_progress(
+        &mut self,
+        reached: JournalWatermarks,
+        partitions: &mut LogTable,
+        events: &mut LogEvents,
+    ) {
         self.reached = reached;
         while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
-            self.advance(id, cx);
+            if let Some(log) = partitions.get_mut(id) {
+                self.advance(log, events);
+            }
         }
         while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
-            self.advance(id, cx);
+            if let Some(log) = partitions.get_mut(id) {
+                self.advance(log, events);
+            }
         }
+    }
+}
+
+/// Begins a new segment if the batch needs one. Returns whether the batch ends the log's buffered writes.
+#[inline(always)]
+fn roll_for(now: Now, log: &mut PartitionLog, new: &NewBatch, tails: &mut TailCache) -> bool {
+    if log.is_roll_due(new, now.wall_ms) {
+        tails.roll(log, now.wall_ms);
+    }
+
+    let ends_buffering = log.placement.has_buffered_writes && placement_mode(log, new) == PlacementMode::Direct;
+    if ends_buffering && log.active().is_buffered {
+        // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
+        tails.roll(log, now.wall_ms);
+    }
+    ends_buffering
+}
+
+/// Counts a batch towards `flush.messages` and the open transactions, and returns the durability level that it needs.
+#[inline(always)]
+fn settle_durability(
+    log: &mut PartitionLog,
+    batch: &StampedBatch<'_>,
+    producer_limit: &mut ProducerLimit,
+) -> Durability {
+    let mut level = log.next_durability(batch.records);
+    match batch.new.producer {
+        None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
+        Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, base_sequence, .. }) => {
+            // An offset commit has no sequence. It must not be lost if the transaction's records survive.
+            if base_sequence < 0 {
+                level = Durability::Fsync;
+            }
+            producer_limit.add_open(log.open_transaction(producer_id).is_none().into());
+        }
+        Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {
+            log.unstable_markers.drop_before(log.committed_end());
+            // The coordinator does not resend an acknowledged marker, so losing it would leave the transaction open.
+            level = Durability::Fsync;
+        }
+    }
+    level
+}
+
+/// Reports a stored batch, which begins in journal file `ordinal`, to the refusals, the disk space and write-back.
+#[inline(always)]
+fn account(log: &mut PartitionLog, new: &NewBatch, ordinal: u64, cx: &mut AppendContext<'_>) {
+    if !cx.refusals.is_empty()
+        && let Some(producer) = new.producer
+    {
+        cx.refusals.handle_append(log, producer);
+    }
+
+    cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
+    if log.tracked_ordinal != ordinal {
+        log.tracked_ordinal = ordinal;
+        cx.write_back.track(ordinal, log.id);
     }
 }
 

@@ -440,6 +440,15 @@ pub struct Volume {
     pub free_bytes: u64,
 }
 
+/// Whether an append may use the space that is reserved on a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reserve {
+    /// The append fails if the disk is full.
+    Denied,
+    /// For records that end a transaction. The disk counts as full only without [`LogStore::has_reserved_capacity`].
+    Allowed,
+}
+
 /// The result of a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {

@@ -44,7 +44,7 @@ use crate::truncation::{Change, TruncationContext, Truncations};
 use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
     AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
-    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Slices, StorageError,
+    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Reserve, Slices, StorageError,
     TimestampTarget, TruncateError, Volume,
 };
 
@@ -105,7 +105,6 @@ macro_rules! context {
     };
     (Append, $store:ident) => {
         &mut AppendContext {
-            partitions: &mut $store.partitions,
             journal: &mut $store.journal,
             placement: &mut $store.placement,
             tails: &mut $store.tails,
@@ -439,7 +438,7 @@ impl LogStore {
     }
 
     /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
-    /// [`Self::append_reserved`] do not fail for lack of space.
+    /// appends with [`Reserve::Allowed`] do not fail for lack of space.
     pub fn has_reserved_capacity(&mut self, bytes: usize) -> bool {
         if self.has_buffer_space(bytes) {
             return true;
@@ -482,23 +481,10 @@ impl LogStore {
         id: PartitionId,
         batch: &RecordBatch<'_>,
         validated: &Validated,
+        reserve: Reserve,
     ) -> Result<Appended, AppendError> {
-        self.appender.append(now, id, batch, validated, false, context!(Append, self))
-    }
-
-    /// Like [`Self::append`], but may use the space reserved on a full disk. For records that end a transaction.
-    ///
-    /// # Errors
-    /// As for [`Self::append`]. [`AppendError::DiskFull`] occurs only without [`Self::has_reserved_capacity`].
-    pub fn append_reserved(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        batch: &RecordBatch<'_>,
-        validated: &Validated,
-    ) -> Result<Appended, AppendError> {
-        let is_reserved = self.has_reserved_capacity(batch.size());
-        self.appender.append(now, id, batch, validated, is_reserved, context!(Append, self))
+        let is_reserved = reserve == Reserve::Allowed && self.has_reserved_capacity(batch.size());
+        self.appender.append(now, &mut self.partitions, id, batch, validated, is_reserved, context!(Append, self))
     }
 
     /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
@@ -511,7 +497,7 @@ impl LogStore {
         if !self.has_reserved_capacity(MARKER_BYTES) {
             return Err(AppendError::DiskFull);
         }
-        Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
+        Ok(self.appender.append_marker(now, &mut self.partitions[id], marker, context!(Append, self)))
     }
 
     /// Records that a produced batch was refused with `code`, and may be sent again. The batches pipelined after it then get
@@ -540,6 +526,7 @@ impl LogStore {
 
     /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
     /// in a compacted log. Producer sequences are recorded but not checked. The caller must first check [`Self::has_capacity`].
+    /// A marker may always use the reserve.
     ///
     /// # Errors
     /// The batch is corrupt, out of order or too large, the producer limit is exceeded, or the disk is full. Nothing is stored.
@@ -548,39 +535,22 @@ impl LogStore {
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
+        reserve: Reserve,
     ) -> Result<Appended, FollowerAppendError> {
-        let is_reserved = batch.attributes().is_control() && self.has_reserved_capacity(batch.size());
-        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
+        let may_use_reserve = reserve == Reserve::Allowed || batch.attributes().is_control();
+        let is_reserved = may_use_reserve && self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(now, &mut self.partitions[id], batch, is_reserved, context!(Append, self))
     }
 
-    /// Like [`Self::append_as_follower`], but may use the space reserved on a full disk. For records that end a transaction.
-    ///
-    /// # Errors
-    /// As for [`Self::append_as_follower`].
-    pub fn append_reserved_as_follower(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        batch: &RecordBatch<'_>,
-    ) -> Result<Appended, FollowerAppendError> {
-        let is_reserved = self.has_reserved_capacity(batch.size());
-        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
-    }
-
-    /// Like [`Self::append_as_follower`], on a leader, which replicates the batch.
-    ///
-    /// # Errors
-    /// As for [`Self::append_as_follower`].
-    pub fn import(&mut self, now: Now, id: PartitionId, batch: &RecordBatch<'_>) -> Result<(), FollowerAppendError> {
-        self.append_as_follower(now, id, batch)?;
-
+    /// Counts another cluster's batch, which a leader has stored with [`Self::append_as_follower`], as produced, and reports
+    /// it for replication.
+    pub fn record_import(&mut self, id: PartitionId, batch: &RecordBatch<'_>) {
         let log = &mut self.partitions[id];
         log.counts.bytes_in += batch.size() as u64;
         log.counts.records_in += u64::from(batch.record_count().unsigned_abs());
         if log.is_replicated && self.events.appended.last() != Some(&id) {
             self.events.appended.push(id);
         }
-        Ok(())
     }
 
     /// Returns whether the journal has reached `ack`.
@@ -1115,7 +1085,7 @@ impl LogStore {
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
 
-        self.appender.handle_progress(reached, context!(Append, self));
+        self.appender.handle_progress(reached, &mut self.partitions, &mut self.events);
         self.retention.handle_durable(
             now,
             reached.durable,

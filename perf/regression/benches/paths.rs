@@ -13,7 +13,7 @@ use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_regression::broker::{Broker, START, frame, logs, request_event};
 use corelog_regression::cluster::Cluster;
 use corelog_shard::shard::Event;
-use corelog_storage::{LogStore, PartitionId};
+use corelog_storage::{LogStore, PartitionId, Reserve};
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 use corelog_wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
 use corelog_wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
@@ -189,7 +189,7 @@ fn validate_batch(records: Vec<u8>) -> (Vec<u8>, Validated) {
 fn append((mut logs, id, records, validated, batches): Appending) -> Appending {
     let (batch, _) = RecordBatch::split_from(&records).expect("valid batch");
     for _ in 0..batches {
-        logs.append(START, id, &batch, &validated).expect("append succeeds");
+        logs.append(START, id, &batch, &validated, Reserve::Denied).expect("append succeeds");
     }
     (logs, id, records, validated, batches)
 }

@@ -17,7 +17,7 @@ use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
 use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::{FollowerAppendError, PartitionId, TruncateError};
+use corelog_storage::{FollowerAppendError, PartitionId, Reserve, TruncateError};
 use corelog_wire::record_batch::RecordBatch;
 
 use crate::context::{LeaderShard, ReplicaContext};
@@ -683,9 +683,9 @@ fn append(
         }
 
         // On a full disk, the records that end transactions may use the reserve, as they did on the leader.
-        let appended = match cx.logs.append_as_follower(cx.now, id, &batch) {
+        let appended = match cx.logs.append_as_follower(cx.now, id, &batch, Reserve::Denied) {
             Err(FollowerAppendError::DiskFull) if ends_transactions(cx.logs.partition(id), &batch) => {
-                cx.logs.append_reserved_as_follower(cx.now, id, &batch)
+                cx.logs.append_as_follower(cx.now, id, &batch, Reserve::Allowed)
             }
             appended => appended,
         };

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_base::io::LogLevel;
 use corelog_base::types::{Now, Offset, ProducerEpoch};
-use corelog_storage::{FollowerAppendError, Marker, PartitionId};
+use corelog_storage::{FollowerAppendError, Marker, PartitionId, Reserve};
 use corelog_wire::api::produce::ProduceResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
@@ -54,7 +54,7 @@ impl Fixture {
 
         let now = Now { monotonic: self.host.now.monotonic, wall_ms: timestamp };
         let (batch, _) = RecordBatch::split_from(&bytes).unwrap();
-        self.host.logs().append_as_follower(now, self.log, &batch)?;
+        self.host.logs().append_as_follower(now, self.log, &batch, Reserve::Denied)?;
         self.host.tick();
         self.host.commit();
         Ok(())

@@ -1,7 +1,7 @@
 //! Writes to a partition that this shard leads, and the rules for admitting them.
 
 use corelog_base::types::{Instant, Now, Offset};
-use corelog_storage::{AppendError, Appended, FollowerAppendError, LogStore, Marker, PartitionId};
+use corelog_storage::{AppendError, Appended, FollowerAppendError, LogStore, Marker, PartitionId, Reserve};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{RecordBatch, Validated};
 
@@ -59,7 +59,7 @@ impl AdmissionError {
 /// Proof that a write was [admitted](LeaderHandle::admit). It must not be kept beyond the current event.
 #[derive(Clone, Copy, Debug)]
 pub struct Admitted {
-    uses_reserve: bool,
+    reserve: Reserve,
 }
 
 /// A partition that this shard leads.
@@ -112,7 +112,7 @@ impl<'a> LeaderHandle<'a> {
         if self.replicas.tiering().is_outdated(self.id) {
             return Err(AdmissionError::Outdated);
         }
-        Ok(Admitted { uses_reserve })
+        Ok(Admitted { reserve: if uses_reserve { Reserve::Allowed } else { Reserve::Denied } })
     }
 
     /// See [`Partitions::has_capacity`](super::Partitions::has_capacity).
@@ -136,11 +136,7 @@ impl<'a> LeaderHandle<'a> {
         batch: &RecordBatch<'_>,
         validated: &Validated,
     ) -> Result<Appended, AppendError> {
-        if admitted.uses_reserve {
-            self.logs.append_reserved(now, self.id, batch, validated)
-        } else {
-            self.logs.append(now, self.id, batch, validated)
-        }
+        self.logs.append(now, self.id, batch, validated, admitted.reserve)
     }
 
     /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
@@ -157,7 +153,9 @@ impl<'a> LeaderHandle<'a> {
     /// The batch is corrupt, out of order or too large, the producer limit is exceeded, or the disk is full. Nothing is
     /// stored.
     pub fn import(&mut self, now: Now, _: Admitted, batch: &RecordBatch<'_>) -> Result<(), FollowerAppendError> {
-        self.logs.import(now, self.id, batch)
+        self.logs.append_as_follower(now, self.id, batch, Reserve::Denied)?;
+        self.logs.record_import(self.id, batch);
+        Ok(())
     }
 
     /// Checks a batch that is about to be rejected for its sequence.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use corelog_base::config::{MEMORY_BYTES_MIN, MemoryBudget};
 use corelog_base::types::{Durability, LeaderEpoch};
+use corelog_storage::Reserve;
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;
@@ -102,7 +103,7 @@ fn unused_chunk_capacity_stays_near_the_tail_budget() {
         let batch = build(offset, LeaderEpoch(0), store.now.wall_ms + 1, 8_000, None);
         for &id in &ids {
             assert!(store.logs.has_capacity(batch.len()));
-            store.logs.append_as_follower(store.now, id, &parse(&batch)).unwrap();
+            store.logs.append_as_follower(store.now, id, &parse(&batch), Reserve::Denied).unwrap();
             store.run_until_idle();
         }
     }

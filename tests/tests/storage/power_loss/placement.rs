@@ -14,7 +14,7 @@ use std::rc::Rc;
 use corelog_base::io::ENOSPC;
 use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::RecoveryEvent;
-use corelog_storage::{AckPoint, TruncateError};
+use corelog_storage::{AckPoint, Reserve, TruncateError};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
@@ -215,7 +215,7 @@ impl Script {
         store.logs.reconfigure(id, config);
 
         let batch = parse(&model.batches[next]);
-        let ack = store.logs.append_as_follower(store.now, id, &batch).unwrap().ack;
+        let ack = store.logs.append_as_follower(store.now, id, &batch, Reserve::Denied).unwrap().ack;
         model.appended_end = batch.next_offset();
         model.pending.push_back((ack, Guarantee::Records { end: model.appended_end, level }));
     }

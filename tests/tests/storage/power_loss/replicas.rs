@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use corelog_base::io::{Disk, Step};
 use corelog_base::types::{LeaderEpoch, Micros, Now, Offset};
 use corelog_shard::recovery::{StartOptions, recover, run_chain};
-use corelog_storage::{PartitionId, TimestampTarget, repair_marker};
+use corelog_storage::{PartitionId, Reserve, TimestampTarget, repair_marker};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::random::Random;
@@ -27,7 +27,7 @@ fn append_unordered(store: &mut Store, id: PartitionId, random: &mut Random, cou
             builder.append(&NewRecord { timestamp, value: Some(&[7; 1_000]), ..Default::default() });
             records.push((offset, timestamp));
         }
-        store.logs.append_as_follower(store.now, id, &parse(&builder.build())).unwrap();
+        store.logs.append_as_follower(store.now, id, &parse(&builder.build()), Reserve::Denied).unwrap();
         store.run_until_idle();
     }
     records
@@ -77,7 +77,7 @@ fn reads_and_lookups_respect_any_bound() {
 fn log_ending_in_a_gap_reads_as_empty() {
     let (mut store, id) = filled(1);
     let bytes = build(10, LeaderEpoch(0), store.now.wall_ms, 10, None);
-    store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+    store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap();
     store.logs.truncate(id, Offset(6), &mut store.actions).unwrap();
     store.run_until_idle();
     assert_eq!(store.truncated[&id], Ok(Offset(6)));
@@ -163,7 +163,7 @@ fn killed_disk(is_replicated: bool) -> (FaultDisk, Now) {
     let epoch = store.logs.leader_epoch(id);
     for size in [500, 10, 10] {
         let bytes = build(store.logs.log_end_offset(id).0, epoch, size, size as usize, None);
-        store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+        store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap();
         store.run_until_idle();
     }
     (store.disk.restart(0), store.now)

@@ -11,7 +11,7 @@ use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartError;
 use corelog_storage::{
     AbortedTransaction, AckPoint, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner,
-    ReadRequest, StorageError, TimestampTarget, TruncateError,
+    ReadRequest, Reserve, StorageError, TimestampTarget, TruncateError,
 };
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
@@ -410,7 +410,7 @@ pub(super) fn filled(count: i64) -> (Store, PartitionId) {
     for number in 0..count {
         let bytes = build(2 * number, LeaderEpoch(0), store.now.wall_ms + number, 10_000, Some(number % 2));
         store.run_until_idle();
-        store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+        store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap();
     }
     store.run_until_idle();
     (store, id)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::config::Ratio;
 use corelog_base::types::{LeaderEpoch, Micros, Offset};
-use corelog_storage::{AbortedTransaction, AckPoint, PartitionId};
+use corelog_storage::{AbortedTransaction, AckPoint, PartitionId, Reserve};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::random::Random;
 use corelog_wire::record_batch::{
@@ -256,7 +256,7 @@ impl Script {
                 let bytes = encode(entry, model.end(), epoch, store.now.wall_ms, random.below(self.size_max));
                 model.entries.push(entry);
                 model.leader_epochs.push(epoch.0);
-                Some(store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap().ack)
+                Some(store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap().ack)
             }
         };
         states.push((ack, model));

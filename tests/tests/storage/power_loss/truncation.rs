@@ -11,7 +11,7 @@ use std::rc::Rc;
 use corelog_base::io::ENOSPC;
 use corelog_base::types::{LeaderEpoch, Micros, Offset};
 use corelog_storage::journal::inspect::inspect;
-use corelog_storage::{AckPoint, FollowerAppendError, PartitionId, TimestampTarget, TruncateError};
+use corelog_storage::{AckPoint, FollowerAppendError, PartitionId, Reserve, TimestampTarget, TruncateError};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;
@@ -195,7 +195,7 @@ impl Script {
                 let bytes = build(base, epoch, store.now.wall_ms + number, random.below(self.size_max), producer);
                 store.logs.reconfigure(id, config);
                 store.logs.set_high_watermark_hint(id, durable_end);
-                ack = Some(store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap().ack);
+                ack = Some(store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap().ack);
                 model.end = parse(&bytes).next_offset();
                 model.batches.push(bytes.into());
             }
@@ -355,7 +355,7 @@ fn truncation_of_deleted_topic_spares_its_successor() {
         store.logs.remove(old, &mut store.actions);
         let new = store.logs.create(corelog_wire::ids::TopicId([9; 16]), "t", 0, LeaderEpoch(0), config);
         let bytes = build(0, LeaderEpoch(0), store.now.wall_ms, 9_000, None);
-        store.logs.append_as_follower(store.now, new, &parse(&bytes)).unwrap();
+        store.logs.append_as_follower(store.now, new, &parse(&bytes), Reserve::Denied).unwrap();
         store.run_until_idle();
         store.logs.begin_stop();
         store.run_until_idle();
@@ -396,7 +396,7 @@ fn invalid_requests_are_rejected() {
         (batch(2, 99, 1), FollowerAppendError::LeaderEpoch),
         (batch(2, 0, 100 << 20), FollowerAppendError::TooLarge),
     ] {
-        assert_eq!(logs.append_as_follower(now, id, &parse(&bytes)), Err(error));
+        assert_eq!(logs.append_as_follower(now, id, &parse(&bytes), Reserve::Denied), Err(error));
     }
     assert_eq!(logs.truncate(id, Offset(-1), &mut actions), Err(TruncateError::BelowLogStart));
     assert_eq!(logs.reset(id, Offset(-1), &mut actions), Err(TruncateError::OutOfRange));

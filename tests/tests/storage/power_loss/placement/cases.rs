@@ -4,6 +4,7 @@ use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartErrorKind;
+use corelog_storage::Reserve;
 use corelog_storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{EntryHeader, EntryKind};
@@ -53,7 +54,7 @@ impl Store {
         let id = self.id(index);
         let bytes = batch(self.logs.log_end_offset(id).0);
         assert!(self.logs.has_capacity(bytes.len()));
-        self.logs.append_as_follower(self.now, id, &parse(&bytes)).unwrap();
+        self.logs.append_as_follower(self.now, id, &parse(&bytes), Reserve::Denied).unwrap();
     }
 
     /// Appends `count` batches in one commit.
@@ -99,9 +100,9 @@ fn large_appends_are_written_once() {
             if is_leader {
                 let rules = ProduceRules { now_ms: store.now.wall_ms, ..ProduceRules::default() };
                 let (batch, validated) = validate(&bytes, &rules).unwrap();
-                store.logs.append(store.now, id, &batch, &validated).unwrap();
+                store.logs.append(store.now, id, &batch, &validated, Reserve::Denied).unwrap();
             } else {
-                store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+                store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap();
             }
             record_bytes += bytes.len();
             store.run_until_idle();

@@ -3,7 +3,7 @@
 use corelog_base::config::TopicConfig;
 use corelog_base::types::{ProducerEpoch, ShardTopology};
 use corelog_storage::log::aborted::{ENTRIES_MAX, ENTRY_BYTES};
-use corelog_storage::{AppendError, Marker};
+use corelog_storage::{AppendError, Marker, Reserve};
 use corelog_wire::api::describe_producers::{DescribeProducersRequest, DescribeProducersResponse, TopicRequest};
 use corelog_wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -56,7 +56,7 @@ impl Fixture {
         let bytes = builder.build();
         let rules = ProduceRules { now_ms: now.wall_ms, ..ProduceRules::default() };
         let (batch, validated) = record_batch::validate(&bytes, &rules).unwrap();
-        logs.append(now, id, &batch, &validated).map(|appended| appended.base_offset)
+        logs.append(now, id, &batch, &validated, Reserve::Denied).map(|appended| appended.base_offset)
     }
 
     fn try_write(&mut self, producer_id: i64, size: usize) -> Result<Offset, AppendError> {
