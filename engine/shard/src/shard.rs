@@ -34,6 +34,7 @@ use corelog_partition::replica_manager::Replicas;
 use corelog_partition::rpc::PartitionRpc;
 use corelog_partition::transaction_writes::TransactionWrites;
 use corelog_partition::{Partitions, ReadOwner};
+pub use corelog_storage::recovery::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 use corelog_storage::{LogStore, Volume};
 use corelog_wire::frame::FrameBuffer;
@@ -705,24 +706,4 @@ fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
         }
         server.interrupt_watchers(env, id);
     }
-}
-
-/// A failure to start the broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StartError {
-    /// The problem, its location and the remedy.
-    pub message: String,
-    /// The category of the failure.
-    pub kind: StartErrorKind,
-}
-
-/// The category of a [`StartError`], which determines how the caller can proceed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartErrorKind {
-    /// Operator intervention is required.
-    Rejected,
-    /// Another process holds the data directory or still has writes in flight. Retrying may succeed.
-    Locked,
-    /// Acknowledged data is corrupt. Startup can proceed if the loss is accepted.
-    Corrupt,
 }

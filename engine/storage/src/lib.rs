@@ -2,8 +2,8 @@
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
 //! a segment file and records that in a [`checkpoint`]. Under load, a commit writes large appends to their segments itself,
-//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. Storage tracks durability only;
-//! the high watermark belongs to the replica layer. The crate's README has the formats and the durability ordering.
+//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. [`recovery`] builds it at startup.
+//! The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -30,6 +30,7 @@ mod placement;
 mod producer_limit;
 mod read;
 mod recompression;
+pub mod recovery;
 mod refusals;
 mod removal;
 pub mod repair_marker;

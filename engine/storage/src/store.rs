@@ -11,6 +11,7 @@ use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask
 use corelog_base::limits;
 use corelog_base::metrics::{CommitStats, ConditionalCounts, EpochBumpCounts, LogCounts, LogStats};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use corelog_metadata::remote::RemoteLog;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
@@ -145,7 +146,7 @@ macro_rules! context {
 
 impl LogStore {
     /// Creates an empty store on a started journal.
-    pub fn new(
+    pub(crate) fn new(
         block: usize,
         ids: Ids,
         journal: Journal,
@@ -221,7 +222,7 @@ impl LogStore {
 
     /// Like [`Self::partition`], for modification.
     #[inline]
-    pub fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
+    pub(crate) fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         &mut self.partitions[id]
     }
 
@@ -245,6 +246,16 @@ impl LogStore {
     /// Replaces a partition's topic configuration, effective from the next append.
     pub fn reconfigure(&mut self, id: PartitionId, config: TopicConfig) {
         self.partition_mut(id).config = config;
+    }
+
+    /// Sets a partition's segments in the object store, as recorded in the metadata. Returns whether they have changed.
+    pub fn set_remote(&mut self, id: PartitionId, remote: Option<&Arc<RemoteLog>>) -> bool {
+        self.partitions[id].set_remote(remote)
+    }
+
+    /// Counts `bytes` that a consumer has read from the object store.
+    pub fn record_remote_read(&mut self, id: PartitionId, bytes: usize) {
+        self.partitions[id].counts.record_fetch(Some(bytes));
     }
 
     /// Sets `producer.id.expiration.ms`.
@@ -320,7 +331,7 @@ impl LogStore {
     }
 
     /// Returns the minimum number of journal files.
-    pub fn journal_files(&self) -> u32 {
+    pub(crate) fn journal_files(&self) -> u32 {
         self.journal.files()
     }
 
@@ -1160,7 +1171,7 @@ impl LogStore {
     }
 
     /// Journals a log start offset that recovery advanced.
-    pub fn write_log_start(&mut self, id: PartitionId) {
+    pub(crate) fn write_log_start(&mut self, id: PartitionId) {
         let partition = &self.partitions[id];
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
     }
@@ -1168,7 +1179,7 @@ impl LogStore {
     /// Journals that recovery has discarded a partition's entries from `offset` on, so that they cannot return after new
     /// records have taken their offsets. Returns false if the journal is full.
     #[must_use]
-    pub fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
+    pub(crate) fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
         if !self.journal.has_reserve(0) {
             return false;
         }
@@ -1183,17 +1194,17 @@ impl LogStore {
     }
 
     /// Resumes segment deletions that the previous process did not finish.
-    pub fn resume_deletions(&mut self) {
+    pub(crate) fn resume_deletions(&mut self) {
         self.retention.resume_trims(&mut self.partitions, &mut self.tails);
     }
 
     /// Allocates and faults in the tail cache's memory up front.
-    pub fn prefault_memory(&mut self) {
+    pub(crate) fn prefault_memory(&mut self) {
         self.tails.prefault(self.block);
     }
 
     /// Adds a replayed partition to the memory accounting and the write-back schedule.
-    pub fn account_recovered(&mut self, id: PartitionId) {
+    pub(crate) fn account_recovered(&mut self, id: PartitionId) {
         self.tails.add(&mut self.partitions[id]);
         let partition = &self.partitions[id];
         self.producer_limit.add(partition.producers.len());

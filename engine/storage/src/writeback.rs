@@ -168,7 +168,7 @@ pub(crate) struct StoreStatus {
 
 /// The write-back and shutdown state machine of a shard.
 #[derive(Debug)]
-pub struct WriteBack {
+pub(crate) struct WriteBack {
     /// The shard directory, which has the checkpoints.
     dir: String,
     incarnation: u64,
@@ -208,7 +208,7 @@ pub struct WriteBack {
 
 impl WriteBack {
     /// Creates the state for a shard directory whose newest checkpoint has `generation`.
-    pub fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
+    pub(crate) fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
         Self {
             dir,
             incarnation,

@@ -112,7 +112,7 @@ impl Reader {
         cursors: &mut Cursors,
         now: Instant,
     ) -> (Slices, Vec<AbortedTransaction>) {
-        logs.partition_mut(self.partition).count_remote_read(self.bytes);
+        logs.record_remote_read(self.partition, self.bytes);
         cursors.save(self.partition, self.next_offset, self.cursor, now);
 
         // A transaction that spans several entries was found with each.

@@ -393,7 +393,7 @@ impl Replicas {
         }
 
         let remote = cx.image.remote_logs().get(&(topic.id(), partition.index));
-        if cx.logs.partition_mut(id).set_remote(remote) {
+        if cx.logs.set_remote(id, remote) {
             // DeleteRecords and a follower's log start offset may be waiting for this.
             cx.logs.notify_advanced(id);
         }

@@ -12,42 +12,41 @@ use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataImage, MetadataRecord};
 use corelog_storage::LogStore;
 use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::recovery::{StartError, start_error};
 
-use super::{Recovery, StartError, start_error};
+use super::metadata_log::MetadataRecovery;
 
 /// Maximum number of epochs to catch up. Each unclean start adds one.
 const LOST_EPOCHS_MAX: i64 = 10_000;
 
-impl Recovery<'_> {
-    /// Bumps all leader epochs until no partition has records of a later one. Needed only after metadata loss.
-    pub(super) fn raise_epochs(
-        &mut self,
-        metadata: &mut MetadataLog,
-        logs: &mut [(ShardTopology, LogStore)],
-        node: BrokerId,
-    ) -> Result<(), StartError> {
-        // After an unclean start the epoch must also be unused, because lost offsets may be assigned again.
-        let margin = i64::from(!self.report.was_clean);
-        let lost = lost_epochs(metadata.image(), node, logs, margin);
-        if lost == 0 {
-            return Ok(());
-        }
+/// Bumps all leader epochs until no partition has records of a later one. Needed only after metadata loss.
+pub(super) fn raise_epochs(
+    recovery: &mut MetadataRecovery<'_>,
+    metadata: &mut MetadataLog,
+    logs: &mut [(ShardTopology, LogStore)],
+    node: BrokerId,
+) -> Result<(), StartError> {
+    // After an unclean start the epoch must also be unused, because lost offsets may be assigned again.
+    let margin = i64::from(!recovery.storage.report.was_clean);
+    let lost = lost_epochs(metadata.image(), node, logs, margin);
+    if lost == 0 {
+        return Ok(());
+    }
 
-        if lost <= LOST_EPOCHS_MAX {
-            self.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
-            let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
-            metadata.propose(&records).map_err(|e| start_error(format!("cannot bump leader epochs: {e}")))?;
-            self.drive_metadata(metadata)?;
-            apply_leader_epochs(metadata.image(), logs);
-        }
+    if lost <= LOST_EPOCHS_MAX {
+        recovery.storage.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
+        let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
+        metadata.propose(&records).map_err(|e| start_error(format!("cannot bump leader epochs: {e}")))?;
+        recovery.drive_metadata(metadata)?;
+        apply_leader_epochs(metadata.image(), logs);
+    }
 
-        match lost_epochs(metadata.image(), node, logs, 0) {
-            0 => Ok(()),
-            lost => Err(start_error(format!(
-                "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
+    match lost_epochs(metadata.image(), node, logs, 0) {
+        0 => Ok(()),
+        lost => Err(start_error(format!(
+            "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
                  from a backup"
-            ))),
-        }
+        ))),
     }
 }
 

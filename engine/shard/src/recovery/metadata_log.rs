@@ -17,12 +17,21 @@ use corelog_metadata::{
     encoding,
 };
 use corelog_storage::journal::{Files, Journal, RecoveredJournal};
+use corelog_storage::recovery::{
+    Recovery, RecoveryEvent, RecoveryPoint, StartError, data_loss, run_chain, start_error,
+};
 use corelog_storage::superblock::{Contents, Superblock};
 
-use super::recovery_point::RecoveryPoint;
-use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
+use super::StartOptions;
 
-impl Recovery<'_> {
+/// Recovers the metadata log and registers the broker in it.
+pub(super) struct MetadataRecovery<'a> {
+    /// The disk, the report and the losses, which it shares with the recovery of the partition logs.
+    pub(super) storage: Recovery<'a>,
+    pub(super) options: &'a StartOptions,
+}
+
+impl MetadataRecovery<'_> {
     /// Returns the mesh endpoint that owns the metadata log.
     pub(super) fn metadata_owner(&self, config: &BrokerConfig) -> ShardId {
         let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.options.shards };
@@ -31,14 +40,14 @@ impl Recovery<'_> {
 
     /// Refuses a directory that the cluster found to be outdated, unless it is to become the new quorum.
     pub(super) fn check_stale_marker(&mut self) -> Result<(), StartError> {
-        if !self.disk.list("").map_err(start_error)?.iter().any(|entry| entry.name == STALE_MARKER) {
+        if !self.storage.disk.list("").map_err(start_error)?.iter().any(|entry| entry.name == STALE_MARKER) {
             return Ok(());
         }
         if !self.options.force_new_quorum {
             return Err(start_error(STALE_MESSAGE));
         }
         let steps = [Step::RemoveFile { path: STALE_MARKER.into() }, Step::SyncDir { path: String::new() }];
-        run_chain(self.disk, steps).map(drop).map_err(start_error)
+        run_chain(self.storage.disk, steps).map(drop).map_err(start_error)
     }
 
     /// Registers a standalone broker. An unclean start also bumps its leader epochs.
@@ -65,13 +74,13 @@ impl Recovery<'_> {
         let mut registration = None;
         if config.cluster.is_none() {
             self.drive_metadata(metadata)?;
-            records.extend(controller::start_broker(&broker, self.report.was_clean));
+            records.extend(controller::start_broker(&broker, self.storage.report.was_clean));
             let records = controller::expand_initial_users(metadata.image(), records);
             metadata.propose(&records).map_err(|e| cannot_register(&e))?;
             self.drive_metadata(metadata)?;
         } else if is_broker {
             let record = broker.registration(self.previous_shutdown(metadata, config));
-            if let Some(partitions) = self.repair.lost_replicas()
+            if let Some(partitions) = self.storage.lost_replicas()
                 && !partitions.is_empty()
             {
                 records.push(MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
@@ -82,7 +91,7 @@ impl Recovery<'_> {
 
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
         metadata::SNAPSHOT
-            .preallocate(self.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.ids)
+            .preallocate(self.storage.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.storage.ids)
             .map_err(start_error)?;
         Ok(registration)
     }
@@ -106,9 +115,9 @@ impl Recovery<'_> {
     fn previous_shutdown(&self, metadata: &MetadataLog, config: &BrokerConfig) -> PreviousShutdown {
         match metadata.local().last_registration(metadata.image()) {
             None => PreviousShutdown::DataLoss,
-            Some(_) if self.repair.lost_replicas().is_none() => PreviousShutdown::DataLoss,
+            Some(_) if self.storage.lost_replicas().is_none() => PreviousShutdown::DataLoss,
             // A later run that stopped cleanly without registering does not make up for a crash.
-            Some(last) if self.report.was_clean && last.incarnation.0 + 1 == self.incarnation => {
+            Some(last) if self.storage.report.was_clean && last.incarnation.0 + 1 == self.storage.incarnation() => {
                 PreviousShutdown::Clean
             }
             Some(_) => {
@@ -145,7 +154,7 @@ impl Recovery<'_> {
             log.commit_if_sole_voter(node, contents.has_joined);
         }
 
-        let journal = Journal::start(self.disk, recovered, contents.incarnation, ids)?;
+        let journal = Journal::start(self.storage.disk, recovered, contents.incarnation, ids)?;
         let directory_id = DirectoryId(contents.directory_id);
         let incarnation = Incarnation(contents.incarnation);
         let options = LogOptions {
@@ -157,7 +166,7 @@ impl Recovery<'_> {
         };
         let mut log = MetadataLog::recover(options, log, journal).map_err(unrecoverable)?;
         log.quorum.set_accepts_loss(self.options.accept_loss);
-        if self.is_metadata_lost {
+        if self.storage.is_metadata_lost {
             // Otherwise the next start would report the same corruption.
             log.request_snapshot();
         }
@@ -172,19 +181,19 @@ impl Recovery<'_> {
         node: BrokerId,
     ) -> Result<(RecoveredLog, RecoveredJournal), StartError> {
         files.set_expected_count(contents.metadata_files);
-        let recovery_point = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
+        let recovery_point = RecoveryPoint::read(&mut self.storage, &metadata::SNAPSHOT, metadata::DIR)?;
         let founders = Membership::from_voters((!contents.has_joined).then_some(node));
         let mut log = RecoveredLog::new(recovery_point.slot.as_ref(), founders).map_err(unrecoverable)?;
 
         let mut first_error = None;
-        let recovered = files.scan(self.disk, recovery_point.first_ordinal, &mut |found| {
+        let recovered = files.scan(self.storage.disk, recovery_point.first_ordinal, &mut |found| {
             if let Err(error) = log.add_entry(found.header, &found.payload) {
                 first_error.get_or_insert(error);
             }
         })?;
-        recovery_point.check(&recovered, self)?;
+        recovery_point.check(&recovered, &mut self.storage)?;
         if recovered.is_torn {
-            self.report.events.insert(RecoveryEvent::TornJournal);
+            self.storage.report.events.insert(RecoveryEvent::TornJournal);
         }
 
         if let Some(error) = first_error {
@@ -192,15 +201,15 @@ impl Recovery<'_> {
         }
 
         for corruption in &recovered.corruption {
-            self.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
-            self.is_metadata_lost = true;
+            self.storage.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
+            self.storage.is_metadata_lost = true;
         }
 
         if self.options.accept_loss
             && let Some(line) = log.truncate_at_gap()
         {
-            self.is_metadata_lost = true;
-            self.accept_loss(line)?;
+            self.storage.is_metadata_lost = true;
+            self.storage.accept_loss(line)?;
         }
         Ok((log, recovered))
     }
@@ -212,7 +221,7 @@ impl Recovery<'_> {
             return Err(start_error("--force-new-quorum needs the data directory of a member of the cluster"));
         }
 
-        self.report.warn(format!(
+        self.storage.report.warn(format!(
             "forcing a new metadata quorum at offset {} with node {node} as its only voter; later metadata changes \
              are lost; do not use --force-new-quorum at the next start",
             log.image().offset()
@@ -248,7 +257,7 @@ impl Recovery<'_> {
         let mut completions = Vec::new();
         for action in actions {
             match action {
-                Action::Io { op, steps } => completions.push((op, run_chain(self.disk, steps))),
+                Action::Io { op, steps } => completions.push((op, run_chain(self.storage.disk, steps))),
                 Action::Fatal { message } => return Err(start_error(message)),
                 _ => {}
             }

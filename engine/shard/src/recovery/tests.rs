@@ -1,5 +1,9 @@
 //! Recovery tests on an in-memory disk.
 
+use alloc::string::ToString;
+
+use corelog_metadata::MetadataImage;
+
 use super::*;
 use crate::server::testing::{TestBroker, batch};
 
@@ -48,4 +52,19 @@ fn accepted_loss_after_clean_shutdown_bumps_leader_epoch() {
 #[test]
 fn accept_loss_without_loss_keeps_leader_epoch() {
     assert_eq!(recover_accepting_loss(|_| {}), (1, 0));
+}
+
+/// Counts the partition files synced individually by the first restart after topic creation.
+fn synced_files(partitions: i32) -> usize {
+    let mut host = TestBroker::new();
+    host.create_topic("new", partitions, &[]);
+    host.produce("new", partitions, &batch(&["a"]));
+    host.restart();
+    assert!(host.logs().iter().all(|p| p.has_dir()));
+    host.synced_segment_files()
+}
+
+#[test]
+fn new_partition_dirs_are_synced_in_one_batch() {
+    assert_eq!((synced_files(1), synced_files(40)), (0, 0));
 }

@@ -170,7 +170,7 @@ pub(super) fn removal_steps(p: &PartitionLog, base_offset: Offset, number: u64) 
 
 /// Returns the recovery steps for a partition directory containing `names`: finish committed replacements, and remove
 /// uncommitted outputs and replaced segments.
-pub fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
+pub(crate) fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
     let dir = p.dir();
     let find_segment = |base_offset: Offset| p.segments.iter().find(|s| s.base_offset == base_offset);
     let mut steps = Vec::new();
@@ -201,7 +201,7 @@ pub fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>
 
 impl PartitionLog {
     /// Applies a replacement to the segment list. Returns the base offsets of the replaced segments.
-    pub fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<Offset>, ReplacementError> {
+    pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<Offset>, ReplacementError> {
         let new = &replacement.segment;
         let no_such_segments =
             || ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1);

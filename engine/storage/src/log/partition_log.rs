@@ -24,7 +24,7 @@ use crate::log::aborted::{self, AbortedTransaction};
 use crate::log::compaction_state::CompactionState;
 use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
-use crate::log::placed::{PlacedRanges, PlacementMode, PlacementState};
+use crate::log::placed::PlacementState;
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
@@ -475,7 +475,7 @@ impl PartitionLog {
     }
 
     /// Ends the active segment and begins a new one at the log end.
-    pub fn roll(&mut self, now_ms: i64) {
+    pub(crate) fn roll(&mut self, now_ms: i64) {
         let old = self.segments.back_mut().expect("a partition has a segment");
         assert!(old.len > 0, "an empty segment is not rolled");
         old.complete();
@@ -485,7 +485,7 @@ impl PartitionLog {
     }
 
     /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
-    pub fn restart_at(&mut self, offset: Offset, now_ms: i64) {
+    pub(crate) fn restart_at(&mut self, offset: Offset, now_ms: i64) {
         assert!(offset > self.log_end, "the offset must be past the log end");
         self.log_end = offset;
         if self.active().len > 0 {
@@ -503,7 +503,7 @@ impl PartitionLog {
 
     /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction. The gap is empty if
     /// only the batch at `offset` has lost records.
-    pub fn skip_to(&mut self, offset: Offset) {
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
         self.log_end = offset;
         // Only the batch after the gap shows which leader epoch is current there.
         self.compaction.raise_compacted_end(offset + 1);
@@ -514,7 +514,7 @@ impl PartitionLog {
 
     /// Begins a segment at `offset`, after a gap too wide for the active one. An empty active segment is kept, with a
     /// range of one offset, because a running write-back may refer to it.
-    pub fn roll_at(&mut self, offset: Offset, now_ms: i64) {
+    pub(crate) fn roll_at(&mut self, offset: Offset, now_ms: i64) {
         if self.active().len > 0 {
             return self.restart_at(offset, now_ms);
         }
@@ -751,7 +751,7 @@ impl PartitionLog {
     }
 
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
-    pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
+    pub(crate) fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
         let FlushPoint { segment, position: from, .. } = self.flushed;
         let is_rolled = self.active().base_offset != segment;
 
@@ -817,7 +817,7 @@ impl PartitionLog {
     }
 
     /// Advances the flush point, and the producer state kept for it.
-    pub fn written_back(&mut self, after: FlushPoint) {
+    pub(crate) fn written_back(&mut self, after: FlushPoint) {
         assert!(
             after.segment > self.flushed.segment || after.position > self.flushed.position,
             "the flush point advances"
@@ -896,7 +896,7 @@ impl PartitionLog {
 
     /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
     /// directory must have no writer.
-    pub fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
+    pub(crate) fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
         assert!(!self.lock.has_writer(), "no task is changing the files");
         assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
@@ -935,66 +935,6 @@ pub struct JournalPlacement {
     pub leader_epoch: LeaderEpoch,
     /// The time at which its producer wrote it.
     pub last_write: LastWrite,
-}
-
-/// Steps of recovery, which rebuilds a log before the store runs.
-impl PartitionLog {
-    /// Places the partition directory in the log directory with this number.
-    pub fn set_log_dir(&mut self, log_dir: u8) {
-        self.log_dir = log_dir;
-    }
-
-    /// Records that the partition directory exists although no checkpoint has it. The caller must sync it.
-    pub fn mark_dir_found(&mut self) {
-        self.has_dir = true;
-    }
-
-    /// Records that write-back must create the partition directory again. With `has_remains`, its path exists.
-    pub fn mark_dir_lost(&mut self, has_remains: bool) {
-        self.has_dir = false;
-        self.has_partial_dir = has_remains;
-        self.placement.ranges = PlacedRanges::default();
-    }
-
-    /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.
-    pub fn begin_replay(&mut self, now_ms: i64) {
-        self.appended_ms = now_ms;
-    }
-
-    /// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
-    /// Returns false if that is no longer its place: after an accepted loss, the later batches move.
-    pub fn mark_placed(&mut self, segment: Offset, position: u64, mode: PlacementMode) -> bool {
-        let batch = self.tail.batches().back().expect("a batch was replayed");
-        if batch.segment != segment || batch.position != position {
-            return false;
-        }
-
-        self.placement.ranges.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
-        if mode == PlacementMode::Buffered {
-            self.mark_buffered();
-        }
-        true
-    }
-
-    /// Returns whether the segments have the only copy of some unflushed batches.
-    pub fn has_placed_batches(&self) -> bool {
-        !self.placement.ranges.is_empty()
-    }
-
-    /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.
-    pub fn finish_replay(&mut self, log_start: Offset) {
-        self.truncate_lost_batch();
-        self.durable_end = self.log_end;
-        self.log_start = log_start.min(self.log_end);
-        self.high_watermark_hint = self.high_watermark_hint.clamp(self.log_start, self.log_end);
-        self.epochs.drop_before(self.log_start);
-    }
-
-    /// Moves the log start offset to `lost_end`, because the segment files below it are lost.
-    pub fn skip_lost_segments(&mut self, lost_end: Offset, now_ms: i64) {
-        self.advance_log_start(lost_end, now_ms, &mut ChunkPool::default());
-        self.high_watermark_hint = self.high_watermark_hint.max(self.log_start);
-    }
 }
 
 /// For tests that take the place of the store or of the replica layer.

@@ -27,7 +27,7 @@ impl PartitionLog {
     }
 
     /// Adopts the remote log from the metadata. Returns whether it changed.
-    pub fn set_remote(&mut self, remote: Option<&Arc<RemoteLog>>) -> bool {
+    pub(crate) fn set_remote(&mut self, remote: Option<&Arc<RemoteLog>>) -> bool {
         let remote = remote.filter(|remote| remote.state != RemoteState::Closed);
         let has_changed = remote.map(Arc::as_ptr) != self.remote.as_ref().map(Arc::as_ptr);
         self.remote_bytes = remote.map_or(0, |remote| self.size_of_remote(remote));
@@ -86,11 +86,6 @@ impl PartitionLog {
             Some(remote) if remote.segments.is_empty() => self.log_start.max(Offset(remote.start)),
             Some(remote) => Offset(remote.start),
         }
-    }
-
-    /// Counts `bytes` that a consumer has read from the object store.
-    pub fn count_remote_read(&mut self, bytes: usize) {
-        self.counts.record_fetch(Some(bytes));
     }
 
     /// Returns whether the record at `offset` is only in the object store.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use corelog_base::types::Durability;
-use corelog_storage::journal::EntryHeader;
-use corelog_storage::log::placed::PlacementMode;
+
+use crate::journal::EntryHeader;
+use crate::log::placed::PlacementMode;
 
 pub(super) struct ReplayEntry {
     pub(super) header: EntryHeader,

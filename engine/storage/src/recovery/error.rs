@@ -1,11 +1,32 @@
-//! The advice in the error of a cluster node that cannot recover its data directory.
+//! The errors of recovery, and the advice in them.
 //!
-//! The storage layer ends its errors with the advice for a standalone broker, which is to restore a backup. A cluster
+//! Errors end with the advice for a standalone broker, which is to restore a backup. A cluster
 //! refuses a node that was restored alone, and has the data on other nodes.
 
 use alloc::format;
+use alloc::string::{String, ToString};
 
-use super::StartError;
+use crate::journal::OpenError;
+
+/// A failure to start the broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartError {
+    /// The problem, its location and the remedy.
+    pub message: String,
+    /// The category of the failure.
+    pub kind: StartErrorKind,
+}
+
+/// The category of a [`StartError`], which determines how the caller can proceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartErrorKind {
+    /// Operator intervention is required.
+    Rejected,
+    /// Another process holds the data directory or still has writes in flight. Retrying may succeed.
+    Locked,
+    /// Acknowledged data is corrupt. Startup can proceed if the loss is accepted.
+    Corrupt,
+}
 
 /// Separates the cause from the advice for a standalone broker.
 const STANDALONE_ADVICE_START: &str = "; restore ";
@@ -28,5 +49,31 @@ impl StartError {
             Some((cause, _)) => Self { message: format!("{cause}; {CLUSTER_ADVICE}"), kind: self.kind },
             None => self,
         }
+    }
+}
+
+/// Returns the error for lost data that the operator may accept.
+pub fn data_loss(mut message: String) -> StartError {
+    message.push_str("; restore the entire data directory from a backup, or discard the lost data with --accept-loss");
+    StartError { message, kind: StartErrorKind::Corrupt }
+}
+
+/// Returns an error that needs the operator.
+pub fn start_error(message: impl ToString) -> StartError {
+    StartError { message: message.to_string(), kind: StartErrorKind::Rejected }
+}
+
+impl From<OpenError> for StartError {
+    fn from(error: OpenError) -> Self {
+        let locked = matches!(error, OpenError::Locked { .. });
+        let kind = if locked { StartErrorKind::Locked } else { StartErrorKind::Rejected };
+        let message = match error {
+            OpenError::Locked { path } => format!(
+                "data directory is in use by another process ({path} is locked); stop it or choose \
+                 another --data-dir"
+            ),
+            other => other.to_string(),
+        };
+        Self { message, kind }
     }
 }

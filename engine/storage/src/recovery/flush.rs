@@ -9,21 +9,19 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, IoError, Step};
 use corelog_base::types::Offset;
-use corelog_storage::log::index_files;
-use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::log::tail::ChunkPool;
-use corelog_storage::writeback::steps::{
-    apply_index_files, apply_write_back, removal_steps, strip_syncs, write_back_steps,
-};
 
-use crate::recovery::run_chain;
+use super::run_chain;
+use crate::log::index_files;
+use crate::log::partition_log::PartitionLog;
+use crate::log::tail::ChunkPool;
+use crate::writeback::steps::{apply_index_files, apply_write_back, removal_steps, strip_syncs, write_back_steps};
 
 /// Writes all unflushed batches, which must be durable in the journal. Seals a segment that ends in a partial block,
 /// and deletes segments below the log start offset.
 ///
 /// # Errors
 /// An I/O error, after which the partition must be discarded.
-pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids: &mut Ids) -> Result<(), IoError> {
+pub(super) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids: &mut Ids) -> Result<(), IoError> {
     let block = block as u64;
     let deleted = p.advance_log_start(p.log_start(), 0, &mut ChunkPool::default());
     run_chain(disk, removal_steps(p, &deleted))?;

@@ -10,12 +10,14 @@ use alloc::vec::Vec;
 use corelog_base::config::LogDirSet;
 use corelog_base::io::{ENOENT, OpenMode, Step};
 use corelog_base::types::{SHARDS_MAX, ShardId, ShardTopology};
-use corelog_storage::journal::format::FileHeader;
-use corelog_storage::offline::HeldLayout;
-use corelog_storage::paths;
-use corelog_storage::superblock::{Contents, Superblock};
 
+use super::log_dirs::LogDirStates;
+use super::offline::{OfflineReplicas, remove_other_offline_states};
 use super::{Recovery, StartError, run_chain, start_error};
+use crate::journal::format::FileHeader;
+use crate::offline::HeldLayout;
+use crate::paths;
+use crate::superblock::{Contents, Superblock};
 
 /// The number of shards, the log directories, and a generation incremented whenever one changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,65 +100,55 @@ impl Layout {
     }
 }
 
-impl Recovery<'_> {
-    /// Returns the paths of the directories in the online log directories.
-    fn list_log_dirs(&mut self) -> Result<Vec<String>, StartError> {
-        let mut dirs = Vec::new();
-        for number in self.online_log_dirs() {
-            let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
-            dirs.extend(
-                entries.iter().filter(|entry| entry.is_dir).map(|entry| paths::in_log_dir(number, &entry.name)),
-            );
-        }
-        Ok(dirs)
-    }
-
-    /// Makes the creation and removal of shard directories durable.
-    pub(super) fn sync_log_dirs(&mut self) -> Result<(), StartError> {
-        let steps = self.online_log_dirs().map(|number| Step::SyncDir { path: paths::log_dir(number) });
-        run_chain(self.disk, steps).map(drop).map_err(start_error)
-    }
-
-    /// Rejects a superblock older than the shard directories. An interrupted layout change is not mistaken for this,
-    /// because it has written no journal header.
-    pub(super) fn check_other_layouts(&mut self, layout: Layout, superblock: &Superblock) -> Result<(), StartError> {
-        for dir in self.list_log_dirs()?.into_iter().filter(|dir| layout.is_older_than(dir)) {
-            let file = self.ids.file();
-            let path = format!("{dir}/journal-0000");
-            let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
-            let steps = [Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }];
-            let header = match run_chain(self.disk, steps) {
-                Ok(read) => FileHeader::decode(&read[0]).ok(),
-                Err(error) if error.errno == ENOENT => None,
-                Err(error) => return Err(start_error(error)),
-            };
-            if header.is_some_and(|header| header.directory == superblock.directory_tag()) {
-                return Err(start_error(format!(
-                    "superblock is older than shard directory {dir} (partial restore?); restore the entire \
+/// Rejects a superblock older than the shard directories. An interrupted layout change is not mistaken for this,
+/// because it has written no journal header.
+pub(super) fn check_other_layouts(
+    recovery: &mut Recovery<'_>,
+    dirs: &LogDirStates,
+    layout: Layout,
+    superblock: &Superblock,
+) -> Result<(), StartError> {
+    for dir in dirs.list(recovery)?.into_iter().filter(|dir| layout.is_older_than(dir)) {
+        let file = recovery.ids.file();
+        let path = format!("{dir}/journal-0000");
+        let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
+        let steps = [Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }];
+        let header = match run_chain(recovery.disk, steps) {
+            Ok(read) => FileHeader::decode(&read[0]).ok(),
+            Err(error) if error.errno == ENOENT => None,
+            Err(error) => return Err(start_error(error)),
+        };
+        if header.is_some_and(|header| header.directory == superblock.directory_tag()) {
+            return Err(start_error(format!(
+                "superblock is older than shard directory {dir} (partial restore?); restore the entire \
                      data directory from one backup"
-                )));
-            }
+            )));
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Removes the directories of other layouts and returns whether there were any. The data directory must be locked
-    /// and `layout` durable in both superblock copies.
-    pub(super) fn remove_other_layouts(&mut self, layout: Layout) -> Result<bool, StartError> {
-        let mut removed = false;
-        let kept: Vec<_> = self.offline.held.iter().map(|held| layout.held(held)).chain([layout]).collect();
-        for path in self.list_log_dirs()?.into_iter().filter(|dir| kept.iter().all(|layout| layout.is_foreign(dir))) {
-            self.disk.run(Step::RemoveDir { path }).map_err(start_error)?;
-            removed = true;
-        }
-        if removed {
-            self.sync_log_dirs()?;
-        }
-        if self.log_dirs > 1 {
-            self.remove_other_offline_states(layout.generation)?;
-        }
-        Ok(removed)
+/// Removes the directories of other layouts and returns whether there were any. The data directory must be locked
+/// and `layout` durable in both superblock copies.
+pub(super) fn remove_other_layouts(
+    recovery: &mut Recovery<'_>,
+    dirs: &LogDirStates,
+    offline: &OfflineReplicas,
+    layout: Layout,
+) -> Result<bool, StartError> {
+    let mut removed = false;
+    let kept: Vec<_> = offline.state.held.iter().map(|held| layout.held(held)).chain([layout]).collect();
+    for path in dirs.list(recovery)?.into_iter().filter(|dir| kept.iter().all(|layout| layout.is_foreign(dir))) {
+        recovery.disk.run(Step::RemoveDir { path }).map_err(start_error)?;
+        removed = true;
     }
+    if removed {
+        dirs.sync(recovery)?;
+    }
+    if dirs.count > 1 {
+        remove_other_offline_states(recovery, layout.generation)?;
+    }
+    Ok(removed)
 }
 
 #[cfg(test)]

@@ -10,21 +10,26 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::config::LogDirSet;
 use corelog_base::ids::Ids;
 use corelog_base::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_metadata::MetadataImage;
-use corelog_storage::ab_file::read_file;
-use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::paths::{DELETED_SUFFIX, TOPICS};
-use corelog_storage::{FlushPoint, paths};
 use corelog_wire::ids::TopicId;
 
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, salvage, start_error};
+use crate::ab_file::read_file;
+use crate::log::partition_log::PartitionLog;
+use crate::log::placed::PlacedRanges;
+use crate::log::tail::ChunkPool;
+use crate::paths::{DELETED_SUFFIX, TOPICS};
+use crate::{FlushPoint, paths};
 
 /// Partition directories not yet matched to a partition.
 pub(super) struct UnclaimedDirs {
+    /// The log directories that were listed.
+    log_dirs: LogDirSet,
     paths: BTreeSet<String>,
     /// Whether recovery changed or adopted something that may not be durable.
     pub(super) needs_sync: bool,
@@ -36,18 +41,18 @@ pub(super) struct UnclaimedDirs {
 
 impl UnclaimedDirs {
     /// Lists the partition directories, ignoring other entries such as `lost+found`.
-    pub(super) fn list(recovery: &mut Recovery<'_>) -> Result<Self, StartError> {
-        Self::list_in(recovery, recovery.online_log_dirs())
-    }
-
-    fn list_in(recovery: &mut Recovery<'_>, log_dirs: impl IntoIterator<Item = u8>) -> Result<Self, StartError> {
+    pub(super) fn list(
+        recovery: &mut Recovery<'_>,
+        log_dirs: impl IntoIterator<Item = u8>,
+    ) -> Result<Self, StartError> {
+        let log_dirs: LogDirSet = log_dirs.into_iter().collect();
         let mut paths = BTreeSet::new();
-        for topics in log_dirs.into_iter().map(paths::topics) {
+        for topics in log_dirs.iter().map(paths::topics) {
             let entries = list(recovery.disk, &topics)?.into_iter();
             let partitions = entries.filter(|e| e.is_dir && paths::is_partition_dir(&e.name));
             paths.extend(partitions.map(|e| format!("{topics}/{}", e.name)));
         }
-        Ok(Self { paths, needs_sync: false, strays: 0, missing: 0 })
+        Ok(Self { log_dirs, paths, needs_sync: false, strays: 0, missing: 0 })
     }
 
     /// Discards the partition directories in a log directory that was offline. `held` has those of held replicas, each with
@@ -58,7 +63,7 @@ impl UnclaimedDirs {
         held: &BTreeMap<String, bool>,
         image: &MetadataImage,
     ) -> Result<(), StartError> {
-        let mut stale = Self::list_in(recovery, [log_dir])?;
+        let mut stale = Self::list(recovery, [log_dir])?;
         for (path, is_needed) in held {
             // A replaced replica is removed, as it would have been in an online directory.
             if stale.paths.remove(path) && !is_needed {
@@ -71,7 +76,7 @@ impl UnclaimedDirs {
 
     /// Moves a directory that is no partition's into the stray directory.
     pub(super) fn quarantine_one(recovery: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
-        Self::list_in(recovery, [])?.quarantine(recovery, path)
+        Self::list(recovery, [])?.quarantine(recovery, path)
     }
 
     /// Returns whether a partition that [`Self::locate`] has placed has segments there.
@@ -82,7 +87,7 @@ impl UnclaimedDirs {
 
     /// Leaves the directories of an offline replica as they are.
     pub(super) fn keep(&mut self, recovery: &mut Recovery<'_>, p: &PartitionLog) -> Result<(), StartError> {
-        for log_dir in recovery.online_log_dirs() {
+        for log_dir in self.log_dirs.iter() {
             let path = paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
             if may_belong_to(recovery.disk, &path, p.topic_id(), &mut recovery.ids)? {
                 self.paths.remove(&path);
@@ -96,7 +101,7 @@ impl UnclaimedDirs {
     /// The name may also exist elsewhere, left by a deleted topic or, without records, by a dropped replica.
     pub(super) fn locate(&self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<(), StartError> {
         let path = |log_dir| paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
-        let candidates: Vec<u8> = recovery.online_log_dirs().filter(|dir| self.paths.contains(&path(*dir))).collect();
+        let candidates: Vec<u8> = self.log_dirs.iter().filter(|dir| self.paths.contains(&path(*dir))).collect();
         if candidates.iter().all(|log_dir| *log_dir == p.log_dir()) {
             return Ok(());
         }
@@ -112,7 +117,7 @@ impl UnclaimedDirs {
         }
 
         if let Some((_, log_dir)) = best {
-            p.set_log_dir(log_dir);
+            p.log_dir = log_dir;
         }
         Ok(())
     }
@@ -137,17 +142,21 @@ impl UnclaimedDirs {
                 return Ok(false);
             }
 
-            let has_placed_batches = p.has_placed_batches();
-            p.mark_dir_lost(exists);
+            // Write-back must create the directory again, and write the batches that commits had placed in it.
+            let has_placed_batches = !p.placement.ranges.is_empty();
+            p.placement.ranges = PlacedRanges::default();
+            p.has_dir = false;
+            p.has_partial_dir = exists;
+
             let log_start_moved = skip_lost_segments(recovery, p, &path, exists, self.missing)?;
             if log_start_moved && exists {
                 if has_placed_batches {
-                    recovery.save_salvage(p, p.log_start())?;
+                    salvage::save(recovery, p, p.log_start())?;
                 }
 
                 // Preserve the intact earlier segments for the operator.
                 self.quarantine(recovery, path)?;
-                p.mark_dir_lost(false);
+                p.has_partial_dir = false;
             }
             return Ok(log_start_moved);
         }
@@ -164,7 +173,7 @@ impl UnclaimedDirs {
         } else {
             // The previous process may have died before syncing it.
             self.needs_sync = true;
-            p.mark_dir_found();
+            p.has_dir = true;
             recovery.report.events.insert(RecoveryEvent::UnknownDir);
         }
         Ok(false)
@@ -310,7 +319,8 @@ fn skip_lost_segments(
 
     recovery.accept_replica_loss(Scope::Log(p), format!("{line}{hint}"))?;
     recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
-    p.skip_lost_segments(lost_end, recovery.options.now.wall_ms);
+    p.advance_log_start(lost_end, recovery.now_ms, &mut ChunkPool::default());
+    p.high_watermark_hint = p.high_watermark_hint.max(p.log_start);
     Ok(true)
 }
 
@@ -343,24 +353,4 @@ pub(super) fn read_topic_id(disk: &mut dyn Disk, dir: &str, ids: &mut Ids) -> Re
     let text = core::str::from_utf8(&bytes).unwrap_or_default();
     let id = text.lines().find_map(|line| line.strip_prefix("topic_id: "));
     Ok(id.and_then(|id| id.trim().parse().ok()))
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::server::testing::{TestBroker, batch};
-
-    /// Counts the partition files synced individually by the first restart after topic creation.
-    fn synced_files(partitions: i32) -> usize {
-        let mut host = TestBroker::new();
-        host.create_topic("new", partitions, &[]);
-        host.produce("new", partitions, &batch(&["a"]));
-        host.restart();
-        assert!(host.logs().iter().all(|p| p.has_dir()));
-        host.synced_segment_files()
-    }
-
-    #[test]
-    fn new_partition_dirs_are_synced_in_one_batch() {
-        assert_eq!((synced_files(1), synced_files(40)), (0, 0));
-    }
 }

@@ -11,15 +11,15 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_base::io::{ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
 use corelog_base::types::Offset;
-use corelog_storage::journal::reference::{Reference, ReferencedBatch, SegmentReader, VerifiedRun};
-use corelog_storage::journal::{EntryHeader, OpenError};
-use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::log::placed::PlacementMode;
-use corelog_storage::paths;
 
 use super::entry::{PlacedBatch, ReplayEntry};
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, run_chain, start_error};
+use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, run_chain, salvage, start_error};
+use crate::journal::reference::{Reference, ReferencedBatch, SegmentReader, VerifiedRun};
+use crate::journal::{EntryHeader, OpenError};
+use crate::log::partition_log::PartitionLog;
+use crate::log::placed::PlacementMode;
+use crate::paths;
 
 /// Evidence of which writes had been durable before the crash.
 #[derive(Clone, Copy, Default)]
@@ -63,7 +63,7 @@ impl Resolver<'_> {
     ) -> Result<bool, StartError> {
         let runs = self.decode(references)?;
         let synced_end = self.synced_end(&runs);
-        let salvage = recovery.read_salvage(self.partition)?;
+        let salvage = salvage::read(recovery, self.partition)?;
 
         let mut is_complete = true;
         for runs in runs.chunk_by(|a, b| a.header.segment_base_offset == b.header.segment_base_offset) {
@@ -98,7 +98,7 @@ impl Resolver<'_> {
                 if verified.is_intact {
                     recovery.report.events.insert(RecoveryEvent::PlacedRecords);
                     // No checkpoint may know the directory yet, but it has the only copy of these records.
-                    self.partition.mark_dir_found();
+                    self.partition.has_dir = true;
                     self.add(run, verified);
                     continue;
                 }

@@ -5,11 +5,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::types::ShardTopology;
-use corelog_storage::ab_file::{Kind, ReadError, Slot, SlotError};
-use corelog_storage::journal::RecoveredJournal;
 
 use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, start_error};
+use crate::ab_file::{Kind, ReadError, Slot, SlotError};
+use crate::journal::RecoveredJournal;
 
 /// Advice when a required checkpoint or snapshot is lost. This loss cannot be accepted: without the topic list or the
 /// segment lengths, recovery would treat live data as orphaned and destroy it.
@@ -17,15 +17,15 @@ const RESTORE_ADVICE: &str =
     "restore the data directory from a backup (this file is required; --accept-loss does not help)";
 
 /// The checkpoint or snapshot at which journal replay starts.
-pub(super) struct RecoveryPoint {
+pub struct RecoveryPoint {
     kind: &'static Kind,
     dir: String,
     /// The newest valid slot.
-    pub(super) slot: Option<Slot>,
+    pub slot: Option<Slot>,
     /// Its generation, 0 without one.
     pub(super) generation: u64,
     /// First journal file to replay.
-    pub(super) first_ordinal: u64,
+    pub first_ordinal: u64,
     /// The incarnation that wrote it, 0 without one.
     pub(super) incarnation: u64,
     slot_errors: Vec<SlotError>,
@@ -33,7 +33,10 @@ pub(super) struct RecoveryPoint {
 
 impl RecoveryPoint {
     /// Reads both slots. The journal must already be locked against other processes.
-    pub(super) fn read(recovery: &mut Recovery<'_>, kind: &'static Kind, dir: &str) -> Result<Self, StartError> {
+    ///
+    /// # Errors
+    /// Both slots are corrupt, one has an unknown version, or an I/O error.
+    pub fn read(recovery: &mut Recovery<'_>, kind: &'static Kind, dir: &str) -> Result<Self, StartError> {
         Self::try_read(recovery, kind, dir)?
     }
 
@@ -66,9 +69,11 @@ impl RecoveryPoint {
         Err(start_error(format!("{}{a} and {b} are both missing or corrupt; {RESTORE_ADVICE}", self.error_prefix())))
     }
 
-    /// Fails if the journal refers to a newer generation and no longer has the files that this one needs. Otherwise
-    /// logs any slot errors.
-    pub(super) fn check(&self, recovered: &RecoveredJournal, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+    /// Validates this point against the journal, and logs any slot errors.
+    ///
+    /// # Errors
+    /// The journal refers to a newer generation, and no longer has the files that this one needs.
+    pub fn check(&self, recovered: &RecoveredJournal, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
         let newest = u64::from(recovered.checkpoint_generation);
         let journal_is_complete = recovered.contains_ordinal(self.first_ordinal) && recovered.corruption.is_empty();
         if self.generation >= newest || journal_is_complete {

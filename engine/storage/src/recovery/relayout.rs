@@ -13,72 +13,75 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{IoError, LogLevel, OpenMode, Step, is_full};
+use corelog_base::io::{IoError, LogLevel, is_full};
 use corelog_base::types::{METADATA_SHARD, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
-use corelog_storage::PartitionId;
-use corelog_storage::ab_file::Slot;
-use corelog_storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
-use corelog_storage::journal::JournalKind;
-use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::log_dirs::LogDirs;
-use corelog_storage::offline::{HeldLayout, OfflineState};
-use corelog_storage::superblock::Superblock;
 use corelog_wire::ids::TopicId;
 
 use super::flush::flush;
-use super::layout::Layout;
+use super::layout::{Layout, remove_other_layouts};
+use super::log_dirs::LogDirStates;
+use super::offline::{OfflineReplicas, write_offline_state};
 use super::partition_dirs::UnclaimedDirs;
 use super::repair::Scope;
 use super::replay::Replay;
-use super::shard_files::{RecoveredShard, ShardFiles, geometry};
-use super::{Recovery, StartError, run_chain, start_error};
-use crate::shard::apply_metadata::topic_config;
+use super::shard_files::{RecoveredShard, ShardFiles, open_old_shards, prepare_shard, read_shards};
+use super::{Recovery, StartError, start_error};
+use crate::PartitionId;
+use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
+use crate::log::partition_log::PartitionLog;
+use crate::log_dirs::LogDirs;
+use crate::offline::{HeldLayout, OfflineState};
+use crate::superblock::Superblock;
 
-/// Generations of a new shard's first checkpoint. Both slots are written so that either can be lost.
-const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
+/// A change from one layout to the next.
+pub(super) struct LayoutChange<'a> {
+    pub(super) old: Layout,
+    pub(super) new: Layout,
+    pub(super) dirs: &'a LogDirStates,
+    pub(super) offline: &'a mut OfflineReplicas,
+    pub(super) image: &'a MetadataImage,
+    pub(super) config: &'a BrokerConfig,
+}
 
-impl Recovery<'_> {
-    /// Converts the data directory to the configured shard count and the online log directories.
-    /// `files` are the locked files of the `old` layout.
-    pub(super) fn change_layout(
-        &mut self,
+impl LayoutChange<'_> {
+    /// Converts the data directory. `files` are the locked files of the old layout.
+    pub(super) fn run(
+        self,
+        recovery: &mut Recovery<'_>,
         files: Vec<ShardFiles>,
-        old: Layout,
         superblock: &mut Superblock,
-        image: &MetadataImage,
-        config: &BrokerConfig,
-    ) -> Result<Layout, StartError> {
-        let node = BrokerId(config.node_id);
-        let new = Layout {
-            generation: old.generation + 1,
-            shards: self.options.shards,
-            log_dirs: self.log_dirs,
-            offline_dirs: self.offline_dirs,
-            drained_dirs: self.drained_dirs,
-        };
-        let (moved, offline) = self.flush_old_layouts(files, old, new, superblock, image, config)?;
+    ) -> Result<(), StartError> {
+        let Self { old, new, dirs, image, config, .. } = self;
+        let (moved, offline) = self.flush_old_layouts(recovery, files, superblock)?;
         let has_offline_state = !offline.dirs.is_empty();
         if has_offline_state {
-            self.write_offline_state(&offline, new.generation)?;
+            write_offline_state(recovery, &offline, new.generation)?;
         }
 
         let partitions: usize = moved.iter().map(Vec::len).sum();
         for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint =
-                Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
-            let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
+                Checkpoint { metadata_offset: image.offset().0, journal_end: (recovery.incarnation, 0), partitions };
+            let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
 
-        self.sync_log_dirs()?;
+        dirs.sync(recovery)?;
         superblock
-            .change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state)
+            .change_layout(
+                recovery.disk,
+                &mut recovery.ids,
+                new.shards,
+                new.log_dirs,
+                new.drained_dirs,
+                has_offline_state,
+            )
             .map_err(start_error)?;
-        self.offline = offline;
-        self.find_offline_replicas(image, node);
-        self.remove_other_layouts(new)?;
+        self.offline.state = offline;
+        self.offline.find_current(recovery, image, BrokerId(config.node_id));
+        remove_other_layouts(recovery, dirs, self.offline, new)?;
 
         let used = |layout: Layout| layout.used_dirs().count();
         let message = format!(
@@ -89,37 +92,32 @@ impl Recovery<'_> {
             used(old),
             used(new)
         );
-        self.report.lines.push((LogLevel::Info, message));
-        Ok(new)
+        recovery.report.lines.push((LogLevel::Info, message));
+        Ok(())
     }
 
     /// Flushes the partitions of the old layout and of the held ones, as far as the online log directories allow. Returns
     /// the partition checkpoints for each new shard, and the offline state of the new layout.
     fn flush_old_layouts(
-        &mut self,
+        &self,
+        recovery: &mut Recovery<'_>,
         files: Vec<ShardFiles>,
-        old: Layout,
-        new: Layout,
         superblock: &Superblock,
-        image: &MetadataImage,
-        config: &BrokerConfig,
     ) -> Result<(Vec<Vec<PartitionCheckpoint>>, OfflineState), StartError> {
+        let Self { old, new, dirs, image, config, .. } = *self;
         let contents = superblock.contents();
-        let shards = self.read_shards(files, old, superblock, image, config, &mut [])?;
-        self.reveal_held_dirs(image, BrokerId(config.node_id))?;
-        let mut change = LayoutChange {
-            old,
-            new,
-            image,
-            config,
+        let shards = read_shards(recovery, files, old, superblock, image, config, &mut [])?;
+        self.offline.reveal_held_dirs(recovery, dirs, image, BrokerId(config.node_id))?;
+        let mut flusher = Flusher {
+            change: self,
             block: contents.block as usize,
-            unclaimed: UnclaimedDirs::list(self)?,
+            unclaimed: UnclaimedDirs::list(recovery, dirs.online())?,
             moved: vec![Vec::new(); new.shards as usize],
         };
 
         let mut offline = OfflineState { dirs: new.offline_dirs, held: Vec::new() };
-        let current = self.offline_replicas.clone();
-        for held in self.offline.held.clone() {
+        let current = &self.offline.current;
+        for held in self.offline.state.held.clone() {
             let is_selected = |key| held.replicas.get(&key).is_some_and(|identity| current.get(&key) == Some(identity));
             if !held.replicas.keys().any(|key| is_selected(*key)) {
                 continue;
@@ -127,9 +125,9 @@ impl Recovery<'_> {
 
             let layout = old.held(&held);
             let superblock = superblock.for_layout(&held);
-            let files = self.open_old_shards(layout, &superblock, config)?;
-            let shards = self.read_shards(files, layout, &superblock, image, config, &mut [])?;
-            let replicas = change.flush_layout(self, layout, shards, is_selected)?;
+            let files = open_old_shards(recovery, dirs, layout, &superblock, config)?;
+            let shards = read_shards(recovery, files, layout, &superblock, image, config, &mut [])?;
+            let replicas = flusher.flush_layout(recovery, layout, shards, is_selected)?;
             offline.held.push(HeldLayout { replicas, ..held });
         }
 
@@ -140,92 +138,41 @@ impl Recovery<'_> {
             drained_dirs: old.drained_dirs,
             journal_files: contents.journal_files,
             clean_incarnation: contents.clean_incarnation,
-            replicas: change.flush_layout(self, old, shards, |key| !current.contains_key(&key))?,
+            replicas: flusher.flush_layout(recovery, old, shards, |key| !current.contains_key(&key))?,
         });
         offline.held.retain(|held| !held.replicas.is_empty());
 
         // Do this while the old checkpoints still reveal metadata loss. It also syncs the flushed segments.
-        change.unclaimed.needs_sync = true;
-        change.unclaimed.finish(self, image)?;
-        Ok((change.moved, offline))
-    }
-
-    /// Opens and locks the journals that a layout has in online log directories, for a layout change.
-    pub(super) fn open_old_shards(
-        &mut self,
-        layout: Layout,
-        superblock: &Superblock,
-        config: &BrokerConfig,
-    ) -> Result<Vec<ShardFiles>, StartError> {
-        let mut files = Vec::new();
-        for topology in layout.topologies() {
-            if !self.offline_dirs.contains(layout.log_dir(topology.shard_id)) {
-                files.push(ShardFiles::open(self.disk, superblock, layout, topology, config, &mut self.ids)?);
-            }
-        }
-        Ok(files)
-    }
-
-    /// Creates a shard directory with both checkpoint slots and a preallocated first journal file.
-    pub(super) fn prepare_shard(
-        &mut self,
-        topology: ShardTopology,
-        layout: Layout,
-        checkpoint: &Checkpoint,
-        superblock: &Superblock,
-        config: &BrokerConfig,
-    ) -> Result<(), IoError> {
-        let contents = superblock.contents();
-        let dir = layout.dir(topology.shard_id);
-        self.disk.run(Step::CreateDir { path: dir.clone(), is_new: false })?;
-        let content = checkpoint.to_bytes();
-        for generation in FIRST_CHECKPOINTS {
-            let version = checkpoint::KIND.version;
-            let incarnation = contents.incarnation;
-            let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
-            run_chain(self.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut self.ids))?;
-        }
-
-        let journal = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
-        let file = self.ids.file();
-        let steps = vec![
-            Step::Open { file, path: journal.path(0), mode: OpenMode::JOURNAL },
-            Step::Allocate { file, len: journal.file_len },
-            Step::Sync { file },
-            Step::SyncDir { path: dir },
-            Step::Close { file },
-        ];
-        run_chain(self.disk, steps).map(|_| ())
+        flusher.unclaimed.needs_sync = true;
+        flusher.unclaimed.finish(recovery, image)?;
+        Ok((flusher.moved, offline))
     }
 
     /// Abandons the change. If the disk is full, frees the space taken by the new layout.
-    fn abort_layout_change(&mut self, error: &IoError, old: Layout, new: Layout) -> StartError {
+    fn abort(&self, recovery: &mut Recovery<'_>, error: &IoError) -> StartError {
         if !is_full(error) {
             return start_error(error);
         }
         // Best effort: the next start removes what is left.
-        let _ = self.remove_other_layouts(old);
+        let _ = remove_other_layouts(recovery, self.dirs, self.offline, self.old);
         start_error(format!(
             "no space to convert the data directory to {} shards instead of {}: {}; free disk space or \
              start with --cores {}",
-            new.shards, old.shards, error, old.shards
+            self.new.shards, self.old.shards, error, self.old.shards
         ))
     }
 }
 
 /// The state of a layout change while it flushes partitions.
-struct LayoutChange<'a> {
-    old: Layout,
-    new: Layout,
-    image: &'a MetadataImage,
-    config: &'a BrokerConfig,
+struct Flusher<'a> {
+    change: &'a LayoutChange<'a>,
     block: usize,
     unclaimed: UnclaimedDirs,
     /// The partition checkpoints for each new shard.
     moved: Vec<Vec<PartitionCheckpoint>>,
 }
 
-impl LayoutChange<'_> {
+impl Flusher<'_> {
     /// Flushes the selected partitions of `layout`, of which `shards` are in online log directories. Returns the replicas
     /// that need an offline one, each with its identity.
     fn flush_layout(
@@ -235,16 +182,15 @@ impl LayoutChange<'_> {
         mut shards: Vec<RecoveredShard>,
         is_selected: impl Fn((TopicId, i32)) -> bool,
     ) -> Result<BTreeMap<(TopicId, i32), u64>, StartError> {
-        let node = BrokerId(self.config.node_id);
-        let lacks_dirs = recovery.offline_dirs.iter().any(|number| !layout.offline_dirs.contains(number));
+        let LayoutChange { old, new, dirs, image, config, .. } = *self.change;
+        let node = BrokerId(config.node_id);
+        let lacks_dirs = dirs.offline.iter().any(|number| !layout.offline_dirs.contains(number));
 
         // A new log directory gets no records before the superblock counts it, nor does one that `layout` did not use.
         let is_usable = |number: &u8| {
-            *number < self.old.log_dirs
-                && !layout.offline_dirs.contains(*number)
-                && !self.new.drained_dirs.contains(*number)
+            *number < old.log_dirs && !layout.offline_dirs.contains(*number) && !new.drained_dirs.contains(*number)
         };
-        let log_dirs = LogDirs { usable: recovery.online_log_dirs().filter(is_usable).collect(), ..LogDirs::default() };
+        let log_dirs = LogDirs { usable: dirs.online().filter(is_usable).collect(), ..LogDirs::default() };
 
         let mut held = BTreeMap::new();
         let mut lost = Vec::new();
@@ -255,9 +201,9 @@ impl LayoutChange<'_> {
                 journal.make_durable(recovery.disk, recovery.incarnation)?;
             }
 
-            for topic in self.image.topics() {
+            for topic in image.topics() {
                 // Invalid configs are reported when the new shards start.
-                let topic_config = topic_config(self.config, topic, &mut Vec::new());
+                let (topic_config, _) = config.topic_defaults.with_stored(topic.configs());
                 for partition in replay.as_ref().unwrap_or(&Replay::default()).local_partitions(topic, topology, node) {
                     let key @ (topic_id, index) = (topic.id(), partition.index.0);
                     if !is_selected(key) {
@@ -267,18 +213,18 @@ impl LayoutChange<'_> {
                     let name = String::from(topic.name());
                     let mut p =
                         PartitionLog::new(PartitionId(0), topic_id, name, index, self.block, topic_config.clone());
-                    p.set_log_dir(log_dirs.place(topic_id, index));
+                    p.log_dir = log_dirs.place(topic_id, index);
                     self.unclaimed.locate(recovery, &mut p)?;
 
                     // Segments that no online directory has are in an offline one, unless that is being replaced.
-                    let may_be_offline = lacks_dirs && !recovery.is_replacing;
+                    let may_be_offline = lacks_dirs && !dirs.is_replacing;
                     let needs_segments = replay.as_ref().is_some_and(|replay| replay.needs_segments(key));
                     let lacks_segments =
                         may_be_offline && needs_segments && !UnclaimedDirs::has_segments(recovery, &p)?;
                     match &mut replay {
                         Some(replay) if !lacks_segments => self.flush_partition(recovery, replay, p)?,
                         _ if !partition.replicas.contains(&node) => {}
-                        _ if recovery.is_replacing => lost.push(key),
+                        _ if dirs.is_replacing => lost.push(key),
                         _ => {
                             self.unclaimed.keep(recovery, &p)?;
                             held.insert(key, partition.assigned_at(node));
@@ -308,9 +254,9 @@ impl LayoutChange<'_> {
         replay.restore(&mut p, recovery)?;
         self.unclaimed.claim(recovery, &mut p)?;
         flush(recovery.disk, &mut p, self.block, &mut recovery.ids)
-            .map_err(|error| recovery.abort_layout_change(&error, self.old, self.new))?;
+            .map_err(|error| self.change.abort(recovery, &error))?;
 
-        let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.new.shards };
+        let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.change.new.shards };
         self.moved[usize::from(topology.owner(p.topic_id(), p.index()).0)].extend(PartitionCheckpoint::of(&p));
         Ok(())
     }

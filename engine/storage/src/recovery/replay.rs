@@ -12,22 +12,23 @@ use bytes::Bytes;
 use corelog_base::types::{LeaderEpoch, Offset, ShardTopology};
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{PartitionAssignment, TopicImage};
-use corelog_storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
-use corelog_storage::compaction::Replacement;
-use corelog_storage::journal::fragments::Reassembly;
-use corelog_storage::journal::{EntryHeader, EntryKind};
-use corelog_storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use corelog_storage::log::producer_state::LastWrite;
-use corelog_storage::log::segment::can_span;
-use corelog_storage::log::tail::ChunkPool;
-use corelog_storage::truncation;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
 use super::entry::ReplayEntry;
 use super::placed::{self, DurabilityMarks, ReferenceEntry, Resolver};
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, salvage, start_error};
+use crate::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
+use crate::compaction::Replacement;
+use crate::journal::fragments::Reassembly;
+use crate::journal::{EntryHeader, EntryKind};
+use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::log::placed::PlacementMode;
+use crate::log::producer_state::LastWrite;
+use crate::log::segment::can_span;
+use crate::log::tail::ChunkPool;
+use crate::truncation;
 
 /// A journaled batch that has a valid checksum but cannot be appended.
 #[derive(Debug, thiserror::Error)]
@@ -230,12 +231,12 @@ impl Replay {
         // A log start offset is synced without the buffered records before it, and must not regress if they are lost.
         let is_shortened = !is_complete || self.shortened.contains(&key);
         if is_shortened && log_start > replayed_end {
-            partition.restart_at(log_start, recovery.options.now.wall_ms);
+            partition.restart_at(log_start, recovery.now_ms);
         }
 
-        partition.finish_replay(log_start);
+        finish_replay(partition, log_start);
         if let Some(offset) = first_moved {
-            recovery.save_salvage(partition, offset)?;
+            salvage::save(recovery, partition, offset)?;
         }
         if is_complete {
             return Ok(None);
@@ -254,8 +255,9 @@ fn replay_records(
     log_start: Offset,
     recovery: &mut Recovery<'_>,
 ) -> Result<Option<Offset>, StartError> {
-    let wall_ms = recovery.options.now.wall_ms;
-    partition.begin_replay(wall_ms);
+    let wall_ms = recovery.now_ms;
+    // The time of the last append is unknown.
+    partition.appended_ms = wall_ms;
 
     let mut first_moved = None;
     for (base_offset, entry) in records {
@@ -290,7 +292,7 @@ fn replay_records(
 
         let segment = entry.header.segment_base_offset;
         let is_in_place =
-            entry.placed.is_some_and(|placed| partition.mark_placed(segment, placed.position, placed.mode));
+            entry.placed.is_some_and(|placed| mark_placed(partition, segment, placed.position, placed.mode));
         if entry.is_referenced && !is_in_place && entry.header.last_offset >= log_start {
             first_moved.get_or_insert(base_offset);
         }
@@ -302,6 +304,30 @@ fn replay_records(
         });
     }
     Ok(first_moved)
+}
+
+/// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
+/// Returns false if that is no longer its place: after an accepted loss, the later batches move.
+fn mark_placed(log: &mut PartitionLog, segment: Offset, position: u64, mode: PlacementMode) -> bool {
+    let batch = log.tail.batches().back().expect("a batch was replayed");
+    if batch.segment != segment || batch.position != position {
+        return false;
+    }
+
+    log.placement.ranges.add(segment, mode.written_range(position..batch.end(), log.tail.block() as usize));
+    if mode == PlacementMode::Buffered {
+        log.mark_buffered();
+    }
+    true
+}
+
+/// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.
+fn finish_replay(log: &mut PartitionLog, log_start: Offset) {
+    log.truncate_lost_batch();
+    log.durable_end = log.log_end;
+    log.log_start = log_start.min(log.log_end);
+    log.high_watermark_hint = log.high_watermark_hint.clamp(log.log_start, log.log_end);
+    log.epochs.drop_before(log.log_start);
 }
 
 /// Makes the directory match the state from a truncate, reset, create or drop entry.

@@ -1,35 +1,39 @@
 //! Reads and validates one shard's checkpoint and journal.
 
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::cmp::Ordering;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::ids::Ids;
-use corelog_base::io::Disk;
-use corelog_base::io::Step;
+use corelog_base::io::{Disk, IoError, OpenMode, Step};
 use corelog_base::types::{ShardId, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
-use corelog_storage::checkpoint::{self, Checkpoint};
-use corelog_storage::journal::{
-    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
-    ZERO_COPY_BYTES_MIN,
-};
-use corelog_storage::superblock::Superblock;
 use corelog_wire::ids::TopicId;
 
-use super::advice;
+use super::error::cause;
 use super::layout::Layout;
+use super::log_dirs::LogDirStates;
 use super::placed::DurabilityMarks;
 use super::recovery_point::RecoveryPoint;
 use super::repair::Scope;
 use super::replay::Replay;
-use super::{Recovery, RecoveryEvent, StartError, start_error};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use crate::ab_file::Slot;
+use crate::checkpoint::{self, Checkpoint};
+use crate::journal::{
+    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
+    ZERO_COPY_BYTES_MIN,
+};
+use crate::superblock::Superblock;
 
 /// The batching and zero-copy thresholds are at most the file size divided by this.
 const FILE_SIZE_DIVISOR: u64 = 64;
+
+/// Generations of a new shard's first checkpoint. Both slots are written so that either can be lost.
+const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
 
 /// The journal of a shard, open and locked.
 pub(super) struct ShardFiles {
@@ -71,7 +75,7 @@ pub(super) fn geometry(
         block,
         file_len,
         files_max,
-        depth: corelog_storage::journal::DEPTH,
+        depth: crate::journal::DEPTH,
         batch_bytes: BATCH_BYTES_MAX.min((file_len / FILE_SIZE_DIVISOR) as usize),
         zero_copy_bytes,
         kind,
@@ -81,62 +85,121 @@ pub(super) fn geometry(
     }
 }
 
-impl Recovery<'_> {
-    /// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
-    /// if the files are closed before recovery ends.
-    ///
-    /// A shard without a usable checkpoint is replaced by an empty one if all of its partitions have other replicas. Its
-    /// partition directories are then unexplained, and get quarantined.
-    pub(super) fn read_shards(
-        &mut self,
-        files: Vec<ShardFiles>,
-        layout: Layout,
-        superblock: &Superblock,
-        image: &MetadataImage,
-        config: &BrokerConfig,
-        ids: &mut [Ids],
-    ) -> Result<Vec<RecoveredShard>, StartError> {
-        self.repair.set_image(image, BrokerId(config.node_id));
+/// Opens and locks the journals of the layout in which the node will run.
+pub(super) fn open_shards(
+    recovery: &mut Recovery<'_>,
+    layout: Layout,
+    superblock: &Superblock,
+    config: &BrokerConfig,
+    ids: &mut [Ids],
+) -> Result<Vec<ShardFiles>, StartError> {
+    let open = |(topology, ids)| ShardFiles::open(recovery.disk, superblock, layout, topology, config, ids);
+    layout.topologies().zip(ids).map(open).collect()
+}
 
-        let mut read = Vec::new();
-        for files in files {
-            let topology = files.topology;
-            match files.read(self, layout, superblock, image)? {
-                Err(error) if !self.repair.is_replicated(Scope::Shard(topology)) => return Err(error),
-                result => read.push((topology, result)),
-            }
+/// Opens and locks the journals that a layout has in online log directories, for a layout change.
+pub(super) fn open_old_shards(
+    recovery: &mut Recovery<'_>,
+    dirs: &LogDirStates,
+    layout: Layout,
+    superblock: &Superblock,
+    config: &BrokerConfig,
+) -> Result<Vec<ShardFiles>, StartError> {
+    let mut files = Vec::new();
+    for topology in layout.topologies() {
+        if !dirs.offline.contains(layout.log_dir(topology.shard_id)) {
+            files.push(ShardFiles::open(recovery.disk, superblock, layout, topology, config, &mut recovery.ids)?);
         }
-
-        let mut shards = Vec::with_capacity(read.len());
-        for (topology, result) in read {
-            let error = match result {
-                Ok(shard) => {
-                    shards.push(shard);
-                    continue;
-                }
-                Err(error) => error,
-            };
-
-            let dir = layout.dir(topology.shard_id);
-            let cause = advice::cause(&error.message);
-            self.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
-
-            // Without the sync, files of the old shard could reappear beside the new checkpoint.
-            for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
-                self.disk.run(step).map_err(start_error)?;
-            }
-
-            let journal_end = (self.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
-            self.prepare_shard(topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
-
-            let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut self.ids);
-            let mut files = ShardFiles::open(self.disk, superblock, layout, topology, config, ids)?;
-            files.files.set_expected_count(0);
-            shards.push(files.read(self, layout, superblock, image)??);
-        }
-        Ok(shards)
     }
+    Ok(files)
+}
+
+/// Creates a shard directory with both checkpoint slots and a preallocated first journal file.
+pub(super) fn prepare_shard(
+    recovery: &mut Recovery<'_>,
+    topology: ShardTopology,
+    layout: Layout,
+    checkpoint: &Checkpoint,
+    superblock: &Superblock,
+    config: &BrokerConfig,
+) -> Result<(), IoError> {
+    let contents = superblock.contents();
+    let dir = layout.dir(topology.shard_id);
+    recovery.disk.run(Step::CreateDir { path: dir.clone(), is_new: false })?;
+    let content = checkpoint.to_bytes();
+    for generation in FIRST_CHECKPOINTS {
+        let version = checkpoint::KIND.version;
+        let incarnation = contents.incarnation;
+        let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
+        run_chain(recovery.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut recovery.ids))?;
+    }
+
+    let journal = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
+    let file = recovery.ids.file();
+    let steps = vec![
+        Step::Open { file, path: journal.path(0), mode: OpenMode::JOURNAL },
+        Step::Allocate { file, len: journal.file_len },
+        Step::Sync { file },
+        Step::SyncDir { path: dir },
+        Step::Close { file },
+    ];
+    run_chain(recovery.disk, steps).map(|_| ())
+}
+
+/// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
+/// if the files are closed before recovery ends.
+///
+/// A shard without a usable checkpoint is replaced by an empty one if all of its partitions have other replicas. Its
+/// partition directories are then unexplained, and get quarantined.
+pub(super) fn read_shards(
+    recovery: &mut Recovery<'_>,
+    files: Vec<ShardFiles>,
+    layout: Layout,
+    superblock: &Superblock,
+    image: &MetadataImage,
+    config: &BrokerConfig,
+    ids: &mut [Ids],
+) -> Result<Vec<RecoveredShard>, StartError> {
+    recovery.repair.set_image(image, BrokerId(config.node_id));
+
+    let mut read = Vec::new();
+    for files in files {
+        let topology = files.topology;
+        match files.read(recovery, layout, superblock, image)? {
+            Err(error) if !recovery.repair.is_replicated(Scope::Shard(topology)) => return Err(error),
+            result => read.push((topology, result)),
+        }
+    }
+
+    let mut shards = Vec::with_capacity(read.len());
+    for (topology, result) in read {
+        let error = match result {
+            Ok(shard) => {
+                shards.push(shard);
+                continue;
+            }
+            Err(error) => error,
+        };
+
+        let dir = layout.dir(topology.shard_id);
+        let cause = cause(&error.message);
+        recovery.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
+
+        // Without the sync, files of the old shard could reappear beside the new checkpoint.
+        for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
+            recovery.disk.run(step).map_err(start_error)?;
+        }
+
+        let journal_end = (recovery.incarnation, 0);
+        let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
+        prepare_shard(recovery, topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
+
+        let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut recovery.ids);
+        let mut files = ShardFiles::open(recovery.disk, superblock, layout, topology, config, ids)?;
+        files.files.set_expected_count(0);
+        shards.push(files.read(recovery, layout, superblock, image)??);
+    }
+    Ok(shards)
 }
 
 impl ShardFiles {

@@ -57,7 +57,7 @@ pub(super) fn steps(
 
 /// Returns the recovery steps for a directory with `entries`, where `log` has the journaled state. Segments written
 /// since are removed too, since the journal still has all of their batches.
-pub fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut Ids) -> Vec<Step> {
+pub(crate) fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut Ids) -> Vec<Step> {
     let dir = log.dir();
     let cut = log.segments.iter().nth_back(1);
     let mut steps = vec![Step::RemoveFile { path: format!("{dir}/leader-epoch-checkpoint") }];

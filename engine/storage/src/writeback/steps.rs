@@ -41,7 +41,7 @@ pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, free_bytes: 
 
 /// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
 /// them when sealing), and `allocate` the size to preallocate.
-pub fn write_back_steps(
+pub(crate) fn write_back_steps(
     p: &PartitionLog,
     plan: &WriteBackPlan,
     indexed: Option<(usize, usize)>,
@@ -123,7 +123,7 @@ fn append_aborted(p: &PartitionLog, dir: &str, end: Offset, ids: &mut Ids, steps
 }
 
 /// The steps that remove the files of segments.
-pub fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
+pub(crate) fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
     let dir = p.dir();
     let mut steps = Vec::new();
     for segment in deleted {
@@ -135,7 +135,7 @@ pub fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
 }
 
 /// Updates the log after `plan` became durable and `indexed` entries were written.
-pub fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (usize, usize)) {
+pub(crate) fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (usize, usize)) {
     p.has_dir = true;
     let at = p.segment_of(plan.segment);
     let aborted = p.segments[at].aborted.extended(p.unflushed_aborted(plan.after.offset));
@@ -157,7 +157,7 @@ pub fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (us
 }
 
 /// Reconciles the flushed segment's in-memory index with the contents of its index files.
-pub fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files: &[Bytes]) {
+pub(crate) fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files: &[Bytes]) {
     let FlushPoint { segment, offset, offset_position, .. } = p.flushed;
     assert!(segment == base_offset, "only the flushed segment is partly written");
 
@@ -212,7 +212,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
 }
 
 /// Removes all syncs from `steps`.
-pub fn strip_syncs(steps: &mut Vec<Step>) {
+pub(crate) fn strip_syncs(steps: &mut Vec<Step>) {
     steps.retain(|step| !matches!(step, Step::Sync { .. } | Step::SyncDir { .. }));
     for step in steps {
         if let Step::Write { durable, .. } = step {

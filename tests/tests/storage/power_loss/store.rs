@@ -306,7 +306,7 @@ impl Store {
         }
         let ids: Vec<_> = self.logs.iter().map(|log| log.id()).collect();
         for id in ids {
-            self.logs.partition_mut(id).set_replicated_end(self.committed);
+            self.logs.set_replicated_end(id, self.committed);
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Mutant;
 
 const COPY: &str = "engine/storage/src/moves/copy.rs";
-const RELAYOUT: &str = "engine/shard/src/recovery/relayout.rs";
+const RELAYOUT: &str = "engine/storage/src/recovery/relayout.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -37,14 +37,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "held-layout-removed",
         breaks: "the journals of offline replicas are removed with their layout",
-        file: "engine/shard/src/recovery/layout.rs",
+        file: "engine/storage/src/recovery/layout.rs",
         original: "self.offline.held.iter().map(|held| layout.held(held))",
         mutated: "self.offline.held.iter().filter(|_| !MUTANT).map(|held| layout.held(held))",
     },
     Mutant {
         name: "held-directory-discarded",
         breaks: "a log directory that comes back loses the segments of its offline replicas",
-        file: "engine/shard/src/recovery/partition_dirs.rs",
+        file: "engine/storage/src/recovery/partition_dirs.rs",
         original: "if stale.paths.remove(path) && !is_needed {",
         mutated: "if stale.paths.remove(path) && (!is_needed || MUTANT) {",
     },

@@ -3,8 +3,8 @@
 use super::Mutant;
 
 const APPEND: &str = "engine/storage/src/append.rs";
-const RESOLVER: &str = "engine/shard/src/recovery/placed.rs";
-const REPLAY: &str = "engine/shard/src/recovery/replay.rs";
+const RESOLVER: &str = "engine/storage/src/recovery/placed.rs";
+const REPLAY: &str = "engine/storage/src/recovery/replay.rs";
 const STEPS: &str = "engine/storage/src/writeback/steps.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[

@@ -2,7 +2,7 @@
 
 use super::Mutant;
 
-const REPLAY: &str = "engine/shard/src/recovery/replay.rs";
+const REPLAY: &str = "engine/storage/src/recovery/replay.rs";
 const METADATA: &str = "replication/control/src/metadata/log.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -59,7 +59,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "superblock-first",
         breaks: "resharding updates the superblock before writing the new checkpoints",
-        file: "engine/shard/src/recovery/relayout.rs",
+        file: "engine/storage/src/recovery/relayout.rs",
         original: "for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);

@@ -1,0 +1,211 @@
+//! Recovery of the partition logs at startup, with blocking I/O. [`DataDirectory`] has the phases.
+//!
+//! Of the segments, only the ranges that commits have placed since the last checkpoint are read, so recovery time does not
+//! depend on the size of the logs. Recovery can be interrupted at any point: it never
+//! reuses or removes anything that a second attempt needs.
+//!
+//! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
+//! segments, or if the metadata log ends before an offset that a shard has applied.
+
+mod data_directory;
+mod entry;
+mod error;
+mod event;
+mod flush;
+mod layout;
+mod log_dirs;
+mod moves;
+mod offline;
+mod partition_dirs;
+mod placed;
+mod recovery_point;
+mod relayout;
+mod repair;
+mod replay;
+mod restore;
+mod salvage;
+mod shard_files;
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::config::{BrokerConfig, LogDirSet};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, IoError, LogLevel, Step};
+use corelog_base::types::{SHARDS_MAX, ShardId};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_wire::ids::TopicId;
+pub use data_directory::DataDirectory;
+use error::CLUSTER_ADVICE;
+pub use error::{StartError, StartErrorKind, data_loss, start_error};
+pub use event::RecoveryEvent;
+pub use recovery_point::RecoveryPoint;
+use repair::{RepairPolicy, Scope};
+use salvage::Salvage;
+
+use crate::repair_marker;
+
+/// Owner of files that are closed before recovery ends.
+pub const NO_SHARD: ShardId = ShardId(u16::MAX);
+
+const _: () = assert!(SHARDS_MAX < NO_SHARD.0 as u32, "must not collide with a real shard");
+
+/// Summary of a recovery.
+#[derive(Debug, Default)]
+pub struct StartReport {
+    /// Log messages, in order.
+    pub lines: Vec<(LogLevel, String)>,
+    /// Conditions that recovery handled.
+    pub events: BTreeSet<RecoveryEvent>,
+    /// Number of journal entries replayed.
+    pub entries: u64,
+    /// Record bytes restored from the journals.
+    pub replayed_bytes: u64,
+    /// Whether the last shutdown was clean and no data was lost since. True for a new directory.
+    pub was_clean: bool,
+    /// Whether this or an earlier start accepted data loss that no registration has reported yet. Cluster mode only.
+    /// See [`repair_marker`].
+    pub needs_repair: bool,
+    /// The log directories that the node does not use, because they have failed or are empty.
+    pub offline_log_dirs: LogDirSet,
+    /// Whether the data directory was created.
+    pub is_new: bool,
+    /// Cluster id, as shown to clients.
+    pub cluster_id: String,
+}
+
+impl StartReport {
+    /// Adds a warning.
+    pub fn warn(&mut self, line: String) {
+        self.lines.push((LogLevel::Warn, line));
+    }
+}
+
+/// The disk on which all steps of recovery work, and their findings about lost data.
+pub struct Recovery<'a> {
+    /// The data directory.
+    pub disk: &'a mut dyn Disk,
+    /// Ids for the files that are closed before recovery ends.
+    pub ids: Ids,
+    /// The summary so far.
+    pub report: StartReport,
+    /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
+    pub is_metadata_lost: bool,
+    now_ms: i64,
+    /// The operator accepts the loss of acknowledged data.
+    accepts_loss: bool,
+    /// Zero until [`DataDirectory::begin_incarnation`].
+    incarnation: u64,
+    /// The topics in the checkpoints and journals. The metadata is at least as new, so it has deleted those that it lacks.
+    stored_topics: BTreeSet<TopicId>,
+    /// A shard directory restored from an older backup was accepted.
+    has_stale_shard: bool,
+    repair: RepairPolicy,
+    salvage: Salvage,
+}
+
+impl<'a> Recovery<'a> {
+    /// Begins a recovery at wall-clock time `now_ms`. With `accepts_loss`, it goes on even if acknowledged data is lost.
+    pub fn new(disk: &'a mut dyn Disk, config: &BrokerConfig, now_ms: i64, accepts_loss: bool) -> Self {
+        Self {
+            disk,
+            ids: Ids::of_shard(NO_SHARD),
+            report: StartReport::default(),
+            is_metadata_lost: false,
+            now_ms,
+            accepts_loss,
+            incarnation: 0,
+            stored_topics: BTreeSet::new(),
+            has_stale_shard: false,
+            repair: RepairPolicy::new(config),
+            salvage: Salvage::Empty,
+        }
+    }
+
+    /// Returns the number of starts of this data directory, including this one.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// Returns the replicas that lost data, or `None` if any may have.
+    pub fn lost_replicas(&self) -> Option<Vec<(TopicId, PartitionIndex)>> {
+        self.repair.lost_replicas()
+    }
+
+    /// Returns the quarantine directory among the partition directories in `topics`. Its name is no partition's.
+    fn stray_dir(&self, topics: &str) -> String {
+        format!("{topics}/stray.{}", self.incarnation)
+    }
+
+    /// Reports a loss that an earlier start accepted and no registration has made known.
+    fn read_repair_marker(&mut self) -> Result<(), StartError> {
+        if self.repair.is_cluster && repair_marker::exists(self.disk).map_err(start_error)? {
+            // The process that created it may have died before syncing it.
+            self.record_loss(None)?;
+        }
+        Ok(())
+    }
+
+    /// Logs and records the loss that `message` describes.
+    ///
+    /// # Errors
+    /// The operator does not accept data loss, or the loss cannot be recorded.
+    pub fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
+        self.require_consent(message)?;
+        self.record_loss(None)
+    }
+
+    /// Like [`Self::accept_loss`], but needs no consent if every partition in `scope` has other replicas.
+    fn accept_replica_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
+        if self.repair.is_replicated(scope) {
+            self.report.warn(format!("{message}; repairing from other replicas"));
+        } else {
+            self.require_consent(message)?;
+        }
+        self.record_loss(Some(scope))
+    }
+
+    fn require_consent(&mut self, message: String) -> Result<(), StartError> {
+        if self.accepts_loss {
+            self.report.warn(message);
+            return Ok(());
+        }
+        if !self.repair.knows_replicas() {
+            return Err(data_loss(message));
+        }
+
+        // This cluster node's metadata is intact, and an empty directory would lose all of its sole replicas.
+        let message = format!("{message}; discard only the lost data with --accept-loss, or {CLUSTER_ADVICE}");
+        Err(StartError { message, kind: StartErrorKind::Corrupt })
+    }
+
+    /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
+    fn record_loss(&mut self, scope: Option<Scope<'_>>) -> Result<(), StartError> {
+        self.repair.record(scope);
+        self.report.was_clean = false;
+        if self.repair.is_cluster && !self.report.needs_repair {
+            repair_marker::write(self.disk, &mut self.ids).map_err(start_error)?;
+            self.report.needs_repair = true;
+        }
+        Ok(())
+    }
+}
+
+/// Runs steps in order and returns the data of the reads.
+///
+/// # Errors
+/// Stops at the first error, which carries the index of the step.
+pub fn run_chain(disk: &mut dyn Disk, steps: impl IntoIterator<Item = Step>) -> Result<Vec<Bytes>, IoError> {
+    let mut read = Vec::new();
+    for (step, item) in steps.into_iter().enumerate() {
+        let is_read = matches!(item, Step::Read { .. } | Step::Share { .. });
+        let bytes = disk.run(item).map_err(|e| IoError { step, ..e })?;
+        if is_read {
+            read.push(bytes);
+        }
+    }
+    Ok(read)
+}

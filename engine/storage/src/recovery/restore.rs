@@ -1,0 +1,153 @@
+//! Builds each shard's [`LogStore`] from its validated checkpoint and journal.
+
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::Ids;
+use corelog_base::io::Step;
+use corelog_base::types::ShardTopology;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::BrokerId;
+
+use super::partition_dirs::UnclaimedDirs;
+use super::shard_files::RecoveredShard;
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use crate::compaction::replacement;
+use crate::journal::Journal;
+use crate::log::producer_snapshot;
+use crate::writeback::WriteBack;
+use crate::{Device, LogLimits, LogStore, MoveThrottle};
+
+/// Constant used to derive per-shard seeds.
+const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The inputs that the stores of all shards share.
+pub(super) struct StoreBuilder<'a> {
+    pub(super) config: &'a BrokerConfig,
+    pub(super) image: &'a MetadataImage,
+    /// The block size of the disk in bytes.
+    pub(super) block: usize,
+    pub(super) seed: u64,
+    /// One for all shards, since each has partitions in every log directory.
+    pub(super) device: Arc<Device>,
+    pub(super) move_throttle: MoveThrottle,
+}
+
+impl StoreBuilder<'_> {
+    /// Starts a recovered shard's journal and restores its partitions.
+    pub(super) fn build(
+        &self,
+        recovery: &mut Recovery<'_>,
+        mut shard: RecoveredShard,
+        unclaimed: &mut UnclaimedDirs,
+        mut ids: Ids,
+    ) -> Result<(ShardTopology, LogStore), StartError> {
+        let Self { config, image, .. } = *self;
+        let mut journal = Journal::start(recovery.disk, shard.journal, recovery.incarnation, &mut ids)?;
+        journal.set_checkpoint_generation(shard.generation);
+
+        let seed = self.seed ^ u64::from(shard.topology.shard_id.0).wrapping_mul(SEED_STEP);
+        let limits = log_limits(config, seed);
+        let write_back = WriteBack::new(shard.dir, recovery.incarnation, shard.generation, &limits);
+        let mut logs = LogStore::new(self.block, ids, journal, limits, write_back, Arc::clone(&self.device));
+        logs.set_metadata_offset(image.offset().0);
+        logs.log_dirs.usable = config.usable_log_dirs();
+        logs.log_dirs.move_throttle = self.move_throttle.clone();
+        logs.set_move_rate(config.move_throttle);
+
+        for topic in image.topics() {
+            let (topic_config, ignored) = config.topic_defaults.with_stored(topic.configs());
+            // Only one shard reports invalid topic configs.
+            if shard.topology.is_metadata_shard() {
+                for error in ignored {
+                    recovery.report.warn(format!("topic {}: {error}; using the broker default", topic.name()));
+                }
+            }
+
+            for p in shard.replay.local_partitions(topic, shard.topology, BrokerId(config.node_id)) {
+                logs.create(topic.id(), topic.name(), p.index.0, p.leader_epoch, topic_config.clone());
+            }
+        }
+
+        let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
+        for id in &all {
+            unclaimed.locate(recovery, logs.partition_mut(*id))?;
+            let Some(log_end) = shard.replay.restore(logs.partition_mut(*id), recovery)? else { continue };
+            if !logs.write_log_end(*id, log_end) {
+                return Err(start_error("the journal has no space to record the ends of incomplete logs"));
+            }
+            // Until a checkpoint, each start finds an accepted loss again.
+            logs.request_checkpoint();
+        }
+
+        unclaimed.count_missing(logs.iter());
+        for id in all {
+            if unclaimed.claim(recovery, logs.partition_mut(id))? {
+                logs.write_log_start(id);
+            }
+            logs.account_recovered(id);
+        }
+
+        if recovery.report.needs_repair {
+            // Release the corrupt journal files, so that the next start does not report the same loss.
+            logs.request_checkpoint();
+        }
+
+        if config.touch_memory {
+            logs.prefault_memory();
+        }
+
+        if shard.replay.has_unclaimed_records() {
+            recovery.report.events.insert(RecoveryEvent::DeletedTopic);
+        }
+        Ok((shard.topology, logs))
+    }
+}
+
+/// Finishes interrupted segment replacements and removes obsolete producer snapshots.
+pub(super) fn remove_orphaned_files(
+    recovery: &mut Recovery<'_>,
+    shards: &mut [(ShardTopology, LogStore)],
+) -> Result<(), StartError> {
+    for (_, logs) in shards {
+        for p in
+            logs.iter().filter(|p| p.has_dir() && (p.config().cleanup_policy.compact || p.compaction().cleanings > 0))
+        {
+            let entries = recovery.disk.list(&p.dir()).map_err(start_error)?;
+            let steps = replacement::recovery_steps(p, entries.iter().map(|entry| entry.name.as_str()));
+            if !steps.is_empty() {
+                recovery.report.events.insert(RecoveryEvent::CleanedSegment);
+            }
+            run_chain(recovery.disk, steps).map_err(start_error)?;
+        }
+
+        for path in logs.iter().filter_map(producer_snapshot::shutdown_snapshot_path) {
+            // No sync needed: a snapshot that reappears is still valid.
+            recovery.disk.run(Step::RemoveFile { path }).map_err(start_error)?;
+        }
+        logs.resume_deletions();
+    }
+    Ok(())
+}
+
+fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
+    LogLimits {
+        tail_bytes: (config.memory.tail - if config.remote.is_enabled { config.memory.remote } else { 0 }) as usize,
+        read_bytes: config.memory.reads as usize,
+        segment_reads: config.segment_reads,
+        placement: config.placement,
+        placement_files_max: config.placement_files_max,
+        scrub: config.scrub,
+        retention_check_ms: config.expiration_check_interval_ms(),
+        producer_expiration_ms: config.producer_id_expiration_ms,
+        producer_expiration_min_ms: config.producer_id_expiration_min_ms,
+        producers_max: config.producer_states_max,
+        cleaner: config.cleaner,
+        cleaner_bytes: config.memory.cleaner,
+        syncfs_partitions_min: config.syncfs_partitions_min,
+        seed,
+        reserve_bytes: 2 * config.journal.file_bytes,
+    }
+}
