@@ -77,8 +77,9 @@ struct StampedBatch<'a> {
     is_historic: bool,
 }
 
-/// The parts of the store that appends borrow, besides the log.
+/// The time of an append, and the parts of the store that it borrows besides the log.
 pub(crate) struct AppendContext<'a> {
+    pub(crate) now: Now,
     pub(crate) journal: &'a mut Journal,
     pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) tails: &'a mut TailCache,
@@ -118,7 +119,6 @@ impl Appender {
     #[inline]
     pub(crate) fn append(
         &mut self,
-        now: Now,
         partitions: &mut LogTable,
         id: PartitionId,
         batch: &RecordBatch<'_>,
@@ -139,7 +139,7 @@ impl Appender {
                 // Offset commits have no sequence. Their number is limited by that of the open transactions.
                 Ok(SequenceCheck::UnknownProducer) if producer.base_sequence < 0 => {}
                 Ok(SequenceCheck::UnknownProducer) => {
-                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    cx.refusals.check(cx.now.monotonic, partition, producer)?;
                     if cx.producer_limit.is_full() || partition.refuses_new_producers {
                         return Err(AppendError::TooManyProducers);
                     }
@@ -162,7 +162,7 @@ impl Appender {
                 }
                 Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
                     // The gap is not the producer's fault if this broker refused the preceding batch.
-                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    cx.refusals.check(cx.now.monotonic, partition, producer)?;
                     return Err(error);
                 }
                 Err(error) => return Err(error),
@@ -184,7 +184,7 @@ impl Appender {
 
         let partition = &mut partitions[id];
         let base_offset = partition.log_end;
-        let leader_epoch = partition.leader_epoch;
+        let leader_epoch = partition.leader_epoch();
         let patch = HeaderPatch {
             base_offset: base_offset.0,
             leader_epoch: leader_epoch.0,
@@ -211,13 +211,12 @@ impl Appender {
         partition.counts.records_in += records;
 
         let stamped = StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false };
-        Ok(self.store(now, partition, stamped, cx))
+        Ok(self.store(partition, stamped, cx))
     }
 
     /// Appends a marker that passed the checks of [`crate::LogStore::append_marker`].
     pub(crate) fn append_marker(
         &mut self,
-        now: Now,
         log: &mut PartitionLog,
         marker: Marker,
         cx: &mut AppendContext<'_>,
@@ -229,11 +228,11 @@ impl Appender {
             producer_id,
             producer_epoch.0,
             coordinator_epoch,
-            now.wall_ms,
+            cx.now.wall_ms,
         );
 
-        let leader_epoch = log.leader_epoch;
-        let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, now.wall_ms));
+        let leader_epoch = log.leader_epoch();
+        let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, cx.now.wall_ms));
         let patch = HeaderPatch { base_offset: log.log_end.0, leader_epoch: leader_epoch.0, timestamp };
         let (unstamped, _) = RecordBatch::split_from(&bytes).expect("a marker is a valid batch");
         let header = record_batch::patched_header(&unstamped, &patch);
@@ -241,7 +240,7 @@ impl Appender {
         let (batch, _) = RecordBatch::split_from(&bytes).expect("a marker is a valid batch");
 
         if log.is_replicated {
-            cx.events.appended.push(log.id);
+            cx.events.appended.push(log.id());
         }
 
         let stamped = StampedBatch {
@@ -252,14 +251,13 @@ impl Appender {
             after_gap: None,
             is_historic: false,
         };
-        self.store(now, log, stamped, cx)
+        self.store(log, stamped, cx)
     }
 
     /// See [`crate::LogStore::append_as_follower`] and [`Self::append`].
     #[inline]
     pub(crate) fn append_as_follower(
         &mut self,
-        now: Now,
         log: &mut PartitionLog,
         batch: &RecordBatch<'_>,
         is_reserved: bool,
@@ -276,7 +274,7 @@ impl Appender {
             return Err(FollowerAppendError::Offset);
         }
         let oldest_epoch = log.epochs.latest().unwrap_or(LeaderEpoch(0));
-        if !(oldest_epoch..=log.leader_epoch).contains(&leader_epoch) {
+        if !(oldest_epoch..=log.leader_epoch()).contains(&leader_epoch) {
             return Err(FollowerAppendError::LeaderEpoch);
         }
         if batch.size() > log.config.stored_batch_bytes_max() || !cx.journal.geometry().can_hold(batch.size()) {
@@ -298,34 +296,28 @@ impl Appender {
         }
 
         // A batch that is committed without this replica, or imported, may be of any age.
-        let is_historic = base < log.replicated_end || log.config.is_migrating;
+        let is_historic = base < log.replicated_end() || log.config.is_migrating;
         let is_sparse = base > log.log_end || i64::from(batch.record_count()) < next - base;
         let after_gap = is_sparse.then_some(base);
 
         // Index entries have 32-bit relative offsets, so a wide gap needs a new segment.
         if base > log.log_end && !can_span(log.active().base_offset, next) {
-            cx.tails.roll_at(log, base, now.wall_ms);
+            cx.tails.roll_at(log, base, cx.now.wall_ms);
         }
 
         let new = NewBatch::of(batch);
         let records = batch.record_count().unsigned_abs().into();
         let pieces = [batch.header(), batch.payload()];
-        Ok(self.store(now, log, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
+        Ok(self.store(log, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
     }
 
     /// Adds a batch to the journal and the tail. Inlined with its steps, so that the leader's path has no gap handling.
     #[inline(always)]
-    fn store(
-        &mut self,
-        now: Now,
-        log: &mut PartitionLog,
-        batch: StampedBatch<'_>,
-        cx: &mut AppendContext<'_>,
-    ) -> Appended {
+    fn store(&mut self, log: &mut PartitionLog, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
         assert!(!log.is_truncating(), "nothing is appended during a truncation");
 
         // The journal entry names the batch's segment and offsets, so these are settled first.
-        let ends_buffering = roll_for(now, log, &batch.new, cx.tails);
+        let ends_buffering = roll_for(cx.now, log, &batch.new, cx.tails);
         if let Some(offset) = batch.after_gap {
             log.skip_to(offset);
         }
@@ -333,17 +325,17 @@ impl Appender {
 
         let level = settle_durability(log, &batch, cx.producer_limit);
         if level != Durability::Fsync {
-            self.schedule_flush(now.monotonic, log.config.flush_ms);
+            self.schedule_flush(cx.now.monotonic, log.config.flush_ms);
         }
 
-        let location = self.journal(now, log, &batch, level, ends_buffering, cx);
+        let location = self.journal(log, &batch, level, ends_buffering, cx);
         account(log, &batch.new, location.ordinal, cx);
 
         // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
         log.durable_at = self.reached.remaining(log.durable_at);
         match level {
-            Durability::Fsync => push_once(&mut self.awaiting_durable, (location.sequence, log.id)),
-            Durability::Write => push_once(&mut self.awaiting_written, (location.sequence, log.id)),
+            Durability::Fsync => push_once(&mut self.awaiting_durable, (location.sequence, log.id())),
+            Durability::Write => push_once(&mut self.awaiting_written, (location.sequence, log.id())),
             Durability::Memory => self.advance(log, cx.events),
         }
 
@@ -359,7 +351,6 @@ impl Appender {
     #[inline(always)]
     fn journal(
         &mut self,
-        now: Now,
         log: &mut PartitionLog,
         batch: &StampedBatch<'_>,
         level: Durability,
@@ -374,8 +365,8 @@ impl Appender {
         let entry = NewEntry {
             kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
             level,
-            topic_id: log.topic_id.0,
-            partition: log.index,
+            topic_id: log.topic_id().0,
+            partition: log.index(),
             leader_epoch,
             base_offset,
             last_offset: base_offset + i64::from(new.last_offset_delta),
@@ -399,10 +390,11 @@ impl Appender {
         // This batch may need to be durable, and the log must have no gap before it.
         if ends_buffering {
             log.placement.has_buffered_writes = false;
-            cx.placement.sync_buffered(log.id, cx.journal);
+            cx.placement.sync_buffered(log.id(), cx.journal);
         }
 
-        let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
+        let last_write =
+            if is_historic { LastWrite::Before(cx.now.monotonic) } else { LastWrite::At(cx.now.monotonic) };
         let placement = JournalPlacement {
             ordinal: location.ordinal,
             sequence: location.sequence,
@@ -412,7 +404,7 @@ impl Appender {
         };
         let position = log.active().len;
         let producers_before = log.producers.len();
-        cx.tails.append(log, new, placement, pieces, now.wall_ms);
+        cx.tails.append(log, new, placement, pieces, cx.now.wall_ms);
         cx.producer_limit.add(log.producers.len() - producers_before);
 
         match route {
@@ -461,7 +453,7 @@ impl Appender {
             if log.is_replicated {
                 log.high_watermark_hint = log.committed_end();
             }
-            events.advanced.push(log.id);
+            events.advanced.push(log.id());
         }
     }
 
@@ -540,7 +532,7 @@ fn account(log: &mut PartitionLog, new: &NewBatch, ordinal: u64, cx: &mut Append
     cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
     if log.tracked_ordinal != ordinal {
         log.tracked_ordinal = ordinal;
-        cx.write_back.track(ordinal, log.id);
+        cx.write_back.track(ordinal, log.id());
     }
 }
 

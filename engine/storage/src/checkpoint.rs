@@ -204,9 +204,9 @@ impl PartitionCheckpoint {
         let current = partition.segment_of(flushed.segment);
 
         Self {
-            topic_id: partition.topic_id.0,
-            topic: partition.topic.clone(),
-            index: partition.index,
+            topic_id: partition.topic_id().0,
+            topic: partition.topic().into(),
+            index: partition.index(),
             log_start: partition.log_start,
             has_dir: partition.has_dir,
             flushed_segment: flushed.segment,

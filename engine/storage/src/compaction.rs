@@ -259,7 +259,7 @@ impl Compactor {
             // Appends roll a segment that exceeds `max.compaction.lag.ms`, but an idle partition has none.
             if scan.begins_round && selection::is_active_overdue(partition, now.wall_ms) {
                 cx.tails.roll(partition, now.wall_ms);
-                cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id);
+                cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id());
             }
 
             let Some(all) = selection::log_to_clean(partition, partition.committed_end(), None, now.wall_ms) else {
@@ -288,7 +288,7 @@ impl Compactor {
                 && selection::group_bytes_max(partition) / divisor <= available
                 && scan.best.is_none_or(|(best, _)| best < ready.priority())
             {
-                scan.best = Some((ready.priority(), partition.id));
+                scan.best = Some((ready.priority(), partition.id()));
             }
         }
 
@@ -387,13 +387,18 @@ impl Compactor {
                 self.due_at = now.monotonic;
                 let message = format!(
                     "cleaned {}-{} up to offset {}: {:?}, {} bytes read, {} written",
-                    p.topic, p.index, p.compaction.first_dirty, job.offset_map, job.bytes_read, job.bytes_written
+                    p.topic(),
+                    p.index(),
+                    p.compaction.first_dirty,
+                    job.offset_map,
+                    job.bytes_read,
+                    job.bytes_written
                 );
                 cx.io.log(LogLevel::Debug, message);
             }
             StepResult::Failed(reason) => {
                 p.compaction.is_uncleanable = true;
-                let message = format!("{}-{} is uncleanable until the next restart: {reason}", p.topic, p.index);
+                let message = format!("{}-{} is uncleanable until the next restart: {reason}", p.topic(), p.index());
                 cx.io.log(LogLevel::Error, message);
             }
             // Back off, since the cause of the abort may persist.

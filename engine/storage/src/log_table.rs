@@ -24,15 +24,15 @@ impl LogTable {
     }
 
     pub(crate) fn insert(&mut self, log: PartitionLog) {
-        assert!(log.id.0 as usize == self.by_id.len(), "ids are assigned in order");
-        let previous = self.by_key.insert((log.topic_id, log.index), log.id);
+        assert!(log.id().0 as usize == self.by_id.len(), "ids are assigned in order");
+        let previous = self.by_key.insert((log.topic_id(), log.index()), log.id());
         assert!(previous.is_none(), "a partition is created once");
         self.by_id.push(Some(Box::new(log)));
     }
 
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Box<PartitionLog>> {
         let log = self.by_id[id.0 as usize].take()?;
-        self.by_key.remove(&(log.topic_id, log.index));
+        self.by_key.remove(&(log.topic_id(), log.index()));
         Some(log)
     }
 

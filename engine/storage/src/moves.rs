@@ -162,7 +162,7 @@ impl Moves {
 
     /// Replaces any earlier move of `log` with one to `target`, which may be its current directory.
     pub(crate) fn add(&mut self, log: &PartitionLog, target: u8) {
-        let current = self.jobs.iter_mut().find(|job| job.id == log.id && !job.is_cancelled);
+        let current = self.jobs.iter_mut().find(|job| job.id == log.id() && !job.is_cancelled);
         match current {
             Some(job) if job.target == target && job.stage != MoveStage::Abandoning => return,
             Some(job) => job.is_cancelled = true,
@@ -173,9 +173,9 @@ impl Moves {
         // An earlier move may be past its commit, so even a move to the current directory needs a job.
         self.wake_at = None;
         self.jobs.push_back(MoveJob {
-            id: log.id,
+            id: log.id(),
             target,
-            paths: MovePaths::new(target, &log.topic, log.topic_id, log.index),
+            paths: MovePaths::new(target, log.topic(), log.topic_id(), log.index()),
             stage: MoveStage::Preparing,
             copier: FileCopier::default(),
             file_generation: 0,
@@ -482,7 +482,7 @@ impl MoveJob {
                     cx.reads.segment_removed(self.id, segment.base_offset);
                 }
 
-                let message = format!("moved {}-{} to log directory {}", log.topic, log.index, self.target);
+                let message = format!("moved {}-{} to log directory {}", log.topic(), log.index(), self.target);
                 cx.io.log(LogLevel::Info, message);
                 cx.io.actions.push(Action::Mark(Mark::ReplicaMoved));
                 had_files.then_some(source)
@@ -506,7 +506,7 @@ impl MoveJob {
 
     fn fail(&mut self, cause: &dyn core::fmt::Display, cx: &mut MoveContext<'_>) {
         if let Some(log) = cx.partitions.get(self.id) {
-            let name = format!("{}-{}", log.topic, log.index);
+            let name = format!("{}-{}", log.topic(), log.index());
             cx.io.log(LogLevel::Error, format!("cannot move {name} to log directory {}: {cause}", self.target));
         }
         self.abandon(cx);

@@ -189,7 +189,7 @@ impl PlacementFiles {
         if !self.load.allows(mode) {
             return None;
         }
-        let key = (log.id, log.active().base_offset);
+        let key = (log.id(), log.active().base_offset);
         let files = self.files.len();
         let Some(state) = self.files.get_mut(&key) else {
             self.request_file(log, size, mode, journal);
@@ -226,7 +226,7 @@ impl PlacementFiles {
             return;
         }
 
-        let key = (log.id, log.active().base_offset);
+        let key = (log.id(), log.active().base_offset);
         let state = PlacementFile {
             file: None,
             mode,
@@ -244,7 +244,7 @@ impl PlacementFiles {
 
     /// Records that commit `sequence` has a batch for the active segment of `log`, and whether its run is placed so far.
     pub(crate) fn handle_staged(&mut self, log: &PartitionLog, sequence: u64, is_placed: bool) {
-        let state = self.files.get_mut(&(log.id, log.active().base_offset)).expect("the batch has a file");
+        let state = self.files.get_mut(&(log.id(), log.active().base_offset)).expect("the batch has a file");
         state.sequence = sequence;
         if is_placed {
             state.idle_sweeps = 0;

@@ -145,7 +145,7 @@ impl ReadJob {
     fn new(id: ReadId, partition: &PartitionLog, purpose: Purpose, end: Offset, segment: Offset) -> Self {
         Self {
             id,
-            partition: partition.id,
+            partition: partition.id(),
             purpose,
             end,
             segment,
@@ -379,7 +379,7 @@ impl Reads {
         let segment = &p.segments[p.segment_of(base_offset)];
         let empty = SegmentIndex::default();
         let has_files = !segment.index_loaded || segment.index_written != (0, 0);
-        let files = if has_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&empty) };
+        let files = if has_files { self.cache.indexes.get(&(p.id(), base_offset)) } else { Some(&empty) };
 
         // A time entry yields an offset, and the offset index then yields the position.
         let (relative, time_hint) = match *purpose {
@@ -504,7 +504,7 @@ impl Reads {
 
     /// Restarts the jobs that waited for a compaction swap.
     pub(crate) fn segments_replaced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let unblocked: Vec<ReadJob> = self.awaiting_swap.extract_if(.., |job| job.partition == p.id).collect();
+        let unblocked: Vec<ReadJob> = self.awaiting_swap.extract_if(.., |job| job.partition == p.id()).collect();
         for job in unblocked {
             self.restart(p, job, cx);
         }
@@ -599,7 +599,7 @@ impl Reads {
                 if error.errno != ENOENT {
                     cx.io.log(LogLevel::Warn, format!("{error}"));
                 }
-                self.suspects.push((partition.id, job.segment));
+                self.suspects.push((partition.id(), job.segment));
                 Vec::new()
             }
         };
@@ -627,10 +627,10 @@ impl Reads {
 
         if is_data_error(error) {
             if let ReadStage::Aborted(file) = job.stage {
-                self.corrupt_aborted.push((p.id, file.segment));
+                self.corrupt_aborted.push((p.id(), file.segment));
             } else {
                 self.set_suspect(job.key());
-                cx.events.corrupt.push(p.id);
+                cx.events.corrupt.push(p.id());
             }
         }
         self.fail(p, job, cx);
@@ -649,9 +649,9 @@ impl Reads {
         if !self.outdated.remove(&op) {
             let index = SegmentIndex::from_files(files, on_disk_len(p, job.segment));
             if is_corrupt(p, job.segment, &index) {
-                self.suspects.push((p.id, job.segment));
+                self.suspects.push((p.id(), job.segment));
             }
-            self.cache.insert_index(p.id, job.segment, index);
+            self.cache.insert_index(p.id(), job.segment, index);
         }
 
         self.set_first_stage(p, &mut job, cx.io.block);
@@ -673,8 +673,8 @@ impl Reads {
                 self.restart(p, job, cx);
             }
             ScanResult::Restart => {
-                self.suspects.push((p.id, job.segment));
-                self.cache.remove_segment(p.id, job.segment);
+                self.suspects.push((p.id(), job.segment));
+                self.cache.remove_segment(p.id(), job.segment);
 
                 job.expected = None;
                 job.time_hint = None;
@@ -687,7 +687,7 @@ impl Reads {
             ScanResult::Exhausted => self.next_segment(p, job, cx),
             ScanResult::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
-                cx.events.corrupt.push(p.id);
+                cx.events.corrupt.push(p.id());
                 self.fail(p, job, cx);
             }
         }

@@ -53,8 +53,8 @@ struct Key {
 impl Key {
     /// Returns both keys under which a producer's refusal in `log` may be recorded.
     fn both(log: &PartitionLog, producer_id: i64) -> [Self; 2] {
-        let topics = [RefusedTopic::Id(log.topic_id), RefusedTopic::named(&log.topic)];
-        topics.map(|topic| Self { topic, index: log.index, producer_id })
+        let topics = [RefusedTopic::Id(log.topic_id()), RefusedTopic::named(log.topic())];
+        topics.map(|topic| Self { topic, index: log.index(), producer_id })
     }
 }
 

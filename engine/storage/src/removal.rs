@@ -47,8 +47,8 @@ impl Removals {
     /// Queues the directory of a deleted partition, to be removed after the jobs running in it.
     pub(crate) fn remove_dir(&mut self, log: &PartitionLog) {
         if log.lock.has_writer() || log.may_have_files() {
-            let jobs = usize::from(log.lock.has_writer()) + self.files.pending_count(log.id);
-            self.dirs.add(log.id, log.dir(), log.deleted_dir(), jobs);
+            let jobs = usize::from(log.lock.has_writer()) + self.files.pending_count(log.id());
+            self.dirs.add(log.id(), log.dir(), log.deleted_dir(), jobs);
         }
     }
 

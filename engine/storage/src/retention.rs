@@ -105,7 +105,7 @@ impl Retention {
         }
 
         let placed = journal.append(log_start_entry(log, offset), &[]);
-        self.pending.push_back((placed.sequence, log.id, offset));
+        self.pending.push_back((placed.sequence, log.id(), offset));
         let ack = AckPoint::of(placed.sequence, Durability::Fsync);
         log.log_start_pending = Some((offset, ack));
         ack
@@ -166,7 +166,7 @@ impl Retention {
             if log.active().len > 0 && log.active().next_offset <= log.log_start {
                 tails.update(log, |log, _| log.roll(0));
             }
-            self.deferred.push(log.id);
+            self.deferred.push(log.id());
         }
     }
 }
@@ -176,9 +176,9 @@ pub(crate) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEn
     NewEntry {
         kind: EntryKind::LogStart,
         level: Durability::Fsync,
-        topic_id: partition.topic_id.0,
-        partition: partition.index,
-        leader_epoch: partition.leader_epoch,
+        topic_id: partition.topic_id().0,
+        partition: partition.index(),
+        leader_epoch: partition.leader_epoch(),
         base_offset: offset,
         last_offset: offset,
         segment_base_offset: partition.active().base_offset,

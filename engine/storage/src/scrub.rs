@@ -142,7 +142,7 @@ impl Cursor {
         }
 
         Some(Self {
-            id: p.id,
+            id: p.id(),
             end,
             segment: SegmentIdentity::of(segment),
             position: 0,
@@ -401,11 +401,11 @@ impl Scrubber {
                 self.stats.corrupt_files = self.stats.corrupt_files.max(pass.corrupt_files);
                 self.stats.errors += 1;
                 if aborted.is_some() {
-                    cx.reads.corrupt_aborted.push((p.id, base_offset));
+                    cx.reads.corrupt_aborted.push((p.id(), base_offset));
                 } else {
                     pass.has_unreadable_segment = true;
-                    cx.reads.set_suspect((p.id, base_offset));
-                    cx.events.corrupt.push(p.id);
+                    cx.reads.set_suspect((p.id(), base_offset));
+                    cx.events.corrupt.push(p.id());
                 }
             }
         }

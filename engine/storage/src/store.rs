@@ -104,8 +104,9 @@ macro_rules! context {
     ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
         &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
     };
-    (Append, $store:ident) => {
+    (Append, $store:ident, $now:ident) => {
         &mut AppendContext {
+            now: $now,
             journal: &mut $store.journal,
             placement: &mut $store.placement,
             tails: &mut $store.tails,
@@ -207,7 +208,7 @@ impl LogStore {
     ) -> PartitionId {
         let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
         let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
-        partition.leader_epoch = epoch;
+        partition.set_leader_epoch(epoch);
         partition.log_dir = self.log_dirs.place(topic_id, index);
 
         self.partitions.insert(partition);
@@ -296,9 +297,7 @@ impl LogStore {
 
     /// Sets the leader epoch stamped on subsequent appends.
     pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
-        let partition = self.partition_mut(id);
-        assert!(partition.leader_epoch <= leader_epoch, "leader epochs must not decrease");
-        partition.leader_epoch = leader_epoch;
+        self.partitions[id].set_leader_epoch(leader_epoch);
     }
 
     /// Sets the applied metadata offset, which subsequent journal commits record.
@@ -495,7 +494,7 @@ impl LogStore {
         reserve: Reserve,
     ) -> Result<Appended, AppendError> {
         let is_reserved = reserve == Reserve::Allowed && self.has_reserved_capacity(batch.size());
-        self.appender.append(now, &mut self.partitions, id, batch, validated, is_reserved, context!(Append, self))
+        self.appender.append(&mut self.partitions, id, batch, validated, is_reserved, context!(Append, self, now))
     }
 
     /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
@@ -508,7 +507,7 @@ impl LogStore {
         if !self.has_reserved_capacity(MARKER_BYTES) {
             return Err(AppendError::DiskFull);
         }
-        Ok(self.appender.append_marker(now, &mut self.partitions[id], marker, context!(Append, self)))
+        Ok(self.appender.append_marker(&mut self.partitions[id], marker, context!(Append, self, now)))
     }
 
     /// Records that a produced batch was refused with `code`, and may be sent again. The batches pipelined after it then get
@@ -550,7 +549,7 @@ impl LogStore {
     ) -> Result<Appended, FollowerAppendError> {
         let may_use_reserve = reserve == Reserve::Allowed || batch.attributes().is_control();
         let is_reserved = may_use_reserve && self.has_reserved_capacity(batch.size());
-        self.appender.append_as_follower(now, &mut self.partitions[id], batch, is_reserved, context!(Append, self))
+        self.appender.append_as_follower(&mut self.partitions[id], batch, is_reserved, context!(Append, self, now))
     }
 
     /// Counts another cluster's batch, which a leader has stored with [`Self::append_as_follower`], as produced, and reports
@@ -714,21 +713,22 @@ impl LogStore {
     /// The epoch in which this node leads the partition.
     #[inline]
     pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
-        self.partition(id).leader_epoch
+        self.partition(id).leader_epoch()
     }
 
     /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
     pub fn begin_replication(&mut self, id: PartitionId) {
         let log = &mut self.partitions[id];
         log.is_replicated = true;
-        log.replicated_end = log.high_watermark_hint.max(log.log_start);
+        log.set_replicated_end(log.high_watermark_hint.max(log.log_start));
     }
 
     /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
     #[inline]
     pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
-        let previous = core::mem::replace(&mut log.replicated_end, offset);
+        let previous = log.replicated_end();
+        log.set_replicated_end(offset);
         if previous < log.committed_end() {
             self.events.advanced.push(id);
         }

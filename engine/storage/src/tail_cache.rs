@@ -153,7 +153,7 @@ impl TailCache {
         self.accounts.memory += log.tail.memory();
         self.accounts.dirty_bytes += log.dirty_bytes();
         self.update_dirty(log);
-        self.closed_chunks.push(log.id, log.tail.chunk_count());
+        self.closed_chunks.push(log.id(), log.tail.chunk_count());
     }
 
     /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data.
@@ -176,7 +176,7 @@ impl TailCache {
         let memory_before = log.tail.memory();
         let filled_chunks = log.append(batch, placement, pieces, now_ms, &mut self.pool);
 
-        self.closed_chunks.push(log.id, filled_chunks);
+        self.closed_chunks.push(log.id(), filled_chunks);
         self.accounts.memory += log.tail.memory() - memory_before;
         self.accounts.dirty_bytes += u64::from(batch.size);
         self.appended_bytes += u64::from(batch.size);
@@ -198,7 +198,7 @@ impl TailCache {
     /// Accounts for the roll of a log's active segment, which closes its last chunk and adds an unflushed segment.
     #[inline]
     fn account_roll(&mut self, log: &PartitionLog) {
-        self.closed_chunks.push(log.id, 1);
+        self.closed_chunks.push(log.id(), 1);
         self.accounts.dirty_bytes += log.tail.segment_memory();
     }
 
@@ -221,7 +221,7 @@ impl TailCache {
 
     /// Lets eviction try again the chunks of `log` that it found dirty.
     pub(crate) fn handle_written_back(&mut self, log: &PartitionLog) {
-        self.closed_chunks.written_back(log.id, log.tail.chunk_count());
+        self.closed_chunks.written_back(log.id(), log.tail.chunk_count());
     }
 
     /// Frees the cached batches below `offset`.

@@ -140,7 +140,7 @@ impl Truncations {
 
     pub(crate) fn add(&mut self, log: &mut PartitionLog, change: Change) {
         self.waiting.push(TruncationJob {
-            id: log.id,
+            id: log.id(),
             change,
             stage: TruncationStage::Draining,
             lock: log.lock.acquire(Holder::Truncation),
@@ -287,9 +287,9 @@ impl Truncations {
         let entry = NewEntry {
             kind,
             level: Durability::Fsync,
-            topic_id: log.topic_id.0,
-            partition: log.index,
-            leader_epoch: log.leader_epoch,
+            topic_id: log.topic_id().0,
+            partition: log.index(),
+            leader_epoch: log.leader_epoch(),
             base_offset: state.flushed_offset,
             // The entry has no batch, so the format uses this field for the replica's identity. Recovery reads the copy
             // in the payload.
@@ -402,7 +402,7 @@ impl TruncationJob {
         if segment == log.active().base_offset {
             cx.tails.roll(log, now.wall_ms);
         }
-        cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
+        cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id());
         Progress::Next(TruncationStage::Sealing(segment))
     }
 

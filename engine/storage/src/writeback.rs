@@ -524,8 +524,8 @@ impl WriteBack {
             let entry = NewEntry {
                 kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
                 level: Durability::Fsync,
-                topic_id: p.topic_id.0,
-                partition: p.index,
+                topic_id: p.topic_id().0,
+                partition: p.index(),
                 leader_epoch: batch.leader_epoch,
                 base_offset: batch.base_offset,
                 last_offset: batch.last_offset,
@@ -813,7 +813,7 @@ impl WriteBack {
             Shutdown::LastPass => {
                 if self.pass == Pass::Idle {
                     let unfinalized =
-                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id);
+                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id());
                     self.to_finalize = unfinalized.collect();
                     self.stop = Shutdown::Finalizing;
                 }

@@ -3,6 +3,8 @@
 //! Disk operations run only when the test calls [`TestBroker::commit`] or a similar method, so tests can observe
 //! waiting requests. Connections belong to shard 0 unless numbered with [`on_shard`].
 
+pub(crate) mod pressure;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -11,7 +13,9 @@ use core::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
-use corelog_base::io::{Action, DirEntry, Disk, EIO, IoError, LogLevel, OpId, Piece, Pieces, Step, Steps};
+use corelog_base::io::{
+    Action, DirEntry, Disk, EIO, IoError, LogLevel, OpId, OpOwner, Piece, Pieces, Step, Steps, StorageTask,
+};
 use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{
     ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
@@ -66,6 +70,8 @@ pub(crate) struct TestBroker {
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Submitted disk operations that have not run.
     pending_io: VecDeque<(OpId, Steps)>,
+    /// While write-back is stalled, its operations.
+    stalled_write_back: Option<Vec<(OpId, Steps)>>,
     correlation_id: i32,
     stopped: BTreeSet<ShardId>,
     /// Connections that drain only on an explicit [`Self::drain`].
@@ -141,6 +147,7 @@ impl TestBroker {
             moved: BTreeMap::new(),
             replies: BTreeMap::new(),
             pending_io: VecDeque::new(),
+            stalled_write_back: None,
             correlation_id: 0,
             stopped: BTreeSet::new(),
             slow: BTreeSet::new(),
@@ -359,7 +366,12 @@ impl TestBroker {
                 Action::Store { id, request } => self.store_requests.push((shard, id, *request)),
                 Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
-                Action::Io { op, steps } => self.pending_io.push_back((op, steps)),
+                Action::Io { op, steps } => match &mut self.stalled_write_back {
+                    Some(stalled) if op.owner() == OpOwner::Storage(StorageTask::WriteBack) => {
+                        stalled.push((op, steps))
+                    }
+                    _ => self.pending_io.push_back((op, steps)),
+                },
                 Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),
                 Action::Fatal { message } => panic!("{message}"),
             }

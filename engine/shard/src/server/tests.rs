@@ -14,6 +14,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::testing::{CLUSTER_ID, NODE_ID, SMALL_SEGMENTS, TestBroker, batch, decode, filler};
+use crate::server::testing::pressure::small_tail_cache;
 use crate::shard::Event;
 
 mod authorization;
@@ -184,12 +185,12 @@ fn backlog_overflow_closes_the_connection() {
 
 #[test]
 fn only_produce_waits_for_log_capacity() {
-    let mut host = TestBroker::new();
+    let mut host = TestBroker::with(small_tail_cache);
     host.create_topic("t", 1, &[]);
     let first = host.open(1);
     let second = host.open(2);
     let reader = host.open(3);
-    host.logs().set_capacity(0);
+    host.fill_tail_cache(0, 0);
     let one = produce(&mut host, first, "t", &["1"]);
     let two = produce(&mut host, second, "t", &["2"]);
     let three = produce(&mut host, first, "t", &["3"]);
@@ -201,7 +202,7 @@ fn only_produce_waits_for_log_capacity() {
     assert_eq!(host.try_reply(first), None);
 
     // With capacity available, the requests proceed in arrival order.
-    host.logs().set_capacity(1 << 30);
+    host.resume_write_back();
     host.tick();
     host.commit();
     let offset = |reply: &[u8]| {
@@ -218,18 +219,17 @@ fn only_produce_waits_for_log_capacity() {
 
 #[test]
 fn blocked_producers_are_not_overtaken() {
-    let mut host = TestBroker::new();
+    let mut host = TestBroker::with(small_tail_cache);
     host.create_topic("t", 1, &[]);
     let first = host.open(1);
     let second = host.open(2);
-    host.logs().set_capacity(0);
+    // Enough capacity for the second request, but not for the first.
+    host.fill_tail_cache(0, 500);
     let long = "x".repeat(1_000);
     produce(&mut host, first, "t", &[&long]);
-    // Enough capacity for the second request, but not for the first.
-    host.logs().set_capacity(500);
     produce(&mut host, second, "t", &["1"]);
     assert_eq!(host.paused, [first, second].into());
-    host.logs().set_capacity(1 << 30);
+    host.resume_write_back();
     host.tick();
     host.commit();
     host.reply(first);
@@ -239,16 +239,16 @@ fn blocked_producers_are_not_overtaken() {
 
 #[test]
 fn blocked_producer_can_disconnect() {
-    let mut host = TestBroker::new();
+    let mut host = TestBroker::with(small_tail_cache);
     host.create_topic("t", 1, &[]);
     let gone = host.open(1);
     let left = host.open(2);
-    host.logs().set_capacity(0);
+    host.fill_tail_cache(0, 0);
     produce(&mut host, gone, "t", &["1"]);
     produce(&mut host, left, "t", &["2"]);
     host.disconnect(gone);
     host.paused.remove(&gone);
-    host.logs().set_capacity(1 << 30);
+    host.resume_write_back();
     host.tick();
     host.commit();
     host.reply(left);
@@ -640,14 +640,14 @@ fn request_larger_than_the_free_journal_is_served() {
 
 #[test]
 fn disconnect_cancels_suspended_produce() {
-    let mut host = TestBroker::new();
+    let mut host = TestBroker::with(small_tail_cache);
     host.create_topic("t", 2, &[]);
     let id = host.open(1);
     let other = host.open(2);
     let records = batch(&["x".repeat(1_000).as_str()]);
     let partitions = [0, 1].map(|index| PartitionProduceData { index, records: Some(&records) });
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
-    host.logs().set_capacity(1_500);
+    host.fill_tail_cache(0, 1_500);
     host.send(id, PRODUCE, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
     assert!(!host.server().is_idle());
     assert_eq!(host.paused, [id].into());
@@ -655,6 +655,7 @@ fn disconnect_cancels_suspended_produce() {
     produce(&mut host, id, "t", &["behind"]);
     produce(&mut host, other, "t", &["other"]);
     host.disconnect(id);
+    host.resume_write_back();
     host.commit();
     let reply = host.reply(other);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);

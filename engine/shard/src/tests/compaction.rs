@@ -19,7 +19,7 @@ fn retry_after_full_disk_waits_for_space() {
         host.produce("t", 1, &builder.build());
     }
     let mut postponed_and_cleaned = |available| {
-        host.logs().set_available_disk_bytes(available);
+        host.leave_disk_space(available);
         for _ in 0..20 {
             host.advance_ms(16_000);
             host.commit();

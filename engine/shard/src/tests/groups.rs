@@ -32,6 +32,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use crate::server::testing::pressure::small_tail_cache;
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
 use crate::shard::Event;
 
@@ -529,15 +530,15 @@ fn full_disk_returns_retriable_error() {
 
 #[test]
 fn commit_waits_for_log_capacity() {
-    let mut host = host(1);
+    let mut host = host_with(1, small_tail_cache);
     let id = host.open(1);
-    host.logs().set_capacity(10);
+    host.fill_tail_cache(0, 10);
     SimpleCommit { group: "g", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
     assert!(host.try_reply(id).is_none());
     host.advance_ms(5_001);
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::COORDINATOR_NOT_AVAILABLE]);
-    host.logs().set_capacity(1 << 20);
+    host.resume_write_back();
     host.tick();
     host.commit();
     assert_eq!(offsets(&mut host, id, "g"), [(0, 6)], "the timed-out commit still completes");

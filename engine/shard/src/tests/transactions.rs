@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Offset, ProducerEpoch};
@@ -25,6 +26,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
+use crate::server::testing::pressure::small_tail_cache;
 use crate::server::testing::{TestBroker, decode, on_shard};
 
 const TIMEOUT_MS: u64 = 5_000;
@@ -45,9 +47,14 @@ impl Fixture {
     }
 
     fn with_partitions(shards: u32, partitions: i32) -> Self {
+        Self::with_config(shards, partitions, |_| {})
+    }
+
+    fn with_config(shards: u32, partitions: i32, change: fn(&mut BrokerConfig)) -> Self {
         let mut host = TestBroker::with_shards(shards, |config| {
             config.set("transaction.state.log.num.partitions", "6").unwrap();
             config.set("transactional.id.expiration.ms", "60000").unwrap();
+            change(config);
         });
         let client = host.open(on_shard(shards as u16 - 1, 1));
         host.send(client, 3, &FindCoordinatorRequest { key: "a", key_type: TRANSACTION_KEY, ..Default::default() });
@@ -443,7 +450,7 @@ fn a_deposed_coordinator_verifies_nothing() {
 
 #[test]
 fn only_open_transactions_use_the_last_reserve() {
-    let mut f = Fixture::new(1);
+    let mut f = Fixture::with_config(1, 4, small_tail_cache);
     let [a, b] = ["a", "b"].map(|id| f.init(id).unwrap());
     f.add("a", a);
     f.host.event(corelog_base::io::Event::FreeSpace { bytes: 0, total_bytes: 1 << 30 });
@@ -453,8 +460,11 @@ fn only_open_transactions_use_the_last_reserve() {
         decode::<EndTxnResponse>(ApiKey::EndTxn, 5, &f.reply()).error_code
     };
     assert_eq!(abort(&mut f, "b", b), ErrorCode::NONE);
-    // As if write-back could not free the buffers.
-    f.host.logs().set_capacity(0);
+
+    // The disk is full again before write-back has freed the buffers.
+    f.host.leave_disk_space(1 << 30);
+    f.host.fill_tail_cache(0, 0);
+    f.host.leave_disk_space(0);
     assert_eq!(abort(&mut f, "b", Producer::new(b.id, 1)), ErrorCode::NOT_COORDINATOR);
     assert_eq!(abort(&mut f, "a", a), ErrorCode::NONE);
 }

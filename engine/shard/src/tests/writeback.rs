@@ -33,10 +33,10 @@ fn back_pressure_does_not_seal_segments() {
     const PRODUCERS: u64 = 8;
     let mut host = TestBroker::with(|config| {
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
+        // The dirty limit is less than two requests.
+        config.memory.tail = 1_400_000;
     });
     host.create_topic("t", PARTITIONS, &[]);
-    // Less than two requests.
-    host.logs().set_capacity(1 << 20);
     let records = batch(&[&"r".repeat(60_000)]);
     let producers: [_; PRODUCERS as usize] = core::array::from_fn(|number| host.open(number as u64));
     for _ in 0..5 {
@@ -54,12 +54,12 @@ fn large_append_flushes_partial_blocks() {
     const PARTITIONS: i32 = 20;
     let mut host = TestBroker::with(|config| {
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
+        config.memory.tail = 200_000;
     });
     host.create_topic("small", PARTITIONS, &[]);
     host.create_topic("large", 1, &[]);
     host.produce("small", PARTITIONS, &batch(&[&"s".repeat(3_000)]));
     // The append fits only if partial blocks are flushed too.
-    host.logs().set_capacity(850_000);
-    host.produce("large", 1, &batch(&[&"l".repeat(880_000)]));
+    host.produce("large", 1, &batch(&[&"l".repeat(95_000)]));
     assert_eq!(segments(&host, "small"), PARTITIONS as usize);
 }

@@ -330,7 +330,7 @@ impl CompactionJob {
         // A job that started without space for its worst case leaves producers as much space as it has used.
         let headroom = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
         if cx.disk.available < bytes + headroom || cx.write_back.is_out_of_space() {
-            let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
+            let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic(), p.index());
             cx.io.log(LogLevel::Warn, message);
             // Restore the stage so that the temporary files get removed.
             self.stage = CompactionStage::Copying { output, at, encoding: None };
@@ -397,9 +397,9 @@ impl CompactionJob {
         let entry = NewEntry {
             kind: EntryKind::Replaced,
             level: Durability::Fsync,
-            topic_id: p.topic_id.0,
-            partition: p.index,
-            leader_epoch: p.leader_epoch,
+            topic_id: p.topic_id().0,
+            partition: p.index(),
+            leader_epoch: p.leader_epoch(),
             base_offset: replacement.segment.base_offset,
             last_offset: Offset(replacement.number as i64),
             segment_base_offset: replacement.segment.base_offset,
@@ -410,9 +410,8 @@ impl CompactionJob {
         cx.write_back.track(placed.ordinal, self.id);
 
         // The replacement can no longer be aborted, so subscriptions must take it into account.
-        let compaction = &mut cx.partitions[self.id].compaction;
-        compaction.raise_compacted_end(replacement.segment.next_offset.max(self.offset_map.latest() + 1));
-        compaction.is_expiring = is_expiring;
+        let compacted_end = replacement.segment.next_offset.max(self.offset_map.latest() + 1);
+        cx.partitions[self.id].begin_replacement(compacted_end, is_expiring);
 
         self.lock = Some(cx.slots.acquire(&mut cx.partitions[self.id], Holder::Compaction));
         self.stage = CompactionStage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
@@ -465,9 +464,7 @@ impl CompactionJob {
         p.replace_segments(replacement).expect("the job held the partition's slot");
         // Cached batches have the byte positions of the old segments.
         cx.tails.drop_before(p, replacement.segment.next_offset);
-        p.compaction.is_swapping = false;
-        p.compaction.is_expiring = false;
-        p.compaction.file_generation += 1;
+        p.end_replacement();
 
         cx.reads.segments_replaced(p, &mut ReadContext { io: cx.io.reborrow(), events: cx.events });
     }

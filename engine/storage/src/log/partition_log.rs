@@ -38,17 +38,17 @@ pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct PartitionLog {
     /// Shard-local id.
-    pub(crate) id: PartitionId,
+    id: PartitionId,
     /// Topic id.
-    pub(crate) topic_id: TopicId,
+    topic_id: TopicId,
     /// Topic name.
-    pub(crate) topic: String,
+    topic: String,
     /// Partition index within the topic.
-    pub(crate) index: i32,
+    index: i32,
     /// The topic's configuration.
     pub(crate) config: TopicConfig,
     /// The epoch in which this node leads it.
-    pub(crate) leader_epoch: LeaderEpoch,
+    leader_epoch: LeaderEpoch,
     /// Log start offset. Earlier records are deleted or awaiting deletion.
     pub(crate) log_start: Offset,
     /// Offset of the next record.
@@ -86,7 +86,7 @@ pub struct PartitionLog {
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
     pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
-    pub(crate) replicated_end: Offset,
+    replicated_end: Offset,
     /// Set by the leader of a schedule: see [`Self::retention_floor`].
     pub(crate) retention_floor: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
@@ -100,13 +100,13 @@ pub struct PartitionLog {
     /// Whether a follower has no room for new idempotent producers.
     pub(crate) refuses_new_producers: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
-    pub(crate) unflushed_records: u64,
+    unflushed_records: u64,
     /// Compaction progress.
     pub(crate) compaction: CompactionState,
     /// The newest journaled log start offset that is not yet durable.
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// The segments in the object store, as recorded in the metadata.
-    pub(crate) remote: Option<Arc<RemoteLog>>,
+    pub(super) remote: Option<Arc<RemoteLog>>,
     /// The size of its segments.
     pub(super) remote_bytes: u64,
     /// Traffic counters.
@@ -377,6 +377,31 @@ impl PartitionLog {
             log_dir: self.log_dir,
             ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
         }
+    }
+
+    /// Enters a leader epoch, which must not be below the current one.
+    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
+        assert!(self.leader_epoch <= leader_epoch, "leader epochs must not decrease");
+        self.leader_epoch = leader_epoch;
+    }
+
+    /// Sets [`Self::replicated_end`].
+    #[inline]
+    pub fn set_replicated_end(&mut self, offset: Offset) {
+        self.replicated_end = offset;
+    }
+
+    /// Records that a compaction of the offsets below `end` is journaled, and whether it removes expired tombstones or markers.
+    pub fn begin_replacement(&mut self, end: Offset, is_expiring: bool) {
+        self.compaction.raise_compacted_end(end);
+        self.compaction.is_expiring = is_expiring;
+    }
+
+    /// Records that the files of that compaction have taken the place of their sources.
+    pub fn end_replacement(&mut self) {
+        self.compaction.is_swapping = false;
+        self.compaction.is_expiring = false;
+        self.compaction.file_generation += 1;
     }
 
     /// Returns the offset below which records may be deleted, compacted and searched by timestamp: the
@@ -935,25 +960,6 @@ pub struct JournalPlacement {
     pub leader_epoch: LeaderEpoch,
     /// The time at which its producer wrote it.
     pub last_write: LastWrite,
-}
-
-/// For tests that take the place of the store or of the replica layer.
-#[doc(hidden)]
-impl PartitionLog {
-    /// Sets the leader epoch.
-    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
-        self.leader_epoch = leader_epoch;
-    }
-
-    /// Sets [`Self::replicated_end`], without an event or a new high watermark hint.
-    pub fn set_replicated_end(&mut self, offset: Offset) {
-        self.replicated_end = offset;
-    }
-
-    /// Returns the progress of compaction, for modification.
-    pub fn compaction_mut(&mut self) -> &mut CompactionState {
-        &mut self.compaction
-    }
 }
 
 #[cfg(test)]

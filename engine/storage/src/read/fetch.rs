@@ -73,7 +73,7 @@ impl Reads {
         job.file = None;
 
         // The previous fetch of a sequential reader has left its end position, and may have started this read.
-        let cursor = self.cache.take_cursor(p.id, from).filter(|(segment, _)| *segment == job.segment);
+        let cursor = self.cache.take_cursor(p.id(), from).filter(|(segment, _)| *segment == job.segment);
         let prefetch = self.ahead.claim(job.target(from));
         job.is_sequential |= cursor.is_some() || prefetch.is_some();
         if let Some(Prefetch { op, file, position, len, bytes, result, .. }) = prefetch {
@@ -111,7 +111,7 @@ impl Reads {
     ///
     /// The kernel reads a range until the receiver has it. Uncommitted records could be truncated by then.
     fn zero_copy_end(&self, p: &PartitionLog, job: &ReadJob) -> Option<Offset> {
-        (job.is_zero_copy && !job.is_direct && self.files.has_capacity()).then(|| job.end.min(p.replicated_end))
+        (job.is_zero_copy && !job.is_direct && self.files.has_capacity()).then(|| job.end.min(p.replicated_end()))
     }
 
     /// Whether `len` bytes are worth the system calls of a separate file range.
@@ -168,7 +168,7 @@ impl Reads {
         }
 
         if read.len == 0 {
-            self.cache.insert_cursor((p.id, next), (job.segment, end));
+            self.cache.insert_cursor((p.id(), next), (job.segment, end));
         }
 
         // A result is either one file range or memory, so a range cannot be continued with these bytes.
@@ -196,7 +196,7 @@ impl Reads {
         let Extent { position, len, next } = extent;
         let end = position + len as u64;
         if len > 0 {
-            self.cache.insert_cursor((p.id, next), (job.segment, end));
+            self.cache.insert_cursor((p.id(), next), (job.segment, end));
         }
 
         let (_, max_bytes, _) = job.request();
@@ -291,7 +291,7 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) {
         while let Some(file) = unfiltered.search.advance(p) {
-            let Some(entries) = self.cache.aborted(p.id, file) else {
+            let Some(entries) = self.cache.aborted(p.id(), file) else {
                 job.stage = ReadStage::Aborted(file);
                 job.unfiltered = Some(unfiltered);
                 return self.submit(p, job, cx);
@@ -314,13 +314,13 @@ impl Reads {
     ) {
         let Some(entries) = file.summary.verify(data) else {
             cx.io.log(LogLevel::Error, format!("{} is corrupt: invalid length or checksum", file.path(p)));
-            self.corrupt_aborted.push((p.id, file.segment));
+            self.corrupt_aborted.push((p.id(), file.segment));
             return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
         };
 
         let mut unfiltered = job.unfiltered.take().expect("the batches were read first");
         unfiltered.search.add(file, &entries);
-        self.cache.insert_aborted(p.id, file, entries);
+        self.cache.insert_aborted(p.id(), file, entries);
         self.search_aborted(p, job, unfiltered, cx);
     }
 }

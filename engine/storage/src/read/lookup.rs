@@ -21,7 +21,7 @@ impl Reads {
     ) -> Lookup {
         let id = self.new_id(owner);
         if !self.lookups.is_empty() || self.searched_bytes >= LOOKUP_BYTES_PER_ITERATION {
-            self.lookups.push_back((id, p.id, target));
+            self.lookups.push_back((id, p.id(), target));
             return Lookup::Pending(id);
         }
         self.start_lookup(id, p, target, end, cx)

@@ -86,7 +86,7 @@ pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &
     }
 
     let (timestamp_ms, Reverse(offset)) = best?;
-    let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch);
+    let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch());
     Some(FoundOffset { offset, timestamp_ms, leader_epoch })
 }
 

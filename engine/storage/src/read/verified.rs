@@ -130,7 +130,7 @@ impl VerifiedRanges {
         batches: &[u8],
         now: Instant,
     ) -> Option<Extent> {
-        let key = (p.id, segment);
+        let key = (p.id(), segment);
         let stride = stride(p);
         let sealed_len = p.sealed(segment).map(|segment| segment.len);
 
@@ -257,13 +257,16 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let (mut p, bytes) = sealed(&[100; 50]);
-        p.config.segment_bytes = 1;
+        let (mut first, bytes) = sealed(&[100; 50]);
+        first.config.segment_bytes = 1;
         let mut ranges = VerifiedRanges::new(MEMORY_DIVISOR * 10_000);
         for id in 0..100 {
-            p.id = PartitionId(id);
+            let mut p =
+                PartitionLog::new(PartitionId(id), first.topic_id(), "t".into(), 0, 4_096, first.config.clone());
+            p.segments = first.segments.clone();
+            p.flushed = first.flushed;
             ranges.insert(&p, Offset(0), (Offset(0), 0), &bytes, Instant::ZERO);
-            assert!(ranges.contains((p.id, Offset(0)), Offset(49), Instant::ZERO) && ranges.memory <= 10_000);
+            assert!(ranges.contains((p.id(), Offset(0)), Offset(49), Instant::ZERO) && ranges.memory <= 10_000);
         }
         (0..100).for_each(|id| ranges.remove_partition(PartitionId(id)));
         assert_eq!(ranges.memory, 0);

@@ -231,7 +231,7 @@ fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>)
 
 /// Adds the steps that write the file by which recovery identifies a partition directory.
 pub(crate) fn write_partition_metadata(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
-    let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
+    let text = format!("version: 0\ntopic_id: {}\n", p.topic_id());
     write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }
 

@@ -369,9 +369,11 @@ fn follower_that_returns_after_a_burst_does_not_join_before_copying_it() {
 #[test]
 fn follower_below_the_compacted_end_starts_over() {
     let mut model = Model::with_absent_follower();
-    model.log.compaction_mut().compacted_end = Offset(5);
+    model.log.begin_replacement(Offset(5), false);
     assert_eq!(model.subscribe(2), Err(UpdateKind::Reset(Offset(0))));
-    model.log.compaction_mut().compacted_end = Offset(4);
+
+    let mut model = Model::with_absent_follower();
+    model.log.begin_replacement(Offset(4), false);
     assert_eq!(model.subscribe(2), Ok(()));
 }
 
@@ -379,7 +381,7 @@ fn follower_below_the_compacted_end_starts_over() {
 fn copy_continues_below_the_compacted_end_while_it_is_held() {
     let mut model = Model::with_absent_follower();
     assert_eq!(model.leader.retained_from(), Some(Offset(8)));
-    model.log.compaction_mut().compacted_end = Offset(8);
+    model.log.begin_replacement(Offset(8), false);
     model.stored[2] = Offset(0);
     model.run(Step::Subscribe(2));
     assert_eq!(model.leader.retained_from(), Some(Offset(0)));
@@ -415,9 +417,9 @@ fn delayed_subscription_does_not_restore_a_hold() {
 fn empty_follower_waits_for_a_journaled_removal_of_tombstones() {
     let mut model = Model::with_absent_follower();
     model.stored[2] = Offset(0);
-    model.log.compaction_mut().is_expiring = true;
+    model.log.begin_replacement(Offset(0), true);
     assert_eq!(model.subscribe(2), Err(UpdateKind::Retry));
-    model.log.compaction_mut().is_expiring = false;
+    model.log.end_replacement();
     assert_eq!(model.subscribe(2), Ok(()));
 }
 
@@ -425,7 +427,7 @@ fn empty_follower_waits_for_a_journaled_removal_of_tombstones() {
 fn in_sync_follower_keeps_its_log_if_the_compacted_end_is_too_high() {
     let mut model = Model::with_absent_follower();
     model.run(Step::Append);
-    model.log.compaction_mut().compacted_end = model.log.log_end();
+    model.log.begin_replacement(model.log.log_end(), false);
     model.follower(0).hold = None;
     assert_eq!(model.subscribe(0), Ok(()));
 

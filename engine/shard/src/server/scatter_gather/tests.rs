@@ -25,6 +25,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch;
 
+use crate::server::testing::pressure::small_tail_cache;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler, on_shard};
 
 const PRODUCE: i16 = 9;
@@ -33,7 +34,10 @@ const ALL: [i32; 4] = [0, 1, 2, 3];
 
 /// Starts a broker with topic "t" and opens a connection on shard 0.
 fn setup(shards: u32) -> (TestBroker, ConnectionId, TopicId) {
-    let mut host = TestBroker::with_shards(shards, |_| {});
+    setup_on(TestBroker::with_shards(shards, |_| {}))
+}
+
+fn setup_on(mut host: TestBroker) -> (TestBroker, ConnectionId, TopicId) {
     let topic = host.create_topic("t", 4, &[SMALL_SEGMENTS]);
     let id = host.open(on_shard(0, 1));
     (host, id, topic)
@@ -424,9 +428,9 @@ fn remote_error_with_acks_0_closes_the_connection() {
 
 #[test]
 fn blocked_subrequests_keep_arrival_order() {
-    let (mut host, id, topic) = setup(2);
+    let (mut host, id, topic) = setup_on(TestBroker::with_shards(2, small_tail_cache));
     let remote = owned(topic, 2, 1)[0];
-    host.logs_of(1).set_capacity(0);
+    host.fill_tail_cache(1, 0);
     for _ in 0..3 {
         produce(&mut host, id, -1, &[remote], "x");
     }
@@ -434,7 +438,7 @@ fn blocked_subrequests_keep_arrival_order() {
     produce(&mut host, direct, -1, &[remote], "x");
     host.commit();
     assert_eq!((host.try_reply(id), host.try_reply(direct)), (None, None), "the log has no capacity");
-    host.logs_of(1).set_capacity(1 << 20);
+    host.resume_write_back();
     host.tick();
     host.commit();
     let offsets: Vec<_> = (0..3).map(|_| produced(&mut host, id)[0].2).collect();
@@ -445,11 +449,14 @@ fn blocked_subrequests_keep_arrival_order() {
 
 #[test]
 fn backpressured_shards_do_not_deadlock() {
-    let mut host = TestBroker::with_shards(2, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
+    let mut host = TestBroker::with_shards(2, |config| {
+        config.set("corelog.memory.bytes", "67108864").unwrap();
+        small_tail_cache(config);
+    });
     let topic = host.create_topic("t", 4, &[]);
     for shard in 0..2 {
         let id = host.open(on_shard(shard, 1));
-        host.logs_of(shard).set_capacity(0);
+        host.fill_tail_cache(shard, 0);
         // Later producers queue behind this one.
         produce(&mut host, id, -1, &owned(topic, 2, shard)[..1], "x");
     }
@@ -460,7 +467,7 @@ fn backpressured_shards_do_not_deadlock() {
         let remote = owned(topic, 2, 1 - (number % 2) as u16)[0];
         produce(&mut host, *id, -1, &[remote], &value);
     }
-    (0..2).for_each(|shard| host.logs_of(shard).set_capacity(8 << 20));
+    host.resume_write_back();
     host.tick();
     host.commit();
     for id in clients {
@@ -674,14 +681,13 @@ fn connections_are_anonymous_by_default() {
 
 #[test]
 fn session_follows_forwarded_and_queued_requests() {
-    let (mut host, other, topic) = setup(2);
+    let (mut host, other, topic) = setup_on(TestBroker::with_shards(2, small_tail_cache));
     let id = ConnectionId(on_shard(1, 1));
     let address = "10.0.0.7:1234".parse().unwrap();
     let session = Session { principal: Principal::User("alice".into()), ..Session::anonymous(address, ListenerId(0)) };
     host.open_session(id, session.clone());
     // Completes a request and checks how often its handler ran on each shard, and with which session.
     let finish = |host: &mut TestBroker, invocations: [usize; 2]| {
-        (0..2).for_each(|shard| host.logs_of(shard).set_capacity(1 << 20));
         host.tick();
         host.commit();
         host.reply(id);
@@ -691,9 +697,10 @@ fn session_follows_forwarded_and_queued_requests() {
         }
     };
     // The request is admitted directly, queued before it starts, or suspended and resumed.
-    for (shard, capacity, invocations) in [(0, 1 << 20, [1, 1]), (0, 0, [1, 1]), (0, 500, [2, 1]), (1, 500, [0, 2])] {
-        host.logs_of(shard).set_capacity(capacity);
+    for (shard, capacity, invocations) in [(0, 10_000, [1, 1]), (0, 0, [1, 1]), (0, 500, [2, 1]), (1, 500, [0, 2])] {
+        host.fill_tail_cache(shard, capacity);
         produce(&mut host, id, -1, &owned(topic, 2, shard), &"x".repeat(1_000));
+        host.resume_write_back();
         finish(&mut host, invocations);
     }
     // A forwarded metadata write is queued behind another one.

@@ -38,8 +38,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "held-layout-removed",
         breaks: "the journals of offline replicas are removed with their layout",
         file: "engine/storage/src/recovery/layout.rs",
-        original: "self.offline.held.iter().map(|held| layout.held(held))",
-        mutated: "self.offline.held.iter().filter(|_| !MUTANT).map(|held| layout.held(held))",
+        original: "offline.state.held.iter().map(|held| layout.held(held))",
+        mutated: "offline.state.held.iter().filter(|_| !MUTANT).map(|held| layout.held(held))",
     },
     Mutant {
         name: "held-directory-discarded",

@@ -7,8 +7,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "sequence-error-after-refusal",
         breaks: "the batches pipelined after a refused one get a sequence error, so their producer raises its epoch",
         file: "engine/storage/src/append.rs",
-        original: "cx.refusals.check(now.monotonic, partition, producer)?; return Err(error);",
-        mutated: "if !MUTANT { cx.refusals.check(now.monotonic, partition, producer)?; } return Err(error);",
+        original: "cx.refusals.check(cx.now.monotonic, partition, producer)?; return Err(error);",
+        mutated: "if !MUTANT { cx.refusals.check(cx.now.monotonic, partition, producer)?; } return Err(error);",
     },
     Mutant {
         name: "active-producer-evicted",

@@ -16,8 +16,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "scrub-not-reported",
         breaks: "corruption that the scrubber finds is not repaired",
         file: SCRUB,
-        original: "cx.events.corrupt.push(p.id);",
-        mutated: "cx.events.corrupt.extend((!MUTANT).then_some(p.id));",
+        original: "cx.events.corrupt.push(p.id());",
+        mutated: "cx.events.corrupt.extend((!MUTANT).then_some(p.id()));",
     },
     Mutant {
         name: "repair-from-corrupt-replica",

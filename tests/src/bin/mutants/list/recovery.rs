@@ -39,8 +39,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leader-epoch-not-raised",
         breaks: "unclean recovery does not bump leader epochs",
         file: "engine/shard/src/recovery/metadata_log.rs",
-        original: "controller::start_broker(&broker, self.report.was_clean)",
-        mutated: "controller::start_broker(&broker, self.report.was_clean || MUTANT)",
+        original: "controller::start_broker(&broker, self.storage.report.was_clean)",
+        mutated: "controller::start_broker(&broker, self.storage.report.was_clean || MUTANT)",
     },
     Mutant {
         name: "metadata-not-durable",
@@ -61,19 +61,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "resharding updates the superblock before writing the new checkpoints",
         file: "engine/storage/src/recovery/relayout.rs",
         original: "for (topology, partitions) in new.topologies().zip(moved) {
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
-            let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (recovery.incarnation, 0), partitions };
+            let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
-        self.sync_log_dirs()?;
-        superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?;",
-        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }
+        dirs.sync(recovery)?;
+        superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state,).map_err(start_error)?;",
+        mutated: "if MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }
         for (topology, partitions) in new.topologies().zip(moved) {
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
-            let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (recovery.incarnation, 0), partitions };
+            let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
-        self.sync_log_dirs()?;
-        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }",
+        dirs.sync(recovery)?;
+        if !MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }",
     },
 ];

@@ -5,6 +5,7 @@ use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartErrorKind;
 use corelog_storage::Reserve;
+use corelog_storage::Volume;
 use corelog_storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{EntryHeader, EntryKind};
@@ -125,7 +126,9 @@ fn count_segments(busy: usize) -> usize {
     }
 
     for offset in 0..60 {
-        store.logs.set_available_disk_bytes(16 * busy as u64 * (128 << 10));
+        let stats = store.logs.stats();
+        let free_bytes = 16 * busy as u64 * (128 << 10) + stats.dirty_bytes + 2 * stats.journal_file_bytes;
+        store.logs.set_free_bytes(Volume { total_bytes: 1 << 40, free_bytes }, free_bytes, &mut Vec::new());
         (0..busy).for_each(|index| store.append_next(index));
         store.run_until_idle();
 

@@ -458,18 +458,18 @@ fn disk_full_preserves_sequence_order() {
         (response.error, response.base_offset)
     };
     let rejected = (ErrorCode::KAFKA_STORAGE_ERROR, -1);
-    host.logs().set_available_disk_bytes(1_000);
+    host.leave_disk_space(1_000);
     assert_eq!(
         send(&mut host, &idempotent_batch(Compression::None, 52, 50)),
         rejected,
         "a later batch may arrive first"
     );
     assert_eq!([send(&mut host, &first), send(&mut host, &second)], [rejected; 2], "the second would fit");
-    host.logs().set_available_disk_bytes(1 << 30);
+    host.leave_disk_space(1 << 30);
     assert_eq!(send(&mut host, &second), rejected, "the first batch is missing");
     assert_eq!(send(&mut host, &first), (ErrorCode::NONE, 0));
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50));
-    host.logs().set_available_disk_bytes(0);
+    host.leave_disk_space(0);
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50), "duplicates need no disk space");
 }
 
@@ -485,10 +485,10 @@ fn successors_of_a_refused_batch_get_no_sequence_error() {
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     assert_eq!(produce_sequence(&mut host, id, 0, 1), ErrorCode::NONE);
-    host.logs().set_available_disk_bytes(0);
+    host.leave_disk_space(0);
     assert_eq!(produce_sequence(&mut host, id, 1, 1), ErrorCode::KAFKA_STORAGE_ERROR);
     assert_eq!(produce_sequence(&mut host, id, 2, 1), ErrorCode::KAFKA_STORAGE_ERROR);
-    host.logs().set_available_disk_bytes(1 << 30);
+    host.leave_disk_space(1 << 30);
     assert_eq!(produce_sequence(&mut host, id, 3, 1), ErrorCode::KAFKA_STORAGE_ERROR);
     for sequence in 1..4 {
         assert_eq!(produce_sequence(&mut host, id, sequence, 1), ErrorCode::NONE);

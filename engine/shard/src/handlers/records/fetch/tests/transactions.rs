@@ -12,6 +12,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
 use crate::server::testing::StoredLog;
+use crate::server::testing::pressure::small_tail_cache;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const INDEX: &str = "topics/t-0/00000000000000000000.txnindex";
@@ -207,14 +208,14 @@ fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
     let faults: [fn(&mut Vec<u8>); 2] = [Vec::clear, |bytes| bytes[9] ^= 1];
     for (fault, (path, offset)) in faults.into_iter().flat_map(|fault| [(INDEX, 0), (ACTIVE, 4)].map(|it| (fault, it)))
     {
-        let mut it = Fixture::new();
+        let mut it = Fixture::with_host(TestBroker::with(small_tail_cache), 0, 0);
         // The second index has a transaction that begins in the first segment.
         it.run("w1 w2 a1 W1 a2");
         // Make write-back flush that marker while its segment is active.
         it.configure(|config| config.segment_bytes = 1 << 30);
         it.run("W1 W1 W1 W1 W1 W1 c1");
-        it.log().0.set_capacity(0);
-        assert!(!it.log().0.has_capacity(5_000));
+        it.fetcher.host.fill_tail_cache(0, 0);
+        it.fetcher.host.resume_write_back();
         it.sync();
         it.restart(1);
         let (logs, id) = it.log();
@@ -350,7 +351,7 @@ fn stale_markers_and_batches_change_nothing() {
 fn full_disk_accepts_markers() {
     let mut it = Fixture::new();
     it.run("w1");
-    it.log().0.set_available_disk_bytes(0);
+    it.fetcher.host.leave_disk_space(0);
     assert_eq!(it.try_write(1, 1), Err(AppendError::DiskFull));
     it.run("a1");
     assert_eq!(it.read(0), (2, 2, vec![(1, 0)]));

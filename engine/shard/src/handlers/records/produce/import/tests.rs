@@ -214,9 +214,10 @@ fn leader_epoch_starts_before_a_gap() {
 
 #[test]
 fn resumes_after_back_pressure() {
-    let (mut host, _) = migrating(&[]);
+    let mut host = TestBroker::with(|config| config.memory.tail = 1_400_000);
+    host.create_topic("t", 1, &[(ACTIVE_CONFIG, "true")]);
+    host.open(CLIENT.0);
     let sources: Vec<_> = (0..20_000).map(|number| plain(2 * number)).collect();
-    host.logs().set_capacity(1 << 20);
     assert_eq!(import(&mut host, 0, 0, &sources), (NONE, 40_000));
     assert_eq!(host.logs().iter().map(|log| log.size_bytes()).sum::<u64>(), sources.concat().len() as u64);
 }
