@@ -754,9 +754,9 @@ impl PartitionLog {
     /// Returns the unflushed bytes, plus [`Tail::segment_memory`] for each segment after the flushed one.
     pub fn dirty_bytes(&self) -> u64 {
         let first = self.segment_of(self.flushed.segment);
-        let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
-        let later_segments = self.segments.len() - first - 1;
-        total.saturating_sub(self.flushed.position) + later_segments as u64 * self.tail.segment_memory()
+        let later: u64 = self.segments.range(first + 1..).map(|s| s.len + self.tail.segment_memory()).sum();
+        // After accepted data loss, the flushed segment may be shorter than its flushed length.
+        self.segments[first].len.saturating_sub(self.flushed.position) + later
     }
 
     /// Returns the ordinal of the oldest journal file holding an unflushed batch.
@@ -1060,6 +1060,15 @@ mod tests {
         segment.len = offset_position;
         segment.next_offset = Offset(offset);
         p
+    }
+
+    #[test]
+    fn append_after_lost_batch_is_dirty() {
+        let mut p = flushed_within_a_batch(3, 3_000, 8_192);
+        p.truncate_lost_batch();
+        let before = p.dirty_bytes();
+        append_bytes(&mut p, 100);
+        assert_eq!(p.dirty_bytes(), before + 100);
     }
 
     #[test]
