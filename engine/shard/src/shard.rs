@@ -12,7 +12,6 @@ mod stats;
 mod tiering;
 
 use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 

@@ -8,22 +8,17 @@ mod metadata_log;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::sync::Arc;
+use alloc::string::String;
 use alloc::vec::Vec;
-use core::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use corelog_base::config::{BrokerConfig, LogDirSet};
+use corelog_base::config::BrokerConfig;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, Disk, IoError, LogLevel, Step};
-use corelog_base::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
+use corelog_base::io::Disk;
+use corelog_base::types::{Now, ShardTopology};
 use corelog_control::metadata::{self, Metadata, MetadataLog};
 use corelog_control::plane::ControlPlane;
-use corelog_metadata::ids::{BrokerId, ClusterId};
-use corelog_metadata::{CORDONED_LOG_DIRS, MetadataImage};
+use corelog_metadata::CORDONED_LOG_DIRS;
+use corelog_metadata::ids::BrokerId;
 use corelog_storage::LogStore;
 use corelog_storage::journal::Files;
 use corelog_storage::recovery::{DataDirectory, NO_SHARD, Recovery, start_error};
@@ -36,8 +31,8 @@ use siphasher::sip::SipHasher24;
 use crate::handlers::{Identity, Services};
 use crate::node::Machine;
 use crate::security::sasl::{Entropy, initial_users};
-use crate::shard::apply_metadata::{set_dynamic, topic_config};
-use crate::shard::{Shard, StartError, StartErrorKind};
+use crate::shard::apply_metadata::set_dynamic;
+use crate::shard::{Shard, StartError};
 
 /// The second key of the hash that derives each shard's seed.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -480,7 +480,16 @@ fn the_reserve_grows_with_the_open_transactions() {
         let bytes = builder.build();
         let now = f.host.now;
         let (batch, _) = corelog_wire::record_batch::RecordBatch::split_from(&bytes).unwrap();
-        f.host.logs().append(now, log, &batch, &corelog_coordinator::runtime::validated(&batch)).unwrap();
+        f.host
+            .logs()
+            .append(
+                now,
+                log,
+                &batch,
+                &corelog_coordinator::runtime::validated(&batch),
+                corelog_storage::Reserve::Denied,
+            )
+            .unwrap();
     }
     f.host.event(corelog_base::io::Event::FreeSpace { bytes: 1 << 40, total_bytes: 1 << 40 });
     f.host.commit();

@@ -24,7 +24,7 @@ impl Fixture {
         let bytes = builder.build();
         let (batch, validated) =
             record_batch::validate(&bytes, &ProduceRules { now_ms: now.wall_ms, ..Default::default() }).unwrap();
-        self.host.logs().append(now, log, &batch, &validated).unwrap();
+        self.host.logs().append(now, log, &batch, &validated, corelog_storage::Reserve::Denied).unwrap();
         self.host.tick();
         self.host.commit();
     }

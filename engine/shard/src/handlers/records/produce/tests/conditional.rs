@@ -190,7 +190,7 @@ fn markers_and_aborted_records_take_offsets() {
     let bytes = build(BatchBuilder::new().producer(9, 0, 0).transactional(true), &[&[]]);
     let rules = record_batch::ProduceRules { now_ms: now.wall_ms, ..Default::default() };
     let (batch, validated) = record_batch::validate(&bytes, &rules).unwrap();
-    f.host.logs().append(now, log, &batch, &validated).unwrap();
+    f.host.logs().append(now, log, &batch, &validated, corelog_storage::Reserve::Denied).unwrap();
     assert_eq!(f.produce(&expecting("0")), unmet(0, 0, 1));
 
     let producer_epoch = ProducerEpoch(0);
