@@ -697,7 +697,7 @@ fn session_follows_forwarded_and_queued_requests() {
         }
     };
     // The request is admitted directly, queued before it starts, or suspended and resumed.
-    for (shard, capacity, invocations) in [(0, 10_000, [1, 1]), (0, 0, [1, 1]), (0, 500, [2, 1]), (1, 500, [0, 2])] {
+    for (shard, capacity, invocations) in [(0, 10_000, [1, 1]), (0, -1, [1, 1]), (0, 500, [2, 1]), (1, 500, [0, 2])] {
         host.fill_tail_cache(shard, capacity);
         produce(&mut host, id, -1, &owned(topic, 2, shard), &"x".repeat(1_000));
         host.resume_write_back();

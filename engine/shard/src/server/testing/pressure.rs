@@ -17,8 +17,9 @@ pub(crate) fn small_tail_cache(config: &mut BrokerConfig) {
 }
 
 impl TestBroker {
-    /// Stalls write-back, and appends to another topic until `shard` accepts exactly `room` more bytes.
-    pub(crate) fn fill_tail_cache(&mut self, shard: u16, room: usize) {
+    /// Stalls write-back, and appends to another topic until `shard` accepts exactly `room` more bytes. With a negative
+    /// `room`, the dirty limit is exceeded, so requests are not even dispatched.
+    pub(crate) fn fill_tail_cache(&mut self, shard: u16, room: i64) {
         if self.image().topic_by_name(BALLAST).is_none() {
             self.create_topic(BALLAST, 4, &[]);
         }
@@ -27,7 +28,8 @@ impl TestBroker {
         let now = self.now;
         let logs = self.logs_of(shard);
         let stats = logs.stats();
-        let size = (stats.tail_bytes_max / 4 * 3 - stats.dirty_bytes) as usize - room;
+        let dirty_bytes = (stats.tail_bytes_max / 4 * 3).saturating_add_signed(-room);
+        let size = (dirty_bytes - stats.dirty_bytes) as usize;
         let log = logs.iter().find(|log| log.topic() == BALLAST).expect("each shard has a partition");
         let build = |value_len| {
             let mut builder = BatchBuilder::new().base_offset(log.log_end().0).leader_epoch(log.leader_epoch().0);
@@ -43,8 +45,7 @@ impl TestBroker {
         self.tick();
         self.commit();
 
-        let logs = self.logs_of(shard);
-        assert!(logs.has_buffer_space(room) && !logs.has_buffer_space(room + 1), "the room is exact");
+        assert_eq!(self.logs_of(shard).stats().dirty_bytes, dirty_bytes, "nothing is written back");
     }
 
     /// Ends the stall of [`Self::fill_tail_cache`]. The next [`Self::commit`] frees the memory.
