@@ -2,8 +2,8 @@
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
 //! a segment file and records that in a [`checkpoint`]. Under load, a commit writes large appends to their segments itself,
-//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. Storage tracks durability only;
-//! the high watermark belongs to the replica layer. The crate's README has the formats and the durability ordering.
+//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. [`recovery`] builds it at startup.
+//! The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -15,20 +15,22 @@ mod append;
 pub mod checkpoint;
 pub mod compaction;
 mod disk_space;
+mod drain;
 mod error;
 mod index_repair;
 mod job_slots;
 pub mod journal;
 pub mod log;
 pub mod log_dirs;
+mod log_table;
 mod moves;
 pub mod offline;
-mod partitions;
 pub mod paths;
 mod placement;
 mod producer_limit;
 mod read;
 mod recompression;
+pub mod recovery;
 mod refusals;
 mod removal;
 pub mod repair_marker;
@@ -62,6 +64,7 @@ pub use refusals::RefusedTopic;
 pub use scheduler::Device;
 use smallvec::SmallVec;
 pub use store::LogStore;
+pub use tail_cache::TailAccounts;
 
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -436,6 +439,15 @@ pub struct Volume {
     pub total_bytes: u64,
     /// Space available to this process.
     pub free_bytes: u64,
+}
+
+/// Whether an append may use the space that is reserved on a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reserve {
+    /// The append fails if the disk is full.
+    Denied,
+    /// For records that end a transaction. The disk counts as full only without [`LogStore::has_reserved_capacity`].
+    Allowed,
 }
 
 /// The result of a successful append.

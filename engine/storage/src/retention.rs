@@ -11,7 +11,7 @@ use corelog_base::types::{Instant, Micros, Now, Offset};
 
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::partition_log::PartitionLog;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::Io;
@@ -22,7 +22,7 @@ use crate::{AckPoint, Durability, PartitionId};
 /// The parts of the store that segment deletion borrows.
 pub(crate) struct RetentionContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
@@ -64,7 +64,7 @@ impl Retention {
 
     /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, partitions: &mut Partitions, journal: &mut Journal) {
+    pub(crate) fn poll(&mut self, now: Now, partitions: &mut LogTable, journal: &mut Journal) {
         if now.monotonic < self.next_check {
             return;
         }
@@ -72,7 +72,7 @@ impl Retention {
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
         // Timestamps alone would expire an active producer that writes old ones, and its retry would be stored twice.
         let idle_min = self.retry_window.min(Micros(self.producer_expiration_ms.saturating_mul(1_000)));
-        for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
+        for log in partitions.iter_mut().filter(|log| !log.is_truncating()) {
             log.producers.start_windows(now.monotonic);
             log.remove_producers(|producer| {
                 producer.last_timestamp_ms <= expired_ms && producer.idle_since(now.monotonic, idle_min).is_some()
@@ -94,7 +94,7 @@ impl Retention {
         offset: Offset,
         journal: &mut Journal,
     ) -> AckPoint {
-        assert!(!log.is_truncating, "the log start does not move during a truncation");
+        assert!(!log.is_truncating(), "the log start does not move during a truncation");
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
 
         if offset <= log.log_start {
@@ -105,7 +105,7 @@ impl Retention {
         }
 
         let placed = journal.append(log_start_entry(log, offset), &[]);
-        self.pending.push_back((placed.sequence, log.id, offset));
+        self.pending.push_back((placed.sequence, log.id(), offset));
         let ack = AckPoint::of(placed.sequence, Durability::Fsync);
         log.log_start_pending = Some((offset, ack));
         ack
@@ -140,17 +140,11 @@ impl Retention {
     /// Deletes the segments below the log start offset, in memory and on disk.
     fn trim(&mut self, now: Now, id: PartitionId, cx: &mut RetentionContext<'_>) {
         let Some(log) = cx.partitions.get_mut(id) else { return };
-        if log.busy {
+        if log.lock.has_writer() {
             return self.deferred.push(id);
         }
 
-        let dirty = log.dirty_bytes();
-        let memory = log.tail.memory();
-        let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
-        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
-        cx.tails.update_dirty(log);
-        cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
-
+        let deleted = cx.tails.update(log, |log, pool| log.advance_log_start(log.log_start, now.wall_ms, pool));
         if !deleted.is_empty() && log.may_have_files() {
             let mut steps = removal_steps(log, &deleted);
             steps.push(Step::SyncDir { path: log.dir() });
@@ -163,18 +157,16 @@ impl Retention {
 
     /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
     /// already be gone.
-    pub(crate) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
+    pub(crate) fn resume_trims(&mut self, partitions: &mut LogTable, tails: &mut TailCache) {
         for log in partitions.iter_mut() {
             if log.log_start <= Offset(0) || log.segments[0].next_offset > log.log_start {
                 continue;
             }
 
             if log.active().len > 0 && log.active().next_offset <= log.log_start {
-                let dirty = log.dirty_bytes();
-                log.roll(0);
-                tails.dirty_bytes = tails.dirty_bytes - dirty + log.dirty_bytes();
+                tails.update(log, |log, _| log.roll(0));
             }
-            self.deferred.push(log.id);
+            self.deferred.push(log.id());
         }
     }
 }
@@ -184,9 +176,9 @@ pub(crate) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEn
     NewEntry {
         kind: EntryKind::LogStart,
         level: Durability::Fsync,
-        topic_id: partition.topic_id.0,
-        partition: partition.index,
-        leader_epoch: partition.leader_epoch,
+        topic_id: partition.topic_id().0,
+        partition: partition.index(),
+        leader_epoch: partition.leader_epoch(),
         base_offset: offset,
         last_offset: offset,
         segment_base_offset: partition.active().base_offset,

@@ -25,7 +25,7 @@ use crate::index_repair::RepairContext;
 use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::{check_batch, on_disk_len};
 use crate::submit::{Io, opened_files};
 use crate::throttle::Throttle;
@@ -142,7 +142,7 @@ impl Cursor {
         }
 
         Some(Self {
-            id: p.id,
+            id: p.id(),
             end,
             segment: SegmentIdentity::of(segment),
             position: 0,
@@ -154,7 +154,7 @@ impl Cursor {
     }
 
     /// Returns the start of a partition, unless it is removed or has no flushed data.
-    fn start_of(id: PartitionId, partitions: &Partitions) -> Option<Self> {
+    fn start_of(id: PartitionId, partitions: &LogTable) -> Option<Self> {
         let log = partitions.get(id)?;
         Self::first(log, Offset::NONE, log.flushed.offset)
     }
@@ -322,7 +322,7 @@ impl Scrubber {
                 pass.cursor = None;
                 continue;
             };
-            if p.is_truncating || p.compaction.is_swapping {
+            if p.is_truncating() || p.compaction.is_swapping {
                 self.wake_at = Some(now + RETRY_DELAY);
                 return;
             }
@@ -361,7 +361,7 @@ impl Scrubber {
         let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
         let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
         let is_unchanged = |p: &&PartitionLog| {
-            p.compaction.file_generation == file_generation && !p.is_truncating && cursor.is_current(p)
+            p.compaction.file_generation == file_generation && !p.is_truncating() && cursor.is_current(p)
         };
         let Some(p) = cx.partitions.get(cursor.id).filter(is_unchanged) else {
             cursor.is_confirming = false;
@@ -401,11 +401,11 @@ impl Scrubber {
                 self.stats.corrupt_files = self.stats.corrupt_files.max(pass.corrupt_files);
                 self.stats.errors += 1;
                 if aborted.is_some() {
-                    cx.reads.corrupt_aborted.push((p.id, base_offset));
+                    cx.reads.corrupt_aborted.push((p.id(), base_offset));
                 } else {
                     pass.has_unreadable_segment = true;
-                    cx.reads.set_suspect((p.id, base_offset));
-                    cx.events.corrupt.push(p.id);
+                    cx.reads.set_suspect((p.id(), base_offset));
+                    cx.events.corrupt.push(p.id());
                 }
             }
         }

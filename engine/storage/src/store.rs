@@ -11,6 +11,7 @@ use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask
 use corelog_base::limits;
 use corelog_base::metrics::{CommitStats, ConditionalCounts, EpochBumpCounts, LogCounts, LogStats};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use corelog_metadata::remote::RemoteLog;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
@@ -26,9 +27,9 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{ProducerBatch, ProducerState};
 use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
+use crate::log_table::LogTable;
 use crate::moves::{FutureReplica, MoveContext, Moves};
-use crate::partitions::Partitions;
-use crate::placement::{Placement, PlacementContext};
+use crate::placement::{PlacementContext, PlacementFiles};
 use crate::producer_limit::ProducerLimit;
 use crate::read::{ReadContext, Reads};
 use crate::recompression::RecompressionBudget;
@@ -39,12 +40,12 @@ use crate::retention::{Retention, RetentionContext, log_start_entry};
 use crate::scheduler::{Device, Input, Pressure, Scheduler};
 use crate::scrub::Integrity;
 use crate::submit::Io;
-use crate::tail_cache::TailCache;
+use crate::tail_cache::{TailAccounts, TailCache};
 use crate::truncation::{Change, TruncationContext, Truncations};
 use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
     AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
-    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Slices, StorageError,
+    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Reserve, Slices, StorageError,
     TimestampTarget, TruncateError, Volume,
 };
 
@@ -67,9 +68,9 @@ pub struct LogStore {
     journal: Journal,
     /// The applied metadata offset, which journal commits and checkpoints record.
     metadata_offset: u64,
-    partitions: Partitions,
+    partitions: LogTable,
     appender: Appender,
-    placement: Placement,
+    placement: PlacementFiles,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
@@ -103,9 +104,9 @@ macro_rules! context {
     ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
         &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
     };
-    (Append, $store:ident) => {
+    (Append, $store:ident, $now:ident) => {
         &mut AppendContext {
-            partitions: &mut $store.partitions,
+            now: $now,
             journal: &mut $store.journal,
             placement: &mut $store.placement,
             tails: &mut $store.tails,
@@ -146,7 +147,7 @@ macro_rules! context {
 
 impl LogStore {
     /// Creates an empty store on a started journal.
-    pub fn new(
+    pub(crate) fn new(
         block: usize,
         ids: Ids,
         journal: Journal,
@@ -161,9 +162,9 @@ impl LogStore {
             ids,
             journal,
             metadata_offset: 0,
-            partitions: Partitions::default(),
+            partitions: LogTable::default(),
             appender: Appender::new(reached),
-            placement: Placement::new(&limits),
+            placement: PlacementFiles::new(&limits),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
@@ -207,7 +208,7 @@ impl LogStore {
     ) -> PartitionId {
         let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
         let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
-        partition.leader_epoch = epoch;
+        partition.set_leader_epoch(epoch);
         partition.log_dir = self.log_dirs.place(topic_id, index);
 
         self.partitions.insert(partition);
@@ -222,7 +223,7 @@ impl LogStore {
 
     /// Like [`Self::partition`], for modification.
     #[inline]
-    pub fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
+    pub(crate) fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         &mut self.partitions[id]
     }
 
@@ -248,6 +249,16 @@ impl LogStore {
         self.partition_mut(id).config = config;
     }
 
+    /// Sets a partition's segments in the object store, as recorded in the metadata. Returns whether they have changed.
+    pub fn set_remote(&mut self, id: PartitionId, remote: Option<&Arc<RemoteLog>>) -> bool {
+        self.partitions[id].set_remote(remote)
+    }
+
+    /// Counts `bytes` that a consumer has read from the object store.
+    pub fn record_remote_read(&mut self, id: PartitionId, bytes: usize) {
+        self.partitions[id].counts.record_fetch(Some(bytes));
+    }
+
     /// Sets `producer.id.expiration.ms`.
     pub fn set_producer_expiration(&mut self, ms: u64) {
         self.retention.producer_expiration_ms = ms;
@@ -267,7 +278,7 @@ impl LogStore {
     pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
         // A failed write overrides the measurement, which does not reflect disk quotas.
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
-        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
+        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes()), &mut self.journal, actions);
     }
 
     /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
@@ -284,17 +295,9 @@ impl LogStore {
         }
     }
 
-    /// Overrides the disk space that appends may use, in bytes. For tests.
-    #[doc(hidden)]
-    pub fn set_available_disk_bytes(&mut self, bytes: u64) {
-        self.disk.available = bytes;
-    }
-
     /// Sets the leader epoch stamped on subsequent appends.
     pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
-        let partition = self.partition_mut(id);
-        assert!(partition.leader_epoch <= leader_epoch, "leader epochs must not decrease");
-        partition.leader_epoch = leader_epoch;
+        self.partitions[id].set_leader_epoch(leader_epoch);
     }
 
     /// Sets the applied metadata offset, which subsequent journal commits record.
@@ -307,12 +310,6 @@ impl LogStore {
     /// Returns the last measurement of the data directory's file system.
     pub fn volume(&self) -> Option<Volume> {
         self.disk.volume
-    }
-
-    /// Shrinks the tail cache so that it accepts about `bytes` more.
-    #[doc(hidden)]
-    pub fn set_capacity(&mut self, bytes: usize) {
-        self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
     }
 
     /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
@@ -333,13 +330,13 @@ impl LogStore {
     }
 
     /// Returns the minimum number of journal files.
-    pub fn journal_files(&self) -> u32 {
+    pub(crate) fn journal_files(&self) -> u32 {
         self.journal.files()
     }
 
-    /// Memory of the tail cache, clean and dirty, in bytes.
-    pub fn tail_memory(&self) -> usize {
-        self.tails.memory
+    /// Returns the tail cache's running totals.
+    pub fn tail_accounts(&self) -> TailAccounts {
+        self.tails.accounts()
     }
 
     /// Returns the counters that belong to no live partition.
@@ -386,9 +383,9 @@ impl LogStore {
 
         LogStats {
             counts: self.counts,
-            tail_bytes: self.tails.memory as u64,
-            tail_bytes_max: self.tails.limit as u64,
-            dirty_bytes: self.tails.dirty_bytes,
+            tail_bytes: self.tails.accounts().memory as u64,
+            tail_bytes_max: self.tails.limit() as u64,
+            dirty_bytes: self.tails.dirty_bytes(),
             write_back_jobs: jobs as u64,
             spare_io_rate: self.scheduler.spare_rate(),
             commit_stall_us: self.scheduler.stalled().0,
@@ -447,13 +444,11 @@ impl LogStore {
     /// Holds `frame`, and with it the node's frame memory, while this shard is above its dirty limit.
     #[inline]
     pub fn hold_until_flushed(&mut self, frame: &Bytes) {
-        if self.tails.is_above_dirty_limit() {
-            self.tails.held_frames.push(frame.clone());
-        }
+        self.tails.hold_frame(frame);
     }
 
     /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
-    /// [`Self::append_reserved`] do not fail for lack of space.
+    /// appends with [`Reserve::Allowed`] do not fail for lack of space.
     pub fn has_reserved_capacity(&mut self, bytes: usize) -> bool {
         if self.has_buffer_space(bytes) {
             return true;
@@ -473,11 +468,8 @@ impl LogStore {
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
     #[inline]
     pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
-        let admitted = bytes.min(self.tails.admitted_bytes_max);
-        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
-            && !self.tails.has_too_many_dirty_partitions()
-            && !self.write_back.placed.is_full(&self.journal);
-        if !fits {
+        let admitted = self.tails.admitted_bytes(bytes);
+        if !self.tails.has_room(admitted) || self.write_back.placed.is_full(&self.journal) {
             // Nothing else may trigger a write-back pass.
             self.write_back.request_capacity(admitted);
             return false;
@@ -499,23 +491,10 @@ impl LogStore {
         id: PartitionId,
         batch: &RecordBatch<'_>,
         validated: &Validated,
+        reserve: Reserve,
     ) -> Result<Appended, AppendError> {
-        self.appender.append(now, id, batch, validated, false, context!(Append, self))
-    }
-
-    /// Like [`Self::append`], but may use the space reserved on a full disk. For records that end a transaction.
-    ///
-    /// # Errors
-    /// As for [`Self::append`]. [`AppendError::DiskFull`] occurs only without [`Self::has_reserved_capacity`].
-    pub fn append_reserved(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        batch: &RecordBatch<'_>,
-        validated: &Validated,
-    ) -> Result<Appended, AppendError> {
-        let is_reserved = self.has_reserved_capacity(batch.size());
-        self.appender.append(now, id, batch, validated, is_reserved, context!(Append, self))
+        let is_reserved = reserve == Reserve::Allowed && self.has_reserved_capacity(batch.size());
+        self.appender.append(&mut self.partitions, id, batch, validated, is_reserved, context!(Append, self, now))
     }
 
     /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
@@ -528,7 +507,7 @@ impl LogStore {
         if !self.has_reserved_capacity(MARKER_BYTES) {
             return Err(AppendError::DiskFull);
         }
-        Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
+        Ok(self.appender.append_marker(&mut self.partitions[id], marker, context!(Append, self, now)))
     }
 
     /// Records that a produced batch was refused with `code`, and may be sent again. The batches pipelined after it then get
@@ -557,6 +536,7 @@ impl LogStore {
 
     /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
     /// in a compacted log. Producer sequences are recorded but not checked. The caller must first check [`Self::has_capacity`].
+    /// A marker may always use the reserve.
     ///
     /// # Errors
     /// The batch is corrupt, out of order or too large, the producer limit is exceeded, or the disk is full. Nothing is stored.
@@ -565,39 +545,22 @@ impl LogStore {
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
+        reserve: Reserve,
     ) -> Result<Appended, FollowerAppendError> {
-        let is_reserved = batch.attributes().is_control() && self.has_reserved_capacity(batch.size());
-        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
+        let may_use_reserve = reserve == Reserve::Allowed || batch.attributes().is_control();
+        let is_reserved = may_use_reserve && self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(&mut self.partitions[id], batch, is_reserved, context!(Append, self, now))
     }
 
-    /// Like [`Self::append_as_follower`], but may use the space reserved on a full disk. For records that end a transaction.
-    ///
-    /// # Errors
-    /// As for [`Self::append_as_follower`].
-    pub fn append_reserved_as_follower(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        batch: &RecordBatch<'_>,
-    ) -> Result<Appended, FollowerAppendError> {
-        let is_reserved = self.has_reserved_capacity(batch.size());
-        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
-    }
-
-    /// Like [`Self::append_as_follower`], on a leader, which replicates the batch.
-    ///
-    /// # Errors
-    /// As for [`Self::append_as_follower`].
-    pub fn import(&mut self, now: Now, id: PartitionId, batch: &RecordBatch<'_>) -> Result<(), FollowerAppendError> {
-        self.append_as_follower(now, id, batch)?;
-
+    /// Counts another cluster's batch, which a leader has stored with [`Self::append_as_follower`], as produced, and reports
+    /// it for replication.
+    pub fn record_import(&mut self, id: PartitionId, batch: &RecordBatch<'_>) {
         let log = &mut self.partitions[id];
         log.counts.bytes_in += batch.size() as u64;
         log.counts.records_in += u64::from(batch.record_count().unsigned_abs());
         if log.is_replicated && self.events.appended.last() != Some(&id) {
             self.events.appended.push(id);
         }
-        Ok(())
     }
 
     /// Returns whether the journal has reached `ack`.
@@ -665,14 +628,15 @@ impl LogStore {
         }
 
         // The files are about to change. The client retries after it has refreshed its metadata.
-        if partition.is_truncating {
+        if partition.is_truncating() {
             return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
         self.counts.tail_misses += 1;
         // A coordinator reads its partition only once.
-        self.tails.has_missed |=
-            matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition);
+        if matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition) {
+            self.tails.record_miss();
+        }
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
         self.count_reads(id, request.owner.is_copy(), before);
@@ -709,7 +673,7 @@ impl LogStore {
         end: Offset,
         actions: &mut Vec<Action>,
     ) -> Lookup {
-        if self.partitions[id].is_truncating {
+        if self.partitions[id].is_truncating() {
             return Lookup::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.reads.lookup(&self.partitions[id], owner, target, end, context!(Read, self, actions))
@@ -749,21 +713,22 @@ impl LogStore {
     /// The epoch in which this node leads the partition.
     #[inline]
     pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
-        self.partition(id).leader_epoch
+        self.partition(id).leader_epoch()
     }
 
     /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
     pub fn begin_replication(&mut self, id: PartitionId) {
         let log = &mut self.partitions[id];
         log.is_replicated = true;
-        log.replicated_end = log.high_watermark_hint.max(log.log_start);
+        log.set_replicated_end(log.high_watermark_hint.max(log.log_start));
     }
 
     /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
     #[inline]
     pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
-        let previous = core::mem::replace(&mut log.replicated_end, offset);
+        let previous = log.replicated_end();
+        log.set_replicated_end(offset);
         if previous < log.committed_end() {
             self.events.advanced.push(id);
         }
@@ -828,7 +793,7 @@ impl LogStore {
         if offset < log_start {
             return Err(TruncateError::BelowLogStart);
         }
-        if offset >= log.log_end && !log.is_truncating {
+        if offset >= log.log_end && !log.is_truncating() {
             self.events.truncated.push((id, Ok(log.log_end)));
             return Ok(());
         }
@@ -908,7 +873,7 @@ impl LogStore {
         change: Change,
         actions: &mut Vec<Action>,
     ) -> Result<(), TruncateError> {
-        if self.partitions[id].is_truncating {
+        if self.partitions[id].is_truncating() {
             return Err(TruncateError::InProgress);
         }
 
@@ -944,10 +909,6 @@ impl LogStore {
         self.placement.close_partition(id);
         self.producer_limit.request_scan();
 
-        self.tails.memory -= partition.tail.memory();
-        self.tails.dirty_bytes -= partition.dirty_bytes();
-        self.tails.set_dirty(&mut partition, false);
-
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
         self.events.appended.retain(|appended| *appended != id);
@@ -955,7 +916,7 @@ impl LogStore {
         self.events.removed.push(id);
 
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
-        partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
+        self.tails.discard(&mut partition);
         self.removals.remove_dir(&partition);
     }
 
@@ -1052,7 +1013,7 @@ impl LogStore {
     /// Starts the background I/O and the fetches that the scheduler allows.
     #[inline(never)]
     fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let input = Input { appended: self.tails.appended_bytes, journaled: self.journal.submitted_bytes() };
+        let input = Input { appended: self.tails.appended_bytes(), journaled: self.journal.submitted_bytes() };
         let is_awaited = self.write_back.is_awaited() || self.slots.is_stopping || !self.truncations.is_idle();
         let placed_headroom = self.write_back.placed.headroom(&self.journal);
         let pressure = Pressure::new(&self.journal, &self.tails, placed_headroom, is_awaited);
@@ -1088,12 +1049,8 @@ impl LogStore {
         };
 
         // Held frames keep the node from receiving, so no blocked append would request the pass that releases them.
-        if !self.tails.held_frames.is_empty() {
-            if self.tails.is_above_dirty_limit() {
-                self.write_back.request_capacity(1);
-            } else {
-                self.tails.held_frames.clear();
-            }
+        if self.tails.poll_held_frames() {
+            self.write_back.request_capacity(1);
         }
 
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
@@ -1139,7 +1096,7 @@ impl LogStore {
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
 
-        self.appender.handle_progress(reached, context!(Append, self));
+        self.appender.handle_progress(reached, &mut self.partitions, &mut self.events);
         self.retention.handle_durable(
             now,
             reached.durable,
@@ -1214,7 +1171,7 @@ impl LogStore {
     }
 
     /// Journals a log start offset that recovery advanced.
-    pub fn write_log_start(&mut self, id: PartitionId) {
+    pub(crate) fn write_log_start(&mut self, id: PartitionId) {
         let partition = &self.partitions[id];
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
     }
@@ -1222,7 +1179,7 @@ impl LogStore {
     /// Journals that recovery has discarded a partition's entries from `offset` on, so that they cannot return after new
     /// records have taken their offsets. Returns false if the journal is full.
     #[must_use]
-    pub fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
+    pub(crate) fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
         if !self.journal.has_reserve(0) {
             return false;
         }
@@ -1237,21 +1194,19 @@ impl LogStore {
     }
 
     /// Resumes segment deletions that the previous process did not finish.
-    pub fn resume_deletions(&mut self) {
+    pub(crate) fn resume_deletions(&mut self) {
         self.retention.resume_trims(&mut self.partitions, &mut self.tails);
     }
 
     /// Allocates and faults in the tail cache's memory up front.
-    pub fn prefault_memory(&mut self) {
+    pub(crate) fn prefault_memory(&mut self) {
         self.tails.prefault(self.block);
     }
 
     /// Adds a replayed partition to the memory accounting and the write-back schedule.
-    pub fn account_recovered(&mut self, id: PartitionId) {
-        self.tails.update_dirty(&mut self.partitions[id]);
+    pub(crate) fn account_recovered(&mut self, id: PartitionId) {
+        self.tails.add(&mut self.partitions[id]);
         let partition = &self.partitions[id];
-        self.tails.memory += partition.tail.memory();
-        self.tails.dirty_bytes += partition.dirty_bytes();
         self.producer_limit.add(partition.producers.len());
         self.producer_limit.add_open(partition.producers.open_transactions());
 
@@ -1265,7 +1220,5 @@ impl LogStore {
         for ordinal in ordinals {
             self.write_back.track(ordinal, id);
         }
-
-        self.tails.closed_chunks.push(id, partition.tail.chunk_count());
     }
 }

@@ -22,14 +22,16 @@ use prefix::Prefix;
 
 use crate::checkpoint::PartitionCheckpoint;
 use crate::compaction::Compactor;
-use crate::job_slots::JobSlots;
+use crate::drain::is_drained;
+use crate::job_slots::{JobSlots, unlock};
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedFile;
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerState;
-use crate::partitions::Partitions;
-use crate::placement::Placement;
+use crate::log_table::LogTable;
+use crate::placement::PlacementFiles;
 use crate::producer_limit::ProducerLimit;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -86,6 +88,10 @@ struct TruncationJob {
     id: PartitionId,
     change: Change,
     stage: TruncationStage,
+    /// Held for the whole job.
+    lock: LockToken,
+    /// Held once the state is journaled.
+    commit_lock: Option<LockToken>,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
     /// The producers with which an emptied log begins.
@@ -99,7 +105,7 @@ struct TruncationJob {
 /// The parts of the store that truncation borrows.
 pub(crate) struct TruncationContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) slots: &'a JobSlots,
@@ -107,7 +113,7 @@ pub(crate) struct TruncationContext<'a> {
     pub(crate) write_back: &'a mut WriteBack,
     pub(crate) producer_limit: &'a mut ProducerLimit,
     pub(crate) compactor: &'a Compactor,
-    pub(crate) placement: &'a Placement,
+    pub(crate) placement: &'a PlacementFiles,
     pub(crate) events: &'a mut LogEvents,
 }
 
@@ -133,12 +139,12 @@ impl Truncations {
     }
 
     pub(crate) fn add(&mut self, log: &mut PartitionLog, change: Change) {
-        assert!(!log.is_truncating, "a partition has one change at a time");
-        log.is_truncating = true;
         self.waiting.push(TruncationJob {
-            id: log.id,
+            id: log.id(),
             change,
             stage: TruncationStage::Draining,
+            lock: log.lock.acquire(Holder::Truncation),
+            commit_lock: None,
             prefix: None,
             producers: ProducerState::default(),
             state: None,
@@ -253,7 +259,8 @@ impl Truncations {
         let log = &mut cx.partitions[job.id];
 
         // Do not starve a pending checkpoint, unless it may need the space that this job frees.
-        if log.busy || (cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space()) {
+        let awaits_checkpoint = cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space();
+        if awaits_checkpoint || !log.lock.admits(Holder::TruncationCommit) {
             return Ok(Progress::Wait);
         }
 
@@ -280,9 +287,9 @@ impl Truncations {
         let entry = NewEntry {
             kind,
             level: Durability::Fsync,
-            topic_id: log.topic_id.0,
-            partition: log.index,
-            leader_epoch: log.leader_epoch,
+            topic_id: log.topic_id().0,
+            partition: log.index(),
+            leader_epoch: log.leader_epoch(),
             base_offset: state.flushed_offset,
             // The entry has no batch, so the format uses this field for the replica's identity. Recovery reads the copy
             // in the payload.
@@ -292,7 +299,7 @@ impl Truncations {
         };
         let location = cx.journal.append(entry, &[&payload]);
 
-        log.busy = true;
+        job.commit_lock = Some(log.lock.acquire(Holder::TruncationCommit));
         job.state = Some(state);
         job.owns_dir = log.may_have_files();
         self.journaled += 1;
@@ -337,28 +344,30 @@ impl Truncations {
 
     /// Installs the journaled state, if there is one, and reports the outcome.
     fn finish(&mut self, job: TruncationJob, outcome: Result<(), TruncateError>, cx: &mut TruncationContext<'_>) {
-        if job.state.is_some() {
+        if let Some(lock) = job.commit_lock {
             self.journaled -= 1;
             if !job.owns_dir {
                 // If the topic was deleted meanwhile, a directory of that name belongs to another topic.
                 cx.removals.dirs.cancel(job.id);
             }
-            JobSlots::unlock(job.id, cx.partitions, cx.removals);
+            unlock(lock, cx.partitions, cx.removals);
         }
 
         let Some(log) = cx.partitions.get_mut(job.id) else {
             return cx.events.truncated.push((job.id, Err(TruncateError::Cancelled)));
         };
-        log.is_truncating = false;
+        if job.change == Change::Drop && job.state.is_some() {
+            // The log stays locked until the store removes it.
+            self.dropped.push(job.id);
+        } else {
+            log.lock.release(job.lock);
+        }
         if let Err(TruncateError::Unreadable(..)) = outcome {
             cx.events.corrupt.push(job.id);
         }
 
         if let Some(state) = job.state {
-            cx.tails.memory -= log.tail.memory();
-            cx.tails.dirty_bytes -= log.dirty_bytes();
-            cx.tails.set_dirty(log, false);
-            log.tail.drop_before(Offset::MAX, &mut cx.tails.pool);
+            cx.tails.discard(log);
 
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
             let has_dir = log.has_dir;
@@ -369,10 +378,6 @@ impl Truncations {
 
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
-            if job.change == Change::Drop {
-                log.is_truncating = true;
-                self.dropped.push(job.id);
-            }
         }
         cx.events.truncated.push((job.id, outcome.map(|()| log.log_end)));
     }
@@ -382,8 +387,7 @@ impl TruncationJob {
     /// Waits for the partition's other tasks. For a truncation, then has write-back seal the segment to be cut.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        let has_removals = log.log_start_pending.is_some() || cx.removals.files.pending_count(log.id) > 0;
-        if log.busy || has_removals || cx.compactor.is_compacting(log.id) || cx.placement.has_files(log.id) {
+        if log.log_start_pending.is_some() || !is_drained(log, cx.removals, cx.compactor, cx.placement) {
             return Progress::Wait;
         }
 
@@ -396,10 +400,9 @@ impl TruncationJob {
         let prefix = self.prefix.insert(Prefix::new(log, offset));
         let segment = prefix.segment.base_offset;
         if segment == log.active().base_offset {
-            log.roll(now.wall_ms);
-            cx.tails.account_roll(log);
+            cx.tails.roll(log, now.wall_ms);
         }
-        cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
+        cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id());
         Progress::Next(TruncationStage::Sealing(segment))
     }
 

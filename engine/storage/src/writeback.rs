@@ -38,12 +38,13 @@ use placed_backlog::PlacedBacklog;
 use crate::ab_file::Slot;
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::disk_space::DiskSpace;
-use crate::job_slots::JobSlots;
+use crate::job_slots::{JobSlots, unlock};
 use crate::journal::format::ENTRY_HEADER_LEN;
 use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::{PartitionLog, WRITE_BACK_BYTES_MAX, WriteBackPlan};
-use crate::partitions::Partitions;
+use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -77,9 +78,9 @@ enum WriteBackJob {
     /// Syncs the file system, and with it the `written` segments.
     Syncfs { written: Vec<SegmentWrite> },
     /// Reads the index files that a previous process began, before they are appended to.
-    LoadIndex { id: PartitionId, segment: Offset },
+    LoadIndex { lock: LockToken, segment: Offset },
     /// Completes the files of an active segment at shutdown.
-    Finalize { id: PartitionId, first_sync: Option<usize> },
+    Finalize { lock: LockToken, first_sync: Option<usize> },
     /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
     Checkpoint { first_ordinal: u64 },
 }
@@ -146,7 +147,7 @@ enum Shutdown {
 /// The parts of the store that write-back borrows.
 pub(crate) struct WriteBackContext<'a> {
     pub(crate) io: Io<'a>,
-    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a DiskSpace,
@@ -167,7 +168,7 @@ pub(crate) struct StoreStatus {
 
 /// The write-back and shutdown state machine of a shard.
 #[derive(Debug)]
-pub struct WriteBack {
+pub(crate) struct WriteBack {
     /// The shard directory, which has the checkpoints.
     dir: String,
     incarnation: u64,
@@ -207,7 +208,7 @@ pub struct WriteBack {
 
 impl WriteBack {
     /// Creates the state for a shard directory whose newest checkpoint has `generation`.
-    pub fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
+    pub(crate) fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
         Self {
             dir,
             incarnation,
@@ -350,9 +351,9 @@ impl WriteBack {
         match self.stop {
             Shutdown::Running => {
                 self.journal_needs_release(cx.journal)
-                    || cx.tails.dirty_bytes > self.dirty_trigger
+                    || cx.tails.dirty_bytes() > self.dirty_trigger
                     || self.placed.needs_pass(cx.journal)
-                    || (self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0)
+                    || (self.blocked_bytes > 0 && cx.tails.dirty_bytes() > 0)
                     || self.checkpoint_wanted
             }
             // Shutdown starts its last pass itself.
@@ -377,11 +378,10 @@ impl WriteBack {
         self.checkpoint_wanted = false;
 
         // With more dirty data than this, the normal rules free enough memory.
-        let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
+        let is_mostly_clean = cx.tails.dirty_bytes() <= cx.tails.limit() as u64 / 2;
         // The previous pass may already have freed enough.
         let wanted = core::mem::take(&mut self.blocked_bytes);
-        let exceeds_limit = cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
-        let is_blocked = wanted > 0 && (exceeds_limit || cx.tails.has_too_many_dirty_partitions());
+        let is_blocked = wanted > 0 && !cx.tails.has_room(wanted);
         self.writes_all = is_blocked && is_mostly_clean;
 
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
@@ -398,11 +398,11 @@ impl WriteBack {
 
         // Writing whole blocks leaves less than one block per partition.
         let partial_block_bytes = self.queue.len() * cx.io.block;
-        self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
+        self.has_many_partitions = partial_block_bytes > cx.tails.limit() / 4;
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
 
         self.placed.begin_pass(cx.journal, self.queue.len());
-        self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit);
+        self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit());
         self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
     }
 
@@ -433,8 +433,7 @@ impl WriteBack {
                 FlushAction::Roll => {
                     let log = &mut cx.partitions[id];
                     // The first append sets the time of the new segment.
-                    log.roll(0);
-                    cx.tails.account_roll(log);
+                    cx.tails.roll(log, 0);
                     self.queue.push_front(id);
                 }
                 FlushAction::AwaitJournal => {
@@ -466,7 +465,7 @@ impl WriteBack {
         freed_files: u64,
         cx: &WriteBackContext<'_>,
     ) -> FlushAction {
-        if log.busy || log.placement.is_allocating || cx.removals.dirs.contains(&log.dir()) {
+        if !log.lock.admits(Holder::WriteBack) || cx.removals.dirs.contains(&log.dir()) {
             return FlushAction::AwaitDirectory;
         }
 
@@ -486,7 +485,7 @@ impl WriteBack {
         }
 
         // Many small tails can fill the dirty budget. Then each of them is written, and if necessary sealed early.
-        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 2;
         let seals = self.seals_all || (is_under_pressure && self.has_many_partitions);
         let blocks_release = log.is_needed_below(progress.target, cx.journal.geometry().whole_batch_max());
         let must_free_memory = is_under_pressure && log.unflushed().next().is_some();
@@ -515,7 +514,7 @@ impl WriteBack {
     /// Re-appends a partition's unflushed batches from journal files below `target`. Returns the last commit sequence.
     fn carry(&mut self, id: PartitionId, target: u64, cx: &mut WriteBackContext<'_>) -> u64 {
         let p = &mut cx.partitions[id];
-        cx.tails.memory -= p.tail.shrink();
+        cx.tails.shrink(p);
 
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
@@ -525,8 +524,8 @@ impl WriteBack {
             let entry = NewEntry {
                 kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
                 level: Durability::Fsync,
-                topic_id: p.topic_id.0,
-                partition: p.index,
+                topic_id: p.topic_id().0,
+                partition: p.index(),
                 leader_epoch: batch.leader_epoch,
                 base_offset: batch.base_offset,
                 last_offset: batch.last_offset,
@@ -544,7 +543,7 @@ impl WriteBack {
     /// Starts writing `plan`, unless the segment's index files must be read first. The partition is then requeued.
     fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
         let p = &mut cx.partitions[id];
-        cx.slots.acquire(p);
+        let lock = cx.slots.acquire(p, Holder::WriteBack);
         let dir = p.dir();
 
         let segment = &p.segments[p.segment_of(plan.segment)];
@@ -552,7 +551,7 @@ impl WriteBack {
         let writes_index = plan.seal.is_some() || offset_entries >= INDEX_ENTRIES_BUFFERED;
         if writes_index && !segment.index_loaded {
             let steps = index_files::read_steps(&dir, segment, cx.io.ids);
-            return self.submit(WriteBackJob::LoadIndex { id, segment: plan.segment }, steps, cx);
+            return self.submit(WriteBackJob::LoadIndex { lock, segment: plan.segment }, steps, cx);
         }
 
         let preallocates =
@@ -562,7 +561,7 @@ impl WriteBack {
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
 
         let bytes = p.unplaced(&plan).iter().map(|range| range.end - range.start).sum();
-        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default(), bytes };
+        let write = SegmentWrite { lock, plan, indexed: indexed.unwrap_or_default(), bytes };
         if steps.is_empty() {
             cx.slots.release_slot();
             return self.written_back(write, cx);
@@ -588,15 +587,16 @@ impl WriteBack {
 
         match (job, result) {
             // Indexes are only hints, so unreadable files count as empty.
-            (WriteBackJob::LoadIndex { id, segment }, result) => {
+            (WriteBackJob::LoadIndex { lock, segment }, result) => {
                 if result.is_err() {
                     cx.io.close(opened);
                 }
+                let id = lock.partition();
                 if let Some(p) = cx.partitions.get_mut(id) {
                     apply_index_files(p, segment, &result.unwrap_or_default());
                     self.queue.push_front(id);
                 }
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
             (WriteBackJob::WriteBack { write, syncfs: true, .. }, Ok(_)) => {
@@ -613,11 +613,11 @@ impl WriteBack {
                     self.written_back(write, cx);
                 }
             }
-            (WriteBackJob::Finalize { id, .. }, Ok(_)) => {
-                if let Some(p) = cx.partitions.get_mut(id) {
+            (WriteBackJob::Finalize { lock, .. }, Ok(_)) => {
+                if let Some(p) = cx.partitions.get_mut(lock.partition()) {
                     p.has_dir = true;
                 }
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             (WriteBackJob::Checkpoint { first_ordinal }, Ok(_)) => {
                 self.out_of_space = false;
@@ -653,10 +653,10 @@ impl WriteBack {
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
 
         if is_path_taken
-            && let WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, .. } | WriteBackJob::Finalize { id, .. } =
-                &job
+            && let WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, .. }
+            | WriteBackJob::Finalize { lock, .. } = &job
         {
-            self.handle_path_taken(now, *id, error, cx);
+            self.handle_path_taken(now, lock.partition(), error, cx);
         }
 
         match job {
@@ -665,18 +665,19 @@ impl WriteBack {
                     self.syncfs.ended(None);
                 }
                 cx.slots.release_slot();
-                self.requeue(write.id, error.step > 0, cx);
+                self.requeue(write.lock, error.step > 0, cx);
             }
             WriteBackJob::Syncfs { written } => {
                 self.syncfs.synced();
                 for write in written.into_iter().rev() {
-                    self.requeue(write.id, true, cx);
+                    self.requeue(write.lock, true, cx);
                 }
             }
-            WriteBackJob::Finalize { id, .. } => {
+            WriteBackJob::Finalize { lock, .. } => {
+                let id = lock.partition();
                 Self::mark_partial_dir(id, error.step > 0, cx);
                 self.to_finalize.push_back(id);
-                cx.slots.release(id, cx.partitions, cx.removals);
+                cx.slots.release(lock, cx.partitions, cx.removals);
             }
             WriteBackJob::Checkpoint { first_ordinal } => {
                 self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
@@ -702,14 +703,15 @@ impl WriteBack {
     }
 
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
-    fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+    fn requeue(&mut self, lock: LockToken, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        let id = lock.partition();
         Self::mark_partial_dir(id, has_begun, cx);
         if has_begun {
             self.queue.push_front(id);
         } else {
             self.queue.push_back(id);
         }
-        JobSlots::unlock(id, cx.partitions, cx.removals);
+        unlock(lock, cx.partitions, cx.removals);
     }
 
     /// Records that a failed job has already created the directory, which is its first step.
@@ -720,32 +722,30 @@ impl WriteBack {
     }
 
     /// Advances a partition's flush point after its write-back became durable.
-    fn written_back(&mut self, SegmentWrite { id, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+    fn written_back(&mut self, SegmentWrite { lock, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
         self.out_of_space = false;
-        JobSlots::unlock(id, cx.partitions, cx.removals);
+        let id = lock.partition();
+        unlock(lock, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
 
         let had_placed = !p.placement.ranges.is_empty();
         let size_limit = p.placement.ranges.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
         let was_cut_short = plan.seal.is_some() || plan.to + cx.io.block as u64 > size_limit;
 
-        let dirty = p.dirty_bytes();
-        apply_write_back(p, &plan, indexed);
+        cx.tails.update(p, |log, _| apply_write_back(log, &plan, indexed));
+        cx.tails.handle_written_back(p);
         if indexed != (0, 0) || plan.seal.is_some() {
             cx.reads.index_written(id, plan.segment);
         }
-
-        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
-        cx.tails.update_dirty(p);
-        cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
 
         // One job has a size limit and stays within a segment, so the partition may need another.
         if let Pass::Flushing(FlushProgress { target, .. }) = self.pass {
             let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let is_stopping = self.stop != Shutdown::Running;
-            let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
+            let is_awaited = p.is_truncating() || cleaner_awaits_seal(p);
             // Data that was placed meanwhile is left to the next pass, or this one might never end.
-            let has_more = if had_placed { was_cut_short } else { cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 };
+            let has_more =
+                if had_placed { was_cut_short } else { cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 8 };
             if blocks_release || is_stopping || is_awaited || has_more {
                 self.queue.push_back(id);
             }
@@ -795,8 +795,8 @@ impl WriteBack {
         }
 
         // The data that this pass left dirty must not start the next one at once.
-        let limit = cx.tails.limit as u64;
-        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
+        let limit = cx.tails.limit() as u64;
+        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes() + limit / 16);
         self.pass = Pass::Idle;
     }
 
@@ -813,7 +813,7 @@ impl WriteBack {
             Shutdown::LastPass => {
                 if self.pass == Pass::Idle {
                     let unfinalized =
-                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id);
+                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id());
                     self.to_finalize = unfinalized.collect();
                     self.stop = Shutdown::Finalizing;
                 }
@@ -834,15 +834,15 @@ impl WriteBack {
             let Some(id) = self.to_finalize.pop_front() else { break };
             let Some(p) = cx.partitions.get_mut(id) else { continue };
             let dir = p.dir();
-            if p.busy || p.placement.is_allocating || cx.removals.dirs.contains(&dir) {
+            if !p.lock.admits(Holder::WriteBack) || cx.removals.dirs.contains(&dir) {
                 self.to_finalize.push_back(id);
                 break;
             }
 
-            cx.slots.acquire(p);
+            let lock = cx.slots.acquire(p, Holder::WriteBack);
             let active = p.active();
             if !active.index_loaded {
-                let job = WriteBackJob::LoadIndex { id, segment: active.base_offset };
+                let job = WriteBackJob::LoadIndex { lock, segment: active.base_offset };
                 let steps = index_files::read_steps(&dir, active, cx.io.ids);
                 self.to_finalize.push_back(id);
                 self.submit(job, steps, cx);
@@ -850,7 +850,7 @@ impl WriteBack {
             }
 
             let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
-            self.submit(WriteBackJob::Finalize { id, first_sync: first_sync(&steps) }, steps, cx);
+            self.submit(WriteBackJob::Finalize { lock, first_sync: first_sync(&steps) }, steps, cx);
         }
 
         let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
@@ -905,12 +905,12 @@ fn first_sync(steps: &[Step]) -> Option<usize> {
 
 /// Returns whether `job` failed to sync buffered runs. The kernel may then drop their pages, and a retry would succeed
 /// without writing them.
-fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &Partitions) -> bool {
+fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &LogTable) -> bool {
     match job {
-        WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, first_sync, .. }
-        | WriteBackJob::Finalize { id, first_sync } => {
+        WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, first_sync, .. }
+        | WriteBackJob::Finalize { lock, first_sync } => {
             *first_sync == Some(error.step)
-                && partitions.get(*id).is_some_and(PartitionLog::has_unflushed_buffered_runs)
+                && partitions.get(lock.partition()).is_some_and(PartitionLog::has_unflushed_buffered_runs)
         }
         WriteBackJob::Syncfs { .. } => partitions.iter().any(PartitionLog::has_unflushed_buffered_runs),
         WriteBackJob::LoadIndex { .. } | WriteBackJob::Checkpoint { .. } => false,

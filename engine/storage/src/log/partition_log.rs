@@ -22,8 +22,9 @@ use corelog_wire::record_batch::RecordBatch;
 
 use crate::log::aborted::{self, AbortedTransaction};
 use crate::log::compaction_state::CompactionState;
+use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
-use crate::log::placed::{PlacedRanges, PlacementMode, PlacementState};
+use crate::log::placed::PlacementState;
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
@@ -37,17 +38,17 @@ pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct PartitionLog {
     /// Shard-local id.
-    pub(crate) id: PartitionId,
+    id: PartitionId,
     /// Topic id.
-    pub(crate) topic_id: TopicId,
+    topic_id: TopicId,
     /// Topic name.
-    pub(crate) topic: String,
+    topic: String,
     /// Partition index within the topic.
-    pub(crate) index: i32,
+    index: i32,
     /// The topic's configuration.
     pub(crate) config: TopicConfig,
     /// The epoch in which this node leads it.
-    pub(crate) leader_epoch: LeaderEpoch,
+    leader_epoch: LeaderEpoch,
     /// Log start offset. Earlier records are deleted or awaiting deletion.
     pub(crate) log_start: Offset,
     /// Offset of the next record.
@@ -80,16 +81,12 @@ pub struct PartitionLog {
     pub(crate) has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
     pub(crate) has_partial_dir: bool,
-    /// Whether a background job has locked the directory.
-    pub(crate) busy: bool,
-    /// Whether a truncation, reset, assignment or drop is running.
-    pub(crate) is_truncating: bool,
-    /// Whether the files are being copied to another log directory, which pauses compaction.
-    pub(crate) is_moving: bool,
+    /// The background tasks that are working in the directory.
+    pub(crate) lock: DirectoryLock,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
     pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
-    pub(crate) replicated_end: Offset,
+    replicated_end: Offset,
     /// Set by the leader of a schedule: see [`Self::retention_floor`].
     pub(crate) retention_floor: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
@@ -103,13 +100,13 @@ pub struct PartitionLog {
     /// Whether a follower has no room for new idempotent producers.
     pub(crate) refuses_new_producers: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
-    pub(crate) unflushed_records: u64,
+    unflushed_records: u64,
     /// Compaction progress.
     pub(crate) compaction: CompactionState,
     /// The newest journaled log start offset that is not yet durable.
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// The segments in the object store, as recorded in the metadata.
-    pub(crate) remote: Option<Arc<RemoteLog>>,
+    pub(super) remote: Option<Arc<RemoteLog>>,
     /// The size of its segments.
     pub(super) remote_bytes: u64,
     /// Traffic counters.
@@ -258,7 +255,7 @@ impl PartitionLog {
     /// Returns whether a truncation, reset, assignment or drop is running.
     #[inline]
     pub fn is_truncating(&self) -> bool {
-        self.is_truncating
+        self.lock.is_held_by(Holder::Truncation)
     }
 
     /// Returns all segments, oldest first. There is at least one.
@@ -351,9 +348,7 @@ impl PartitionLog {
             log_dir: 0,
             has_dir: false,
             has_partial_dir: false,
-            busy: false,
-            is_truncating: false,
-            is_moving: false,
+            lock: DirectoryLock::new(id),
             assigned_at: 0,
             replicated_end: Offset::MAX,
             retention_floor: Offset(0),
@@ -382,6 +377,31 @@ impl PartitionLog {
             log_dir: self.log_dir,
             ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
         }
+    }
+
+    /// Enters a leader epoch, which must not be below the current one.
+    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
+        assert!(self.leader_epoch <= leader_epoch, "leader epochs must not decrease");
+        self.leader_epoch = leader_epoch;
+    }
+
+    /// Sets [`Self::replicated_end`].
+    #[inline]
+    pub fn set_replicated_end(&mut self, offset: Offset) {
+        self.replicated_end = offset;
+    }
+
+    /// Records that a compaction of the offsets below `end` is journaled, and whether it removes expired tombstones or markers.
+    pub fn begin_replacement(&mut self, end: Offset, is_expiring: bool) {
+        self.compaction.raise_compacted_end(end);
+        self.compaction.is_expiring = is_expiring;
+    }
+
+    /// Records that the files of that compaction have taken the place of their sources.
+    pub fn end_replacement(&mut self) {
+        self.compaction.is_swapping = false;
+        self.compaction.is_expiring = false;
+        self.compaction.file_generation += 1;
     }
 
     /// Returns the offset below which records may be deleted, compacted and searched by timestamp: the
@@ -447,9 +467,9 @@ impl PartitionLog {
         paths::file(&self.dir(), base_offset, "log")
     }
 
-    /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
+    /// Returns whether `batch` would exceed a size, offset or age limit of the active segment.
     #[inline(always)]
-    pub(crate) fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
+    pub(crate) fn is_roll_due(&self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
             return false;
@@ -468,11 +488,7 @@ impl PartitionLog {
             now_ms.saturating_sub(active.created_ms)
         };
 
-        let is_due = is_too_large || is_too_wide || is_index_full || age_ms > config.roll_ms(self.jitter_seed(active));
-        if is_due {
-            self.roll(now_ms);
-        }
-        is_due
+        is_too_large || is_too_wide || is_index_full || age_ms > config.roll_ms(self.jitter_seed(active))
     }
 
     /// Returns the pseudo-random input of `segment.jitter.ms`, which is the same for every append to the segment.
@@ -484,7 +500,7 @@ impl PartitionLog {
     }
 
     /// Ends the active segment and begins a new one at the log end.
-    pub fn roll(&mut self, now_ms: i64) {
+    pub(crate) fn roll(&mut self, now_ms: i64) {
         let old = self.segments.back_mut().expect("a partition has a segment");
         assert!(old.len > 0, "an empty segment is not rolled");
         old.complete();
@@ -494,7 +510,7 @@ impl PartitionLog {
     }
 
     /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
-    pub fn restart_at(&mut self, offset: Offset, now_ms: i64) {
+    pub(crate) fn restart_at(&mut self, offset: Offset, now_ms: i64) {
         assert!(offset > self.log_end, "the offset must be past the log end");
         self.log_end = offset;
         if self.active().len > 0 {
@@ -512,7 +528,7 @@ impl PartitionLog {
 
     /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction. The gap is empty if
     /// only the batch at `offset` has lost records.
-    pub fn skip_to(&mut self, offset: Offset) {
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
         self.log_end = offset;
         // Only the batch after the gap shows which leader epoch is current there.
         self.compaction.raise_compacted_end(offset + 1);
@@ -523,7 +539,7 @@ impl PartitionLog {
 
     /// Begins a segment at `offset`, after a gap too wide for the active one. An empty active segment is kept, with a
     /// range of one offset, because a running write-back may refer to it.
-    pub fn roll_at(&mut self, offset: Offset, now_ms: i64) {
+    pub(crate) fn roll_at(&mut self, offset: Offset, now_ms: i64) {
         if self.active().len > 0 {
             return self.restart_at(offset, now_ms);
         }
@@ -738,9 +754,9 @@ impl PartitionLog {
     /// Returns the unflushed bytes, plus [`Tail::segment_memory`] for each segment after the flushed one.
     pub fn dirty_bytes(&self) -> u64 {
         let first = self.segment_of(self.flushed.segment);
-        let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
-        let later_segments = self.segments.len() - first - 1;
-        total.saturating_sub(self.flushed.position) + later_segments as u64 * self.tail.segment_memory()
+        let later: u64 = self.segments.range(first + 1..).map(|s| s.len + self.tail.segment_memory()).sum();
+        // After accepted data loss, the flushed segment may be shorter than its flushed length.
+        self.segments[first].len.saturating_sub(self.flushed.position) + later
     }
 
     /// Returns the ordinal of the oldest journal file holding an unflushed batch.
@@ -760,7 +776,7 @@ impl PartitionLog {
     }
 
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
-    pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
+    pub(crate) fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
         let FlushPoint { segment, position: from, .. } = self.flushed;
         let is_rolled = self.active().base_offset != segment;
 
@@ -826,7 +842,7 @@ impl PartitionLog {
     }
 
     /// Advances the flush point, and the producer state kept for it.
-    pub fn written_back(&mut self, after: FlushPoint) {
+    pub(crate) fn written_back(&mut self, after: FlushPoint) {
         assert!(
             after.segment > self.flushed.segment || after.position > self.flushed.position,
             "the flush point advances"
@@ -904,9 +920,9 @@ impl PartitionLog {
     }
 
     /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
-    /// directory must not be locked.
-    pub fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
-        assert!(!self.busy, "no job is running on the partition");
+    /// directory must have no writer.
+    pub(crate) fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
+        assert!(!self.lock.has_writer(), "no task is changing the files");
         assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
 
@@ -944,85 +960,6 @@ pub struct JournalPlacement {
     pub leader_epoch: LeaderEpoch,
     /// The time at which its producer wrote it.
     pub last_write: LastWrite,
-}
-
-/// Steps of recovery, which rebuilds a log before the store runs.
-impl PartitionLog {
-    /// Places the partition directory in the log directory with this number.
-    pub fn set_log_dir(&mut self, log_dir: u8) {
-        self.log_dir = log_dir;
-    }
-
-    /// Records that the partition directory exists although no checkpoint has it. The caller must sync it.
-    pub fn mark_dir_found(&mut self) {
-        self.has_dir = true;
-    }
-
-    /// Records that write-back must create the partition directory again. With `has_remains`, its path exists.
-    pub fn mark_dir_lost(&mut self, has_remains: bool) {
-        self.has_dir = false;
-        self.has_partial_dir = has_remains;
-        self.placement.ranges = PlacedRanges::default();
-    }
-
-    /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.
-    pub fn begin_replay(&mut self, now_ms: i64) {
-        self.appended_ms = now_ms;
-    }
-
-    /// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
-    /// Returns false if that is no longer its place: after an accepted loss, the later batches move.
-    pub fn mark_placed(&mut self, segment: Offset, position: u64, mode: PlacementMode) -> bool {
-        let batch = self.tail.batches().back().expect("a batch was replayed");
-        if batch.segment != segment || batch.position != position {
-            return false;
-        }
-
-        self.placement.ranges.add(segment, mode.written_range(position..batch.end(), self.tail.block() as usize));
-        if mode == PlacementMode::Buffered {
-            self.mark_buffered();
-        }
-        true
-    }
-
-    /// Returns whether the segments have the only copy of some unflushed batches.
-    pub fn has_placed_batches(&self) -> bool {
-        !self.placement.ranges.is_empty()
-    }
-
-    /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.
-    pub fn finish_replay(&mut self, log_start: Offset) {
-        self.truncate_lost_batch();
-        self.durable_end = self.log_end;
-        self.log_start = log_start.min(self.log_end);
-        self.high_watermark_hint = self.high_watermark_hint.clamp(self.log_start, self.log_end);
-        self.epochs.drop_before(self.log_start);
-    }
-
-    /// Moves the log start offset to `lost_end`, because the segment files below it are lost.
-    pub fn skip_lost_segments(&mut self, lost_end: Offset, now_ms: i64) {
-        self.advance_log_start(lost_end, now_ms, &mut ChunkPool::default());
-        self.high_watermark_hint = self.high_watermark_hint.max(self.log_start);
-    }
-}
-
-/// For tests that take the place of the store or of the replica layer.
-#[doc(hidden)]
-impl PartitionLog {
-    /// Sets the leader epoch.
-    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
-        self.leader_epoch = leader_epoch;
-    }
-
-    /// Sets [`Self::replicated_end`], without an event or a new high watermark hint.
-    pub fn set_replicated_end(&mut self, offset: Offset) {
-        self.replicated_end = offset;
-    }
-
-    /// Returns the progress of compaction, for modification.
-    pub fn compaction_mut(&mut self) -> &mut CompactionState {
-        &mut self.compaction
-    }
 }
 
 #[cfg(test)]
@@ -1123,6 +1060,15 @@ mod tests {
         segment.len = offset_position;
         segment.next_offset = Offset(offset);
         p
+    }
+
+    #[test]
+    fn append_after_lost_batch_is_dirty() {
+        let mut p = flushed_within_a_batch(3, 3_000, 8_192);
+        p.truncate_lost_batch();
+        let before = p.dirty_bytes();
+        append_bytes(&mut p, 100);
+        assert_eq!(p.dirty_bytes(), before + 100);
     }
 
     #[test]

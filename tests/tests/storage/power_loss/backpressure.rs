@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use corelog_base::config::{MEMORY_BYTES_MIN, MemoryBudget};
 use corelog_base::types::{Durability, LeaderEpoch};
+use corelog_storage::Reserve;
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;
@@ -36,7 +37,7 @@ fn run_producers(memory: u64, producers: usize, seed: u64) {
         }
         // Time does not advance, so I/O completions alone must unblock the producers.
         world.node.run_until_idle();
-        peak = peak.max(world.node.shard().logs().tail_memory());
+        peak = peak.max(world.node.shard().logs().tail_accounts().memory);
         for (connection, pending) in pending {
             for pending in pending {
                 let reply = world.node.reply(connection);
@@ -80,7 +81,7 @@ fn small_writes_to_many_partitions_stay_within_the_tail_budget() {
         let reply = world.node.reply(connection).expect("produce response");
         world.model.handle_response(pending, &reply);
 
-        let bytes = world.node.shard().logs().tail_memory() as u64;
+        let bytes = world.node.shard().logs().tail_accounts().memory as u64;
         assert!(bytes <= MEMORY / 2 + (16 << 10), "{bytes} bytes after {index} partitions");
     }
     world.model.restart(world.node.disk.restart(1), Shutdown::PowerCut);
@@ -102,7 +103,7 @@ fn unused_chunk_capacity_stays_near_the_tail_budget() {
         let batch = build(offset, LeaderEpoch(0), store.now.wall_ms + 1, 8_000, None);
         for &id in &ids {
             assert!(store.logs.has_capacity(batch.len()));
-            store.logs.append_as_follower(store.now, id, &parse(&batch)).unwrap();
+            store.logs.append_as_follower(store.now, id, &parse(&batch), Reserve::Denied).unwrap();
             store.run_until_idle();
         }
     }

@@ -4,6 +4,8 @@ use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartErrorKind;
+use corelog_storage::Reserve;
+use corelog_storage::Volume;
 use corelog_storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{EntryHeader, EntryKind};
@@ -53,7 +55,7 @@ impl Store {
         let id = self.id(index);
         let bytes = batch(self.logs.log_end_offset(id).0);
         assert!(self.logs.has_capacity(bytes.len()));
-        self.logs.append_as_follower(self.now, id, &parse(&bytes)).unwrap();
+        self.logs.append_as_follower(self.now, id, &parse(&bytes), Reserve::Denied).unwrap();
     }
 
     /// Appends `count` batches in one commit.
@@ -99,9 +101,9 @@ fn large_appends_are_written_once() {
             if is_leader {
                 let rules = ProduceRules { now_ms: store.now.wall_ms, ..ProduceRules::default() };
                 let (batch, validated) = validate(&bytes, &rules).unwrap();
-                store.logs.append(store.now, id, &batch, &validated).unwrap();
+                store.logs.append(store.now, id, &batch, &validated, Reserve::Denied).unwrap();
             } else {
-                store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+                store.logs.append_as_follower(store.now, id, &parse(&bytes), Reserve::Denied).unwrap();
             }
             record_bytes += bytes.len();
             store.run_until_idle();
@@ -124,7 +126,9 @@ fn count_segments(busy: usize) -> usize {
     }
 
     for offset in 0..60 {
-        store.logs.set_available_disk_bytes(16 * busy as u64 * (128 << 10));
+        let stats = store.logs.stats();
+        let free_bytes = 16 * busy as u64 * (128 << 10) + stats.dirty_bytes + 2 * stats.journal_file_bytes;
+        store.logs.set_free_bytes(Volume { total_bytes: 1 << 40, free_bytes }, free_bytes, &mut Vec::new());
         (0..busy).for_each(|index| store.append_next(index));
         store.run_until_idle();
 
