@@ -362,8 +362,8 @@ impl Shard {
     /// Returns the progress of the group commit, by which the reactor schedules its iterations.
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
-        // A leader sends records to its followers while it syncs, so it must see them at once.
-        if self.replicas.is_clustered() { CommitPhase::Other } else { self.logs.commit_phase() }
+        // A leader sends records to its followers while it syncs, so it must see them and their acknowledgements at once.
+        if self.replicas.is_sending() { CommitPhase::Other } else { self.logs.commit_phase() }
     }
 
     /// Whether request quotas need the duration of each call to [`Self::handle`] and [`Self::poll`].
@@ -440,13 +440,13 @@ impl Shard {
     /// Writers get log capacity in this order: followers, markers, coordinators, producers.
     fn poll_server(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (server, _, mut env) = self.split(now, actions);
-        let is_clustered = env.cx.partitions.is_clustered();
+        let is_replicating = env.cx.partitions.is_replicating();
         server.handle_timeouts(&mut env);
         if env.cx.partitions.has_events() {
             deliver_log_events(server, &mut env);
         }
 
-        if is_clustered {
+        if is_replicating {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
@@ -473,7 +473,7 @@ impl Shard {
         }
         server.poll_delayed(&mut env);
 
-        if is_clustered {
+        if is_replicating {
             poll_replication(server, &mut env);
         }
     }
@@ -642,16 +642,14 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
     for id in &events.removed {
         env.services.shares.unload_log(*id);
     }
-    if env.cx.partitions.is_clustered() {
+    if env.cx.partitions.is_replicating() || !events.removed.is_empty() || !events.truncated.is_empty() {
         let (replicas, mut cx) = env.cx.replication();
         replicas.handle_log_events(&mut cx, &events);
         announce_role_changes(server, env);
     }
-
     if env.cx.partitions.has_tiering() {
-        let (replicas, mut cx) = env.cx.replication();
-        replicas.handle_tiering_events(&mut cx, &events);
-        announce_role_changes(server, env);
+        let (replicas, _) = env.cx.replication();
+        replicas.tiering().handle_log_events(&events);
     }
 
     let cx = &mut env.cx.for_coordinator();

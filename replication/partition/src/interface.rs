@@ -36,16 +36,6 @@ pub struct Partitions<'a> {
     replicas: &'a mut Replicas,
 }
 
-/// The event for which a producer's write waits before it is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Completion {
-    /// The local journal reaches the write's [`AckPoint`]: see [`Partitions::is_durable`].
-    Durable,
-    /// The high watermark reaches the write's [`CommitPoint`]: see [`Partitions::commit_status`]. This implies local
-    /// durability.
-    Committed,
-}
-
 /// Finding, reading and writing partitions.
 impl<'a> Partitions<'a> {
     /// Borrows a shard's logs and their roles.
@@ -90,10 +80,10 @@ impl<'a> Partitions<'a> {
         self.replicas.is_online(id)
     }
 
-    /// Returns whether partitions may have other replicas, and so another leader, now or later.
+    /// Returns whether a replica leads a partition that has no other replica, and so can have no other leader.
     #[inline]
-    pub fn is_clustered(&self) -> bool {
-        self.replicas.is_clustered()
+    pub fn is_sole_replica(&self, id: PartitionId) -> bool {
+        self.replicas.is_sole_replica(id)
     }
 
     /// Returns a replica, whatever its role.
@@ -194,13 +184,6 @@ impl<'a> Partitions<'a> {
     /// Iterates over the moves in progress.
     pub fn future_replicas(&self) -> impl Iterator<Item = FutureReplica> {
         self.logs.future_replicas()
-    }
-
-    /// Returns the event that completes a producer's write, given whether it asked for `acks=all`.
-    #[inline]
-    pub fn completion(&self, acks_all: bool) -> Completion {
-        // A standalone broker has no followers, so a durable write is committed.
-        if acks_all && self.is_clustered() { Completion::Committed } else { Completion::Durable }
     }
 
     /// Returns whether the writes up to `ack` have reached their durability level on this broker.
@@ -323,6 +306,12 @@ impl Partitions<'_> {
     #[inline]
     pub fn send_replica_checks(&mut self, calls: &mut PartitionRpc) {
         self.replicas.send_checks(self.logs, calls);
+    }
+
+    /// See [`Replicas::is_replicating`].
+    #[inline]
+    pub fn is_replicating(&self) -> bool {
+        self.replicas.is_replicating()
     }
 
     /// Returns whether the shard or its cluster uses tiered storage.

@@ -35,7 +35,7 @@ pub use corelog_storage::{
     Volume,
 };
 pub use corelog_tiering::RemoteUsage;
+pub use interface::Partitions;
 pub use interface::leader_handle::{AdmissionError, Admitted, LeaderHandle, WriteKind};
 pub use interface::replica_handle::ReplicaHandle;
-pub use interface::{Completion, Partitions};
 pub use offsets::{Commit, CommitPoint, EpochEnd, Offsets, high_watermark, last_stable_offset};

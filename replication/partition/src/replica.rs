@@ -88,6 +88,8 @@ pub(crate) struct Replica {
     pub(crate) topic_id: TopicId,
     pub(crate) index: i32,
     pub(crate) role: Role,
+    /// Whether the partition has had another replica since this process opened the log.
+    pub(crate) is_replicated: bool,
     /// The fetch offset of an empty log that was reset to the start of the batch containing it.
     pub(crate) resume_at: Option<Offset>,
 }
@@ -119,7 +121,7 @@ impl ReplicaTable {
         self.replicas.get(id.0 as usize)?.as_ref()
     }
 
-    fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
+    pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
         self.replicas.get_mut(id.0 as usize)?.as_mut()
     }
 
@@ -129,7 +131,13 @@ impl ReplicaTable {
         if at >= self.replicas.len() {
             self.replicas.resize_with(at + 1, || None);
         }
-        let replica = Replica { topic_id: log.topic_id(), index: log.index(), role: Role::Offline, resume_at: None };
+        let replica = Replica {
+            topic_id: log.topic_id(),
+            index: log.index(),
+            role: Role::Offline,
+            is_replicated: false,
+            resume_at: None,
+        };
         self.replicas[at].get_or_insert(replica);
     }
 

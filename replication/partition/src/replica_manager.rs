@@ -45,6 +45,8 @@ const ISR_CHANGES_PER_RECORD_MAX: usize = 2_048;
 const RESETS_PER_SUBMISSION_MAX: usize = 256;
 /// Lag checks per `replica.lag.time.max.ms`.
 const CHECKS_PER_LAG_TIME: u64 = 8;
+/// Time after records were sent to a follower in which their acknowledgement or further records are expected.
+const SENDING_PERIOD: Micros = Micros::from_secs(1);
 
 /// The progress of a corrupt replica's repair.
 #[derive(Debug, Default)]
@@ -73,8 +75,12 @@ pub struct Replicas {
     offline: BTreeSet<PartitionId>,
     /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
     unsent_checks: Vec<(PartitionId, BrokerId)>,
-    /// The next check of all partitions for lag. `None` in a standalone broker.
+    /// The next check of all partitions for lag. `None` until the shard [replicates](Self::is_replicating).
     check_at: Option<Instant>,
+    /// The bytes that had been sent to followers at the last poll.
+    sent_bytes: u64,
+    /// Set for [`SENDING_PERIOD`] after records were sent to a follower.
+    sending_until: Option<Instant>,
     /// The earliest time for the next submission.
     submit_at: Instant,
     /// Set while proposals may be unresolved.
@@ -85,11 +91,12 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Creates the replicas of recovered logs. In a cluster, each high watermark resumes from its checkpointed hint.
+    /// Creates the replicas of recovered logs. The high watermark of a partition with other replicas resumes from its
+    /// checkpointed hint.
     pub fn new(cx: &mut ReplicaContext<'_>) -> Self {
-        let mut replicas = Self { check_at: cx.config.cluster.is_some().then_some(Instant::ZERO), ..Self::default() };
+        let mut replicas = Self::default();
         for id in cx.logs.iter().map(|log| log.id()).collect::<Vec<_>>() {
-            replicas.insert(cx.logs, id);
+            replicas.insert(cx, id);
         }
         replicas.reconcile_all(cx);
 
@@ -98,10 +105,24 @@ impl Replicas {
         replicas
     }
 
-    /// Returns whether partitions may have other replicas, now or later.
+    /// Returns whether the shard has had a partition with another replica, a peer connection or a failed truncation.
+    /// Until then, [`Self::poll_appends`] and [`Self::poll`] have no work and no timer.
     #[inline]
-    pub fn is_clustered(&self) -> bool {
+    pub fn is_replicating(&self) -> bool {
         self.check_at.is_some()
+    }
+
+    /// Returns whether the shard has recently sent records to a follower.
+    #[inline]
+    pub fn is_sending(&self) -> bool {
+        self.sending_until.is_some()
+    }
+
+    /// Returns whether this replica leads a partition that has no other replica. A durable write is then committed, and
+    /// no other broker can become the leader before this one has added it to the ISR.
+    #[inline]
+    pub(crate) fn is_sole_replica(&self, id: PartitionId) -> bool {
+        self.table.leader(id).is_some_and(|leader| leader.followers.is_empty())
     }
 
     /// Returns whether a replica leads its partition.
@@ -198,7 +219,7 @@ impl Replicas {
 
     /// Asks the controller to empty a replica and have it fetched again. That waits for an intact in-sync replica.
     fn report_corruption(&mut self, id: PartitionId) {
-        if self.is_clustered() && !self.corrupt.contains_key(&id) {
+        if !self.is_sole_replica(id) && !self.corrupt.contains_key(&id) {
             self.corrupt.insert(id, Repair::default());
             self.resubmit_at = Some(Instant::ZERO);
         }
@@ -234,17 +255,6 @@ impl Replicas {
             is_serving: &is_serving,
             actions: cx.actions,
         })
-    }
-
-    /// Passes events to tiered storage. In a standalone broker, that is the only cause of a reset.
-    #[inline(never)]
-    pub fn handle_tiering_events(&mut self, cx: &mut ReplicaContext<'_>, events: &LogEvents) {
-        self.table.tiering.handle_log_events(events);
-        if !self.is_clustered() && !cx.logs.is_stopping() {
-            for (id, result) in &events.truncated {
-                self.handle_truncated(cx, *id, *result);
-            }
-        }
     }
 
     /// Returns the reserve weight of the transactions in the partitions of `__transaction_state` that this shard follows.
@@ -383,6 +393,12 @@ impl Replicas {
         let Some(id) = self.find_or_create(cx, topic, partition) else { return };
         let node = BrokerId(cx.config.node_id);
 
+        if partition.replicas[..] != [node] && self.table.get(id).is_some_and(|replica| !replica.is_replicated) {
+            // A sole replica does not maintain its hint.
+            cx.logs.set_high_watermark_hint(id, high_watermark(cx.logs.partition(id)));
+            self.begin_replication(cx.logs, id);
+        }
+
         if let Some(&identity) = cx.config.offline_replicas.get(&(topic.id(), partition.index.0)) {
             if partition.has_replica(node, identity) {
                 return self.keep_offline(cx, id, identity, partition);
@@ -437,7 +453,7 @@ impl Replicas {
     ) {
         assert!(!self.is_online(id) && cx.logs.log_end_offset(id) == Offset(0), "a placeholder is never used");
         self.offline.insert(id);
-        if self.is_clustered() && cx.broker_epoch.is_some() && partition.replicas.len() > 1 {
+        if cx.broker_epoch.is_some() && partition.replicas.len() > 1 {
             self.report_corruption(id);
             self.corrupt.get_mut(&id).expect("reported above").assigned_at = Some(identity);
         }
@@ -458,7 +474,7 @@ impl Replicas {
 
         let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
         let id = cx.logs.create(topic.id(), topic.name(), index, partition.leader_epoch, config);
-        self.insert(cx.logs, id);
+        self.insert(cx, id);
         Some(id)
     }
 
@@ -496,6 +512,7 @@ impl Replicas {
         attempt: Option<ConnectId>,
         peer: BrokerId,
     ) {
+        self.start_polling();
         match attempt {
             Some(attempt) => self.fetchers.handle_connect(cx, attempt, Ok::<_, ConnectError>(connection)),
             None => self.sessions.open(cx, connection, peer),
@@ -580,6 +597,12 @@ impl Replicas {
             self.fetchers.poll_requests(cx, &mut self.table, epoch);
         }
 
+        if self.sent_bytes != self.sessions.sent.total {
+            self.sent_bytes = self.sessions.sent.total;
+            self.sending_until = Some(cx.now.monotonic + SENDING_PERIOD);
+        }
+        self.sending_until.take_if(|until| *until <= cx.now.monotonic);
+
         let transfers = self.low_disk.poll(cx, &mut self.table);
         let mut records = self.poll_proposals(cx);
         records.extend(transfers);
@@ -605,12 +628,26 @@ impl Replicas {
         deadlines.into_iter().flatten().chain([check_at]).min()
     }
 
-    /// Adds an offline replica for a log. In a standalone broker, its high watermark is always its durable end.
-    fn insert(&mut self, logs: &mut LogStore, id: PartitionId) {
-        self.table.insert(logs.partition(id));
-        if self.is_clustered() {
-            logs.begin_replication(id);
+    /// Adds an offline replica for a log. The high watermark of a sole replica is its durable end.
+    fn insert(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
+        let log = cx.logs.partition(id);
+        self.table.insert(log);
+
+        let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
+        if assignment.is_none_or(|it| it.replicas[..] != [BrokerId(cx.config.node_id)]) {
+            self.begin_replication(cx.logs, id);
         }
+    }
+
+    /// Has a log report its appends, and limits its high watermark to its hint.
+    fn begin_replication(&mut self, logs: &mut LogStore, id: PartitionId) {
+        self.table.get_mut(id).expect("the replica exists").is_replicated = true;
+        logs.begin_replication(id);
+        self.start_polling();
+    }
+
+    fn start_polling(&mut self) {
+        self.check_at.get_or_insert(Instant::ZERO);
     }
 
     fn reconcile_key(&mut self, cx: &mut ReplicaContext<'_>, topic_id: TopicId, index: i32) {
@@ -684,6 +721,7 @@ impl Replicas {
             // It stays offline until the controller resets it or the next lag check.
             Err(error) => {
                 cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic()));
+                self.start_polling();
                 if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled) {
                     self.report_corruption(id);
                 }

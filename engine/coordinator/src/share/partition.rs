@@ -382,12 +382,13 @@ impl SharePartition {
         self.window.normalize();
 
         // The new version forces a write, which fails if another leader has loaded the state since.
-        if cx.partitions.is_clustered() {
+        let may_be_deposed = !cx.partitions.is_sole_replica(self.key.0);
+        if may_be_deposed {
             self.window.raise_version();
         }
         // Unlike a whole partition, a key cannot wait until all changes are stored: other keys keep making more.
         let may_follow_unstored = is_by_key && self.stored_version < self.window.version();
-        acquisition.needs_confirmation = cx.partitions.is_clustered() || may_follow_unstored;
+        acquisition.needs_confirmation = may_be_deposed || may_follow_unstored;
         if acquisition.needs_confirmation {
             self.confirm(cx, request, entry, Write::Acquisition);
         }

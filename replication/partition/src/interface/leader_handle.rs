@@ -175,11 +175,10 @@ impl<'a> LeaderHandle<'a> {
         CommitPoint { partition: self.id, epoch: log.leader_epoch(), end: log.log_end() }
     }
 
-    /// Like [`Self::commit_point`], but `None` in a standalone broker, where a durable write is committed and no other
-    /// leader can replace it.
+    /// Like [`Self::commit_point`], but `None` if the partition has no other replica. A durable write is then committed.
     #[inline]
     pub fn replication_point(&self) -> Option<CommitPoint> {
-        if self.replicas.is_clustered() { Some(self.commit_point()) } else { None }
+        if self.replicas.is_sole_replica(self.id) { None } else { Some(self.commit_point()) }
     }
 
     /// Starts deleting the records below `offset`. The log start offset moves once that is durable.

@@ -27,8 +27,8 @@ use alloc::vec::Vec;
 use corelog_base::limits;
 use corelog_base::types::ShardId;
 use corelog_metadata::{MetadataImage, TopicImage};
+use corelog_partition::AckPoint;
 use corelog_partition::transaction_writes::Verdict;
-use corelog_partition::{AckPoint, Completion};
 use corelog_wire::api::produce::{ProduceRequest, TopicProduceData};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::ACKS_IMPORT;
@@ -306,19 +306,22 @@ impl DelayedProduce {
 
     /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.
     fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
-        let is_replicated = cx.partitions.completion(self.acks == ACKS_ALL) == Completion::Committed;
-        let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
-        self.is_acknowledged = self.acks == 0 || is_replicated || cx.partitions.is_durable(ack);
-
+        // With acks=all, a partition that has other replicas waits for its high watermark, which implies local durability.
+        // Any other waits for the journal.
+        let mut ack = AckPoint::NOW;
         let mut watched = Vec::new();
-        if is_replicated {
-            for (entry, partition) in self.partitions.iter_mut().enumerate() {
+        for (entry, partition) in self.partitions.iter_mut().enumerate() {
+            let is_replicated = self.acks == ACKS_ALL && partition.commit.is_some();
+            if is_replicated {
                 partition.poll_commit(cx);
                 if let Some(point) = partition.commit {
                     watched.push((point.partition, entry));
                 }
+            } else {
+                ack = ack.and(partition.ack);
             }
         }
+        self.is_acknowledged = self.acks == 0 || cx.partitions.is_durable(ack);
         self.first_uncommitted = watched.first().map_or(self.partitions.len(), |(_, entry)| *entry);
         if self.is_complete() {
             return self.respond(cx);
@@ -327,7 +330,7 @@ impl DelayedProduce {
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
         // As in Kafka, the timeout applies only to acks=all.
-        let has_deadline = self.acks == ACKS_ALL && (is_replicated || !self.is_subrequest);
+        let has_deadline = self.acks == ACKS_ALL && (!watched.is_empty() || !self.is_subrequest);
         let wait = Wait::new(weight)
             .deadline(has_deadline.then(|| deadline(cx.now.monotonic, wait_ms)))
             .partitions(watched)
