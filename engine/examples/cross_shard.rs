@@ -88,7 +88,7 @@ fn main() -> Fallible<()> {
         handle.stop();
     });
     let listener = Listener::bind("127.0.0.1:0".parse()?)?;
-    let exit = node::run(ReactorConfig::default(), vec![listener], shards, stop, |_| {})?;
+    let exit = node::run(ReactorConfig::default(), vec![listener], shards, None, stop, || {})?;
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     let cpu = usage.user_time() + usage.system_time();
     let cpu = cpu.tv_sec() as f64 * 1e6 + cpu.tv_usec() as f64;

@@ -22,7 +22,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use corelog_base::metrics::LoadSource;
-use corelog_console::Console;
+use corelog_http::WebConsole;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::{Mutex, MutexGuard};
@@ -77,7 +77,7 @@ impl AdminServer {
         address: SocketAddr,
         collector: MetricsCollector,
         tls: Option<TlsListener>,
-        console: Option<Console>,
+        console: Option<Arc<dyn WebConsole>>,
     ) -> Result<Self, AdminError> {
         Self::serve(Listener::bind(address)?, collector, tls, console)
     }
@@ -87,7 +87,7 @@ impl AdminServer {
         listener: Listener,
         collector: MetricsCollector,
         tls: Option<TlsListener>,
-        console: Option<Console>,
+        console: Option<Arc<dyn WebConsole>>,
     ) -> Result<Self, AdminError> {
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -124,7 +124,11 @@ impl AdminServer {
     }
 }
 
-fn router(collector: MetricsCollector, console: Option<Console>, load: Arc<LoadHistory>) -> io::Result<Router> {
+fn router(
+    collector: MetricsCollector,
+    console: Option<Arc<dyn WebConsole>>,
+    load: Arc<LoadHistory>,
+) -> io::Result<Router> {
     let scraper = Arc::new(Mutex::new(Scraper::new(collector.clone())?));
     let pages = match console {
         Some(console) => {

@@ -18,15 +18,15 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use corelog_base::config::{
-    BrokerConfig, ClusterIdError, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads, TlsRole,
+    BrokerConfig, ClusterIdError, ConfigError, Endpoint, LogDirSet, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads,
+    TlsRole,
 };
 use corelog_base::io::Action;
 use corelog_base::limits::BATCH_BYTES_MAX;
 use corelog_base::metrics::MetricsSnapshot;
 use corelog_base::types::{Now, SHARDS_MAX};
-use corelog_console::{Console, SchemaSource};
-use corelog_http::{Access, Service};
-use corelog_metadata::ids::{BrokerId, ClusterId};
+use corelog_http::{Access, Service, WebConsole};
+use corelog_metadata::ids::ClusterId;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
@@ -42,8 +42,8 @@ use crate::log::log;
 use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
-use crate::node::{self, ShardSpec};
-use crate::peer::{DiscoveryError, PeerSecurity, PeerSecurityError};
+use crate::node::{self, ControlSpec, ShardSpec};
+use crate::peer::{DiscoveryError, PeerSecurity, PeerSecurityError, PeerTransport};
 use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
@@ -63,8 +63,10 @@ const LOCK_RETRY: Duration = Duration::from_millis(100);
 /// Allowance in a peer frame for data besides the largest batch.
 const PEER_FRAME_OVERHEAD_BYTES: usize = 16 << 20;
 
+/// Creates the web console, given the listener through which it reaches the broker.
+pub type NewConsole = Box<dyn FnOnce(Access) -> Arc<dyn WebConsole> + Send + Sync>;
+
 /// Arguments of [`run`].
-#[derive(Clone, Debug)]
 pub struct BrokerOptions {
     /// The validated configuration.
     pub config: BrokerConfig,
@@ -78,10 +80,8 @@ pub struct BrokerOptions {
     pub metrics: Option<Endpoint>,
     /// Whether a free port is used if that of `metrics` is taken, as by another node on this host.
     pub is_metrics_port_optional: bool,
-    /// Whether the web console is served at the metrics address.
-    pub console: bool,
-    /// The schema registry that the console shows.
-    pub console_schemas: Option<Arc<dyn SchemaSource>>,
+    /// The web console to serve at the metrics address.
+    pub console: Option<NewConsole>,
     /// The REST services, each with its address.
     pub services: Vec<(Endpoint, Arc<dyn Service>)>,
     /// The requested I/O backend.
@@ -193,150 +193,276 @@ pub enum BrokerError {
 pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -> Result<Exit, BrokerError> {
     // Recovery opens every journal file.
     limits::raise_open_files();
-    let allowed = allowed_cpus();
-    // A container's CPU quota may be lower than its number of visible cores.
-    let usable = thread::available_parallelism().map_or(usize::MAX, usize::from).min(allowed.len());
-    let is_broker = options.config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
-    let cores =
-        cores(&options.config, options.cores, if is_broker { usable } else { 1 }).map_err(BrokerError::Cores)?;
-    let reactors = cores + u32::from(options.config.cluster.is_some());
-    let features = select_features(options.io_backend, reactors)?;
-    options.config.segment_reads = segment_reads(options.config.segment_reads, features);
-
-    let tls = membership::start_tls(&mut options.config)?;
-    let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
-    // A dedicated controller serves no clients.
-    let sockets = if is_broker { reserve_listeners(&options.config)? } else { Vec::new() };
-    let own_port = options.config.cluster.as_ref().filter(|cluster| !cluster.is_reached_as_broker());
-    let peer_socket = own_port.map(|cluster| bind(&cluster.peer_listen)).transpose()?;
-    let advertised = advertised(&options.config, &sockets)?;
-    membership::complete_address(&mut options.config, peer_socket.as_ref(), &advertised);
-
-    let has_clients = is_broker || options.config.controller_listener().is_some();
-    let sasl = if has_clients { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
-    let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
-    let select_access = || access::select(&options.config, &bound, &advertised, &tls);
-    let servers = start_services(&options.services, &tls, select_access)?;
-    let schemas = options.console_schemas.clone();
-    let console = options.console.then(|| Console::new(options.config.node_id, select_access().0, schemas));
-    let metrics = start_metrics(&options, reactors, &tls, console)?;
-    let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
-    let console = match &metrics {
-        Some((_, server)) if options.console => Some(format!("{scheme}://{}/", server.address())),
-        _ => None,
-    };
-    let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
-    if let Some(collector) = &collector {
-        let tls = tls.clone();
-        let sasl = sasl.clone();
-        collector.watch_credentials(move || CredentialStats { tls: tls.stats(), jwks: sasl.jwks_stats() });
-    }
-    let enter = |phase| {
-        if let Some(collector) = &collector {
-            collector.enter(phase);
-        }
-    };
+    let resources = Resources::select(&mut options)?;
+    let mut ports = Ports::bind(&mut options.config, &stop)?;
+    let http = HttpServers::start(&mut options, &resources, &ports)?;
 
     let _locks = stop.run_interruptible(|| log_dirs::open(&mut options.config))?;
     options.config.replacement_log_dirs = stop.run_interruptible(|| replacement::find_all(&options.config));
-    let directory = PathBuf::from(&options.config.data_dir);
     cluster_id::load(&mut options.config)?;
-    log_start(&options.config, cores);
+    log_start(&options.config, resources.cores);
 
-    let mut peers = None;
-    let mut known_cluster = None;
-    if let Some(cluster) = &options.config.cluster {
-        let security = PeerSecurity::new(&options.config, &tls, &sasl)?;
-        if let Some(collector) = &collector {
-            collector.begin_discovery();
-        }
-        systemd::report(Phase::Discovering);
-        let node = BrokerId(options.config.node_id);
-        let timeout = Duration::from_micros(options.config.replication.connection_setup_timeout().0);
-        let (transport, cluster_id) = stop.run_interruptible(|| {
-            membership::find_cluster(peer_socket, node, cluster, &directory, security, timeout)
-        })?;
-        peers = Some(transport);
-        known_cluster = cluster_id;
-        enter(Phase::Recovering);
+    let known_cluster = find_cluster(&options.config, &mut ports, &http, &stop)?;
+    let recovered = open_data_directory(&options, resources.cores, &ports, known_cluster, &stop)?;
+    serve(&options, resources, ports, &http, recovered, stop, ready)
+}
+
+/// The cores and the I/O backend of a node.
+struct Resources {
+    allowed_cpus: Vec<usize>,
+    /// The number of shards.
+    cores: u32,
+    /// One for each shard, and one for the control plane.
+    reactors: u32,
+    features: Features,
+}
+
+impl Resources {
+    /// Makes the selection, and turns off the settings that the backend does not support.
+    fn select(options: &mut BrokerOptions) -> Result<Self, BrokerError> {
+        let config = &mut options.config;
+        let allowed_cpus = allowed_cpus();
+        // A container's CPU quota may be lower than its number of visible cores.
+        let usable = thread::available_parallelism().map_or(usize::MAX, usize::from).min(allowed_cpus.len());
+        let wanted = if config.is_broker() { usable } else { 1 };
+        let cores = cores(config, options.cores, wanted).map_err(BrokerError::Cores)?;
+
+        let reactors = cores + 1;
+        let features = select_features(options.io_backend, reactors)?;
+        config.segment_reads = segment_reads(config.segment_reads, features);
+        Ok(Self { allowed_cpus, cores, reactors, features })
     }
+}
+
+/// The ports for Kafka clients and other nodes, with their security.
+struct Ports {
+    /// The client listeners, which do not listen yet. A dedicated controller has none.
+    clients: Vec<Listener>,
+    /// The host and port that each of those advertises.
+    advertised: Vec<(String, u16)>,
+    /// The peer listener or the controller listener, until `peers` takes it.
+    control: Option<Listener>,
+    peers: Option<PeerTransport>,
+    tls: TlsService,
+    sasl: Sasl,
+}
+
+impl Ports {
+    /// Binds the ports, and enters those that the system has chosen in `config`.
+    fn bind(config: &mut BrokerConfig, stop: &Stop) -> Result<Self, BrokerError> {
+        let tls = membership::start_tls(config)?;
+        let clients = if config.is_broker() { reserve_listeners(config)? } else { Vec::new() };
+        let control = match membership::control_endpoint(config) {
+            Some(endpoint) => Some(Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen)?),
+            None => None,
+        };
+        let advertised = advertised(config, &clients)?;
+        membership::complete_address(config, control.as_ref(), &advertised);
+
+        let has_clients = config.is_broker() || config.controller_listener().is_some();
+        let sasl = if has_clients { stop.run_interruptible(|| Sasl::start(config))? } else { Sasl::default() };
+        Ok(Self { clients, advertised, control, peers: None, tls, sasl })
+    }
+}
+
+/// The admin server and the REST services. They respond from before recovery until they are dropped.
+struct HttpServers {
+    collector: Option<MetricsCollector>,
+    admin: Option<AdminServer>,
+    console_url: Option<String>,
+    services: Vec<ServiceServer>,
+}
+
+impl HttpServers {
+    fn start(options: &mut BrokerOptions, resources: &Resources, ports: &Ports) -> Result<Self, BrokerError> {
+        let bound: Vec<_> = ports.clients.iter().map(Listener::address).collect();
+        let select_access = || access::select(&options.config, &bound, &ports.advertised, &ports.tls);
+        let services = start_services(&options.services, &ports.tls, select_access)?;
+
+        let console = options.console.take().map(|create| create(select_access().0));
+        let has_console = console.is_some();
+        let (collector, admin) = start_metrics(options, resources.reactors, &ports.tls, console)?.unzip();
+        if let Some(collector) = &collector {
+            let tls = ports.tls.clone();
+            let sasl = ports.sasl.clone();
+            collector.watch_credentials(move || CredentialStats { tls: tls.stats(), jwks: sasl.jwks_stats() });
+        }
+
+        let scheme = if ports.tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
+        let console_url = match &admin {
+            Some(server) if has_console => Some(format!("{scheme}://{}/", server.address())),
+            _ => None,
+        };
+        Ok(Self { collector, admin, console_url, services })
+    }
+
+    /// Shows `phase` in the probes and metrics.
+    fn enter(&self, phase: Phase) {
+        if let Some(collector) = &self.collector {
+            collector.enter(phase);
+        }
+    }
+}
+
+/// Starts the peer thread if the node needs one. Returns the id of the cluster to join, unless the node founds one.
+fn find_cluster(
+    config: &BrokerConfig,
+    ports: &mut Ports,
+    http: &HttpServers,
+    stop: &Stop,
+) -> Result<Option<ClusterId>, BrokerError> {
+    if config.control_address().is_none() {
+        return Ok(None);
+    }
+
+    let security = PeerSecurity::new(config, &ports.tls, &ports.sasl)?;
+    if let Some(collector) = &http.collector {
+        collector.begin_discovery();
+    }
+    systemd::report(Phase::Discovering);
+    let listener = ports.control.take();
+    let (peers, known_cluster) = stop.run_interruptible(|| membership::find_cluster(listener, config, security))?;
+    ports.peers = Some(peers);
+    http.enter(Phase::Recovering);
 
     // Before recovery, which ties a new data directory to the cluster.
-    known_cluster.map(|id| options.config.public_cluster_id(id)).transpose()?;
-
-    let started = Instant::now();
-    let run_recovery = || recover(&options, &directory, &advertised, cores, known_cluster);
-    let (mut machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
-    let recovery = started.elapsed();
-    log_recovery(&report, recovery, &files, &directory);
-    cluster_id::store(&options.config, &report.cluster_id)?;
-    if report.is_new && peers.is_none() {
-        membership::found_standalone(&directory)?;
+    if let Some(id) = known_cluster {
+        config.public_cluster_id(id)?;
     }
+    Ok(known_cluster)
+}
+
+/// The result of recovery.
+struct Recovered {
+    /// The shards in order, and then the control plane.
+    machines: Vec<Machine>,
+    files: DiskFiles,
+    report: StartReport,
+    duration: Duration,
+}
+
+/// Recovers or creates the data directory, and records its ids.
+fn open_data_directory(
+    options: &BrokerOptions,
+    cores: u32,
+    ports: &Ports,
+    known_cluster: Option<ClusterId>,
+    stop: &Stop,
+) -> Result<Recovered, BrokerError> {
+    let config = &options.config;
+    let directory = Path::new(&config.data_dir);
+    let started = Instant::now();
+    let run_recovery = || recover(options, directory, &ports.advertised, cores, known_cluster);
+    let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
+    let duration = started.elapsed();
+    log_recovery(&report, duration, &files, directory);
+
+    cluster_id::store(config, &report.cluster_id)?;
+    replacement::record_mount_points(config, report.offline_log_dirs);
+    if report.is_new && !config.has_peers() {
+        membership::found_alone(directory)?;
+    }
+    if let Some(peers) = &ports.peers {
+        let (cluster_id, directory_id) = membership::directory_ids(directory)?.expect("recovery wrote the superblock");
+        peers.set_identity(cluster_id, directory_id);
+    }
+    Ok(Recovered { machines, files, report, duration })
+}
+
+/// Runs the reactors until the node stops.
+fn serve(
+    options: &BrokerOptions,
+    resources: Resources,
+    ports: Ports,
+    http: &HttpServers,
+    recovered: Recovered,
+    stop: Stop,
+    ready: impl FnOnce(&Ready),
+) -> Result<Exit, BrokerError> {
+    let Resources { allowed_cpus, cores, features, .. } = resources;
+    let Ports { clients, peers, tls, sasl, .. } = ports;
+    let Recovered { mut machines, files, report, duration } = recovered;
+    let config = &options.config;
+    let unusable = |error| BrokerError::Directory(PathBuf::from(&config.data_dir), error);
+
     // Dynamic settings apply from the first client on.
-    machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
-    for machine in &mut machines {
-        if let (Machine::Shard(shard), Some((_, server))) = (machine, &metrics) {
-            shard.set_load_source(server.load());
+    tls.apply_and_wait(machines[0].as_shard().expect("the shards come first").tls_listeners());
+    if let Some(admin) = &http.admin {
+        for shard in machines.iter_mut().filter_map(Machine::as_shard_mut) {
+            shard.set_load_source(admin.load());
         }
     }
-    let specs =
-        shard_specs(machines, files, allowed).map_err(|error| BrokerError::Directory(directory.clone(), error))?;
-    let config = ReactorConfig {
+
+    let mut shards = shard_specs(machines, files, allowed_cpus).map_err(unusable)?;
+    let control = ControlSpec { reactor: shards.pop().expect("the control plane comes last"), peers: peers.as_ref() };
+    let reactors = ReactorConfig {
         features,
         backend_choice: options.io_backend,
-        metrics: collector.clone(),
+        metrics: http.collector.clone(),
         tls,
         sasl,
-        remote: options.config.remote.clone(),
-        ..reactor_config(&options.config, cores)
+        remote: config.remote.clone(),
+        ..reactor_config(config, cores)
     };
-    let listeners = config.listener_names.iter().cloned().zip(bound).collect();
-    let peer_address = peers.as_ref().and_then(|peers| peers.address());
+
     let offline_log_dirs = report.offline_log_dirs;
-    replacement::record_mount_points(&options.config, offline_log_dirs);
     let mut watch = None;
-    if options.config.log_dir_count() > 1 {
-        let started = LogDirWatch::start(options.config.clone(), offline_log_dirs, stop.handle());
-        watch = Some(started.map_err(|error| BrokerError::Directory(directory.clone(), error))?);
+    if config.log_dir_count() > 1 {
+        watch = Some(LogDirWatch::start(config.clone(), offline_log_dirs, stop.handle()).map_err(unusable)?);
     }
-    let is_stopping = stop.watch_signals();
-    let conclude = |exit: Result<Exit, ReactorError>| {
-        let exit = exit.map_err(BrokerError::Reactor)?;
-        if let Exit::Fatal { message } = &exit
-            && !is_stopping()
-            && let Some(path) = log_dirs::find_new_failure(&options.config, offline_log_dirs)
-        {
-            return Err(BrokerError::LogDirFailed { path: path.to_owned(), message: message.clone() });
-        }
-        if let Exit::Stopped(_) = &exit
-            && !is_stopping()
-            && let Some(change) = watch.as_ref().and_then(LogDirWatch::change)
-        {
-            return Err(change);
-        }
-        Ok(exit)
+
+    let peer_address = peers.as_ref().and_then(PeerTransport::address);
+    let summary = Ready {
+        address: clients.first().map(Listener::address).or(peer_address).expect("a node has a listener"),
+        peer_address,
+        listeners: reactors.listener_names.iter().cloned().zip(clients.iter().map(Listener::address)).collect(),
+        metrics: http.admin.as_ref().map(AdminServer::address),
+        console: http.console_url.clone(),
+        services: http.services.iter().map(|server| (server.name, server.url.clone())).collect(),
+        cores,
+        io_backend: features.backend,
+        report,
+        recovery: duration,
     };
-    let on_ready = |address| {
-        enter(Phase::Serving);
-        systemd::report(Phase::Serving);
-        let metrics = metrics.as_ref().map(|(_, server)| server.address());
-        let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        let services = servers.iter().map(|server| (server.name, server.url.clone())).collect();
-        let summary =
-            Ready { address, peer_address, listeners, metrics, console, services, cores, io_backend, report, recovery };
-        log_ready(options.config.node_id, &summary);
-        ready(&summary);
-    };
-    let Some(peers) = peers else {
-        return conclude(node::run(config, sockets, specs, stop, on_ready));
-    };
-    let (cluster_id, directory_id) = membership::directory_ids(&directory)?.expect("recovery wrote the superblock");
-    peers.set_identity(cluster_id, directory_id);
-    enter(Phase::Joining);
+    let on_ready = || ready(&announce(config.node_id, http, summary));
+
+    http.enter(Phase::Joining);
     systemd::report(Phase::Joining);
-    let address = sockets.first().map(Listener::address).or(peers.address()).expect("a node has a listener");
-    conclude(node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)))
+    let is_stopping = stop.watch_signals();
+    let exit = node::run(reactors, clients, shards, Some(control), stop, on_ready).map_err(BrokerError::Reactor)?;
+    if !is_stopping()
+        && let Some(error) = restart_cause(config, &exit, offline_log_dirs, watch.as_ref())
+    {
+        return Err(error);
+    }
+    Ok(exit)
+}
+
+/// Reports that the node accepts clients. Returns `summary` with the backend on which the reactors have started.
+fn announce(node_id: i32, http: &HttpServers, mut summary: Ready) -> Ready {
+    if has_fallen_back() {
+        summary.io_backend = IoBackend::Epoll;
+    }
+    http.enter(Phase::Serving);
+    systemd::report(Phase::Serving);
+    log_ready(node_id, &summary);
+    summary
+}
+
+/// Returns the failure or replacement of a log directory that has ended the node, if any.
+fn restart_cause(
+    config: &BrokerConfig,
+    exit: &Exit,
+    offline_log_dirs: LogDirSet,
+    watch: Option<&LogDirWatch>,
+) -> Option<BrokerError> {
+    match exit {
+        Exit::Fatal { message } => {
+            let path = log_dirs::find_new_failure(config, offline_log_dirs)?;
+            Some(BrokerError::LogDirFailed { path: path.to_owned(), message: message.clone() })
+        }
+        Exit::Stopped(_) => watch?.change(),
+    }
 }
 
 fn log_start(config: &BrokerConfig, cores: u32) {
@@ -449,7 +575,7 @@ fn start_metrics(
     options: &BrokerOptions,
     cores: u32,
     tls: &TlsService,
-    console: Option<Console>,
+    console: Option<Arc<dyn WebConsole>>,
 ) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
     let Some(endpoint) = &options.metrics else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));

@@ -4,12 +4,10 @@
 //! - The listeners refuse connections until every reactor has started.
 //! - Shutdown closes the listeners first and completes when all reactors have stopped.
 //! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
-//! - A single standalone shard runs directly on the calling thread.
-//! - In a cluster, the control plane has a further reactor, and clients are accepted only after it reports
+//! - The control plane has a further reactor, and clients are accepted only after it reports
 //!   [`Action::Ready`](corelog_base::io::Action::Ready).
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -24,9 +22,7 @@ use crate::metrics::{MetricsCollector, Phase};
 use crate::net::distributor::{ConnectionDistributor, ControlCommand, ReactorInbox};
 use crate::net::listener::Listener;
 use crate::peer::{Connector, PeerTransport, WAITING_LOG_INTERVAL};
-use crate::reactor::{
-    self, ClusterLink, Envelope, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine,
-};
+use crate::reactor::{self, Envelope, Exit, NodeLink, ReactorConfig, ReactorError, ReactorStats, StateMachine};
 use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
@@ -44,8 +40,16 @@ pub struct ShardSpec<D> {
     pub cpu: Option<usize>,
 }
 
-/// Runs `shards`, given in id order, until all have stopped or one fails. Calls `ready` with the first listener's
-/// address once clients are accepted. `config.cpu` is ignored.
+/// The control plane of a node, and the peer thread if it has one.
+pub struct ControlSpec<'a, D> {
+    /// The control plane and the resources of its reactor.
+    pub reactor: ShardSpec<D>,
+    /// Carries the connections to other nodes, and those of the controller listener.
+    pub peers: Option<&'a PeerTransport>,
+}
+
+/// Runs `shards`, given in id order, until all have stopped or one fails. Calls `ready` once clients are accepted.
+/// `config.cpu` is ignored. Only tests and benchmarks of the reactor omit `control`.
 ///
 /// After [`Exit::Fatal`] or an error, other reactors may still be running and the caller must exit the process.
 ///
@@ -54,33 +58,14 @@ pub struct ShardSpec<D> {
 pub fn run<D: StateMachine + Send + 'static>(
     config: ReactorConfig,
     listeners: Vec<Listener>,
-    mut shards: Vec<ShardSpec<D>>,
-    stop: Stop,
-    ready: impl FnOnce(SocketAddr),
-) -> Result<Exit, ReactorError> {
-    if shards.len() == 1
-        && let Some(ShardSpec { machine, files, cpu }) = shards.pop()
-    {
-        return reactor::run(ReactorConfig { cpu, ..config }, listeners, files, machine, stop, ready);
-    }
-    let address = reactor::first_address(&config, &listeners);
-    Node::start(config, listeners, shards, None, stop)?.run(|| ready(address))
-}
-
-/// Like [`run`] for a node of a cluster. The last of `machines` is the control plane. `listeners` may be empty.
-///
-/// # Errors
-/// See [`run`].
-pub fn run_in_cluster<D: StateMachine + Send + 'static>(
-    config: ReactorConfig,
-    listeners: Vec<Listener>,
-    machines: Vec<ShardSpec<D>>,
-    peers: &PeerTransport,
+    shards: Vec<ShardSpec<D>>,
+    control: Option<ControlSpec<'_, D>>,
     stop: Stop,
     ready: impl FnOnce(),
 ) -> Result<Exit, ReactorError> {
-    assert!(machines.len() >= 2, "a cluster node has a shard and a control plane");
-    Node::start(config, listeners, machines, Some(peers), stop)?.run(ready)
+    assert!(!shards.is_empty(), "a node has a shard");
+    assert!(listeners.len() <= config.listener_names.len(), "every listener has a name");
+    Node::start(config, listeners, shards, control, stop)?.run(ready)
 }
 
 /// Status report of a reactor thread.
@@ -116,9 +101,9 @@ impl Drop for StatusSender {
     }
 }
 
-/// A cluster node that does not accept clients yet.
+/// A node that does not accept clients yet.
 struct Joining {
-    connector: Connector,
+    connector: Option<Connector>,
     log_at_us: u64,
 }
 
@@ -145,10 +130,15 @@ impl Node {
     fn start<D: StateMachine + Send + 'static>(
         config: ReactorConfig,
         listeners: Vec<Listener>,
-        shards: Vec<ShardSpec<D>>,
-        peers: Option<&PeerTransport>,
+        mut shards: Vec<ShardSpec<D>>,
+        control: Option<ControlSpec<'_, D>>,
         stop: Stop,
     ) -> Result<Self, ReactorError> {
+        let shard_count = shards.len();
+        let has_control = control.is_some();
+        let peers = control.as_ref().and_then(|control| control.peers);
+        shards.extend(control.map(|control| control.reactor));
+
         let failed = |error: io::Error| ReactorError::new("cannot set up cross-shard communication", error);
         let notifiers =
             shards.iter().map(|_| Notifier::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
@@ -160,12 +150,11 @@ impl Node {
         let wakeup = Arc::new(wakeup.map_err(|errno| failed(errno.into()))?);
         let (sender, status) = mpsc::channel();
         let count = shards.len();
-        let shard_count = count - usize::from(peers.is_some());
         let connector = peers.map(|peers| peers.attach(&inboxes));
         let distributor = ConnectionDistributor::new(&inboxes[..shard_count], reactor::limiter(&config));
         let log_at_us = clock::monotonic_us() + WAITING_LOG_INTERVAL.as_micros() as u64;
         let mut node = Self {
-            joining: connector.clone().map(|connector| Joining { connector, log_at_us }),
+            joining: has_control.then(|| Joining { connector: connector.clone(), log_at_us }),
             listeners,
             distributor,
             stop,
@@ -187,18 +176,16 @@ impl Node {
             let inbox = Arc::clone(&node.inboxes[usize::from(topology.shard_id.0)]);
             let reporter =
                 StatusSender { shard: topology.shard_id, status: sender.clone(), wakeup: Arc::clone(&node.wakeup) };
-            let cluster = connector.clone().map(|connector| {
-                let reporter = reporter.clone();
-                ClusterLink { connector, on_ready: Box::new(move || reporter.send(ThreadStatus::Ready)) }
-            });
+            let ready_reporter = reporter.clone();
+            let on_ready = Box::new(move || ready_reporter.send(ThreadStatus::Ready));
+            let link = NodeLink { inbox, mesh, connector: connector.clone(), on_ready };
             let name = match topology.shard_id == topology.control_id() {
                 true => "control".to_owned(),
                 false => format!("shard-{}", topology.shard_id.0),
             };
             let thread = thread::Builder::new().name(name).spawn(move || {
-                let mode = Mode::MultiShard { inbox, mesh, cluster };
                 let ready = || reporter.send(ThreadStatus::Started);
-                let ended = reactor::run_with_mode(&config, topology, mode, memory, spec.files, spec.machine, ready);
+                let ended = reactor::run(&config, topology, link, memory, spec.files, spec.machine, ready);
                 reporter.send(ThreadStatus::Ended(ended));
             });
             match thread {
@@ -259,7 +246,7 @@ impl Node {
         let now_us = clock::monotonic_us();
         let Some(joining) = self.joining.as_mut().filter(|joining| now_us >= joining.log_at_us) else { return };
         joining.log_at_us = now_us + WAITING_LOG_INTERVAL.as_micros() as u64;
-        let unreachable = joining.connector.unreachable();
+        let unreachable = joining.connector.as_ref().map(Connector::unreachable).unwrap_or_default();
         let detail = if unreachable.is_empty() { "" } else { "; cannot connect to " };
         tracing::warn!(
             "not ready: waiting to register with the active controller, which needs a majority of the voters{detail}{}",

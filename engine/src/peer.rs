@@ -80,6 +80,7 @@ pub(crate) struct Connector {
 }
 
 struct Shared {
+    admits_nodes: bool,
     security: PeerSecurity,
     /// Time limit of a TCP connection to one address.
     connect_timeout: Duration,
@@ -130,14 +131,14 @@ enum Arrival {
 impl PeerTransport {
     /// Starts responding to probes on `listener`, which a node lacks if it is [reached as a
     /// broker](ClusterConfig::is_reached_as_broker). `cluster` is that of the data directory, unless it is new.
-    /// `connect_timeout` limits a TCP connection attempt to one address.
+    /// `connect_timeout` limits a TCP connection attempt to one address. Without a `config`, only Kafka clients are admitted.
     ///
     /// # Errors
     /// Fails if the process is out of threads or file descriptors.
     pub fn start(
         listener: Option<Listener>,
         node: BrokerId,
-        config: &ClusterConfig,
+        config: Option<&ClusterConfig>,
         cluster: Option<(ClusterId, FoundingId)>,
         security: PeerSecurity,
         connect_timeout: Duration,
@@ -152,7 +153,7 @@ impl PeerTransport {
                 None => FoundingId(u128::from_ne_bytes(random()?)),
             },
             directory_id: DirectoryId::ZERO,
-            is_controller: config.is_controller,
+            is_controller: config.is_none_or(|config| config.is_controller),
             founder: None,
             shard_count: 0,
             target: None,
@@ -167,7 +168,8 @@ impl PeerTransport {
             warnings: BTreeMap::new(),
             unreachable: BTreeMap::new(),
         };
-        let shared = Arc::new(Shared { security, connect_timeout, state: Mutex::new(state) });
+        let shared =
+            Arc::new(Shared { admits_nodes: config.is_some(), security, connect_timeout, state: Mutex::new(state) });
         let address = listener.as_ref().map(Listener::address);
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -371,6 +373,9 @@ impl Shared {
             }
             let (session, unread) = link.into_parts();
             return Ok(Arrival::Client(listener, client.principal, session, unread));
+        }
+        if !self.admits_nodes {
+            return Err(HandshakeError::NoPeers);
         }
 
         let local = self.hello()?;

@@ -1,11 +1,10 @@
-//! The reactor: the event loop of one shard.
+//! The reactor: the event loop of one shard or of the control plane. [`crate::node`] starts it and passes it connections.
 //!
 //! Each iteration drains I/O completions, passes them to the shard as events, executes the resulting actions, and
 //! submits the new I/O. Invariants:
 //! - The actions of one event are executed before the next event is delivered.
 //! - No event is delivered after [`Action::Stopped`] or [`Action::Fatal`].
 //! - The reactor sleeps only when no completion, event, message or expired deadline is pending.
-//! - A single-shard reactor accepts connections itself. With several shards, [`crate::node`] does.
 
 mod batching;
 mod config;
@@ -13,13 +12,11 @@ mod machine;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use corelog_base::io::{Action, Event};
 use corelog_base::store::StoreRequestId;
-use corelog_base::types::{ConnectionId, ListenerId, Now, ShardId, ShardTopology};
+use corelog_base::types::{ConnectionId, Now, ShardId, ShardTopology};
 
 use self::batching::Batching;
 pub use self::config::ReactorConfig;
@@ -28,19 +25,17 @@ use crate::log::LimitedLog;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 use crate::net::connection::Connection;
 pub use crate::net::connections::ConnectionLimits;
-use crate::net::connections::{AcceptedConnection, CONNECTIONS_MAX, ConnectionEvent, Connections};
+use crate::net::connections::{CONNECTIONS_MAX, ConnectionEvent, Connections};
 use crate::net::distributor::{ControlCommand, ReactorInbox};
 use crate::net::handoff::PeerEvent;
 use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
-use crate::net::listener::{Accepted, Acceptor, Listener};
 use crate::peer::Connector;
 use crate::remote::StoreLink;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::MeshEndpoint;
 use crate::runtime::ring::{Completion, Ring, Token};
-use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
 use crate::sasl::Verifier;
 pub use crate::stats::{ConnectionStats, ReactorStats};
@@ -87,38 +82,11 @@ impl ReactorError {
     }
 }
 
-/// Runs a single-shard reactor on the calling thread until it stops. Calls `ready` with the first listener's address
-/// once it accepts clients.
-///
-/// Raises the soft open file limit.
-pub fn run<D: StateMachine>(
-    config: ReactorConfig,
-    listeners: Vec<Listener>,
-    files: DiskFiles,
-    machine: D,
-    stop: Stop,
-    ready: impl FnOnce(SocketAddr),
-) -> Result<Exit, ReactorError> {
-    let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
-    let address = first_address(&config, &listeners);
-    listeners.iter().try_for_each(Listener::listen).map_err(|error| ReactorError::new("cannot listen", error))?;
-    let acceptors =
-        (0..=u8::MAX).zip(listeners).map(|(id, listener)| Acceptor::new(ListenerId(id), listener)).collect();
-    let mode = Mode::SingleShard { acceptors, limiter: limiter(&config), stop };
-    run_with_mode(&config, ShardTopology::SINGLE, mode, memory, files, machine, || ready(address))
-}
-
-/// Returns the address of the first listener. Panics unless every listener has a name and a [`ListenerId`].
-pub(crate) fn first_address(config: &ReactorConfig, listeners: &[Listener]) -> SocketAddr {
-    assert!(listeners.len() == config.listener_names.len() && listeners.len() <= 1 << u8::BITS);
-    listeners[0].address()
-}
-
-/// Runs a reactor in either mode on the calling thread until it stops.
-pub(crate) fn run_with_mode<D: StateMachine>(
+/// Runs a reactor on the calling thread until it stops.
+pub(crate) fn run<D: StateMachine>(
     config: &ReactorConfig,
     topology: ShardTopology,
-    mode: Mode<D::Message>,
+    node: NodeLink<D::Message>,
     memory: FrameMemory,
     files: DiskFiles,
     machine: D,
@@ -133,7 +101,7 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     let store = if is_control_plane { Ok(None) } else { StoreLink::start(&config.remote) };
     let store = store.map_err(|error| ReactorError::new("cannot start the thread of tiered storage", error))?;
     let task = |ring| {
-        let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
+        let mut reactor = Reactor::new(config, ring, topology, node, memory, files, machine);
         reactor.connections.handshakes = handshakes;
         reactor.connections.inter_broker = config.inter_broker_listener;
         reactor.verifier = verifier;
@@ -141,6 +109,7 @@ pub(crate) fn run_with_mode<D: StateMachine>(
         if is_control_plane {
             // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
             reactor.files.offload_all();
+            reactor.free_space_at_us = None;
         }
         reactor.run(ready)
     };
@@ -168,12 +137,15 @@ enum State {
     Halted,
 }
 
-/// Source of connections, cross-shard messages and shutdown requests.
-pub(crate) enum Mode<M> {
-    /// The reactor's own ring.
-    SingleShard { acceptors: Vec<Acceptor>, limiter: ConnectionLimiter, stop: Stop },
-    /// Other threads, which signal the inbox's notifier.
-    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<Envelope<M>>, cluster: Option<ClusterLink> },
+/// A reactor's links to the other threads of its node.
+pub(crate) struct NodeLink<M> {
+    /// Receives connections and commands.
+    pub(crate) inbox: Arc<ReactorInbox>,
+    pub(crate) mesh: MeshEndpoint<Envelope<M>>,
+    /// `None` if the node has no peer thread.
+    pub(crate) connector: Option<Connector>,
+    /// Reports [`Action::Ready`] to the supervisor.
+    pub(crate) on_ready: Box<dyn Fn() + Send>,
 }
 
 /// The unit of transfer between reactors.
@@ -183,26 +155,19 @@ pub(crate) enum Envelope<M> {
     Connection(Box<(Box<Connection>, M)>),
 }
 
-/// The means to execute the actions of cluster mode.
-pub(crate) struct ClusterLink {
-    pub(crate) connector: Connector,
-    /// Reports [`Action::Ready`] to the supervisor.
-    pub(crate) on_ready: Box<dyn Fn() + Send>,
-}
-
 struct Reactor<D: StateMachine> {
     machine: D,
     // `files` and `connections` leak the buffers of in-flight operations when dropped.
     files: FileOps,
     connections: Connections,
-    mode: Mode<D::Message>,
+    node: NodeLink<D::Message>,
     ring: Ring,
     actions: Vec<Action>,
     completions: Vec<Completion>,
     now: Now,
     state: State,
-    /// Time of the next [`Event::FreeSpace`].
-    free_space_at_us: u64,
+    /// Time of the next [`Event::FreeSpace`]. The control plane gets none.
+    free_space_at_us: Option<u64>,
     quota: ConnectionQuota,
     /// Connections received from the distributor.
     connections_received: u64,
@@ -229,7 +194,7 @@ impl<D: StateMachine> Reactor<D> {
         config: &ReactorConfig,
         ring: Ring,
         topology: ShardTopology,
-        mode: Mode<D::Message>,
+        node: NodeLink<D::Message>,
         memory: FrameMemory,
         files: DiskFiles,
         machine: D,
@@ -244,13 +209,13 @@ impl<D: StateMachine> Reactor<D> {
                 &config.listener_names,
                 &config.sasl,
             ),
-            mode,
+            node,
             ring,
             actions: Vec::new(),
             completions: Vec::new(),
             now: clock::now(),
             state: State::Running,
-            free_space_at_us: 0,
+            free_space_at_us: Some(0),
             quota: config.quota.clone(),
             connections_received: 0,
             counts: ReactorStats::default(),
@@ -268,13 +233,7 @@ impl<D: StateMachine> Reactor<D> {
     }
 
     fn run(mut self, ready: impl FnOnce()) -> Result<Exit, ReactorError> {
-        match &mut self.mode {
-            Mode::SingleShard { acceptors, stop, .. } => {
-                self.ring.poll_readable(stop.descriptor().as_raw_fd(), Token::Stop);
-                acceptors.iter_mut().for_each(|acceptor| acceptor.start(&mut self.ring, self.now.monotonic.0));
-            }
-            Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
-        }
+        self.watch_inbox();
         self.watch_verifier();
         self.watch_store();
         self.watch_scrapes();
@@ -322,13 +281,13 @@ impl<D: StateMachine> Reactor<D> {
         let now_us = self.now.monotonic.0;
         self.poll_inbox();
         self.connections.handle_timers(&mut self.ring, now_us);
-        if now_us >= self.free_space_at_us {
+        if self.free_space_at_us.is_some_and(|at| at <= now_us) {
             self.deliver_free_space();
             self.fail_unserved();
         }
         self.deliver_messages();
         self.deliver_io_events();
-        self.flush_messages();
+        self.node.mesh.flush();
     }
 
     /// Handles completions, messages and expired deadlines.
@@ -344,17 +303,13 @@ impl<D: StateMachine> Reactor<D> {
             self.timed(|machine, now, actions| machine.poll(now, actions));
             self.execute_actions();
         }
-        self.flush_messages();
+        self.node.mesh.flush();
         self.connections.flush(&mut self.ring, now_us);
         self.connections.set_charged_bytes(self.machine.unsent_bytes(), now_us);
         self.batching.after_poll(self.machine.commit_phase(), now_us);
         self.advance_scrape();
-        if let Mode::MultiShard { inbox, .. } = &self.mode {
-            inbox.report(
-                self.connections_received,
-                self.connections_received.wrapping_sub(self.connections.clients() as u64),
-            );
-        }
+        let closed = self.connections_received.wrapping_sub(self.connections.clients() as u64);
+        self.node.inbox.report(self.connections_received, closed);
         Ok(())
     }
 
@@ -370,14 +325,10 @@ impl<D: StateMachine> Reactor<D> {
                 }
             }
             Token::Send(index) => self.connections.sent(&mut self.ring, index, completion, now_us),
-            Token::Accept(index) => self.handle_accept(index, completion),
-            Token::Stop => self.handle_stop(),
             // Only a wake-up: the inbox is polled in every iteration.
             Token::Wakeup => {
-                if let Mode::MultiShard { inbox, .. } = &self.mode
-                    && !completion.more()
-                {
-                    self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup);
+                if !completion.more() {
+                    self.watch_inbox();
                 }
             }
             Token::Scrape => {
@@ -414,52 +365,10 @@ impl<D: StateMachine> Reactor<D> {
         }
     }
 
-    fn handle_accept(&mut self, index: u32, completion: &Completion) {
-        let Mode::SingleShard { acceptors, limiter, .. } = &mut self.mode else {
-            unreachable!("only a single-shard reactor accepts")
-        };
-        let now_us = self.now.monotonic.0;
-        let acceptor = &mut acceptors[index as usize];
-        match acceptor.accepted(completion, now_us) {
-            Accepted::Connection(stream, client_addr) if matches!(self.state, State::Running) => {
-                self.connections.open(
-                    &mut self.ring,
-                    AcceptedConnection::admit(limiter, (stream, client_addr), acceptor.id, now_us),
-                    now_us,
-                );
-            }
-            Accepted::Connection(..) | Accepted::Aborted => {}
-            Accepted::Backoff(errno) => {
-                let open = self.connections.len();
-                tracing::warn!("cannot accept connections, retrying shortly ({open} open): {}", errno.desc());
-            }
-        }
-    }
-
-    fn handle_stop(&mut self) {
-        let Mode::SingleShard { acceptors, stop, .. } = &mut self.mode else {
-            unreachable!("only a single-shard reactor watches the shutdown signal")
-        };
-        if let Some(cause) = stop.take()
-            && matches!(self.state, State::Running)
-        {
-            tracing::info!("stopping: {cause}");
-            acceptors.iter_mut().for_each(|acceptor| acceptor.close(&mut self.ring));
-            self.state = State::Stopping;
-            self.set_phase(Phase::Stopping);
-            self.deliver(Event::Stop);
-        }
-    }
-
-    /// Rearms the acceptors, or collects connections, messages and commands from other threads.
+    /// Collects connections, messages and commands from other threads.
     fn poll_inbox(&mut self) {
         let now_us = self.now.monotonic.0;
-        let (inbox, mesh) = match &mut self.mode {
-            Mode::SingleShard { acceptors, .. } => {
-                return acceptors.iter_mut().for_each(|acceptor| acceptor.start(&mut self.ring, now_us));
-            }
-            Mode::MultiShard { inbox, mesh, .. } => (inbox, mesh),
-        };
+        let NodeLink { inbox, mesh, .. } = &mut self.node;
         let notified = inbox.notifier().take_pending();
         mesh.receive(notified);
         if !notified {
@@ -494,6 +403,10 @@ impl<D: StateMachine> Reactor<D> {
             ControlCommand::Halt => self.state = State::Halted,
             ControlCommand::Stop | ControlCommand::None => {}
         }
+    }
+
+    fn watch_inbox(&mut self) {
+        self.ring.watch(self.node.inbox.notifier().descriptor(), Token::Wakeup);
     }
 
     fn watch_handshakes(&mut self) {
@@ -573,8 +486,7 @@ impl<D: StateMachine> Reactor<D> {
     /// Delivers messages from other shards.
     fn deliver_messages(&mut self) {
         for _ in 0..MESSAGES_PER_ITERATION {
-            let Mode::MultiShard { mesh, .. } = &mut self.mode else { return };
-            match mesh.next() {
+            match self.node.mesh.next() {
                 Some((from, Envelope::Message(message))) => {
                     self.counts.messages += 1;
                     self.batching.record_input();
@@ -588,13 +500,6 @@ impl<D: StateMachine> Reactor<D> {
                 Some((_, Envelope::Connection(_))) => {}
                 None => return,
             }
-        }
-    }
-
-    /// Publishes the messages queued for other shards.
-    fn flush_messages(&mut self) {
-        if let Mode::MultiShard { mesh, .. } = &mut self.mode {
-            mesh.flush();
         }
     }
 
@@ -620,7 +525,7 @@ impl<D: StateMachine> Reactor<D> {
                 ConnectionEvent::Detached(moved) => {
                     let connection = moved.id;
                     let (to, state) = self.moves.remove(&connection).expect("the shard requested the move");
-                    self.mesh().send(to, Envelope::Connection(Box::new((moved, state))));
+                    self.node.mesh.send(to, Envelope::Connection(Box::new((moved, state))));
                     self.deliver(Event::ConnectionClosed { connection });
                 }
                 ConnectionEvent::Frames(connection) => {
@@ -629,7 +534,7 @@ impl<D: StateMachine> Reactor<D> {
                     }
                     self.connections.receive(&mut self.ring, connection, now_us);
                 }
-                ConnectionEvent::PeerHandshake(listener, socket) => self.cluster().connector.accept(listener, *socket),
+                ConnectionEvent::PeerHandshake(listener, socket) => self.connector().accept(listener, *socket),
                 ConnectionEvent::PeerOpened(connection, attempt, peer) => {
                     self.deliver(Event::PeerConnected { connection, attempt, peer });
                 }
@@ -645,7 +550,7 @@ impl<D: StateMachine> Reactor<D> {
     }
 
     fn deliver_free_space(&mut self) {
-        self.free_space_at_us = self.now.monotonic.0 + FREE_SPACE_US;
+        self.free_space_at_us = Some(self.now.monotonic.0 + FREE_SPACE_US);
         match self.files.free_bytes().collect::<Result<Vec<_>, _>>() {
             Ok(space) => {
                 let (bytes, total_bytes) = *space.iter().min().expect("there is a data directory");
@@ -696,7 +601,7 @@ impl<D: StateMachine> Reactor<D> {
                 Action::Send { to } => {
                     self.batching.record_urgent();
                     let message = self.machine.take_message();
-                    self.mesh().send(to, Envelope::Message(message));
+                    self.node.mesh.send(to, Envelope::Message(message));
                 }
                 Action::Move { connection, to } => {
                     self.moves.insert(connection, (to, self.machine.take_message()));
@@ -714,10 +619,14 @@ impl<D: StateMachine> Reactor<D> {
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),
                 Action::Close(connection) => self.connections.close(&mut self.ring, connection, now_us),
                 Action::Connect { attempt, address } => {
-                    self.cluster().connector.connect(ShardId(self.index as u16), attempt, *address);
+                    self.connector().connect(ShardId(self.index as u16), attempt, *address);
                 }
-                Action::Ready => (self.cluster().on_ready)(),
-                Action::AdmitPeers(access) => self.cluster().connector.admit(*access),
+                Action::Ready => (self.node.on_ready)(),
+                Action::AdmitPeers(access) => {
+                    if let Some(connector) = &self.node.connector {
+                        connector.admit(*access);
+                    }
+                }
                 Action::LimitConnections(bounds) => self.quota.set(&bounds),
                 Action::LoadTls(update) => {
                     self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);
@@ -739,18 +648,8 @@ impl<D: StateMachine> Reactor<D> {
         self.actions = actions;
     }
 
-    fn mesh(&mut self) -> &mut MeshEndpoint<Envelope<D::Message>> {
-        match &mut self.mode {
-            Mode::MultiShard { mesh, .. } => mesh,
-            Mode::SingleShard { .. } => panic!("a single shard cannot send messages"),
-        }
-    }
-
-    fn cluster(&self) -> &ClusterLink {
-        match &self.mode {
-            Mode::MultiShard { cluster: Some(cluster), .. } => cluster,
-            Mode::MultiShard { .. } | Mode::SingleShard { .. } => panic!("a standalone node has no peers"),
-        }
+    fn connector(&self) -> &Connector {
+        self.node.connector.as_ref().expect("a node with peers has a peer thread")
     }
 
     fn submit(&mut self) -> Result<(), ReactorError> {
@@ -766,9 +665,7 @@ impl<D: StateMachine> Reactor<D> {
         if until_us.is_some_and(|until| until <= clock::monotonic_us()) {
             return self.submit();
         }
-        if let Mode::MultiShard { inbox, mesh, .. } = &self.mode
-            && (mesh.has_more() || !inbox.notifier().may_sleep())
-        {
+        if self.node.mesh.has_more() || !self.node.inbox.notifier().may_sleep() {
             return self.submit();
         }
 
@@ -778,9 +675,7 @@ impl<D: StateMachine> Reactor<D> {
             }
             _ => self.ring.submit_and_wait_until(until_us),
         };
-        if let Mode::MultiShard { inbox, .. } = &self.mode {
-            inbox.notifier().awake();
-        }
+        self.node.inbox.notifier().awake();
         self.counts.sleeps += u64::from(slept.map_err(ReactorError::backend)?);
         Ok(())
     }
@@ -789,14 +684,10 @@ impl<D: StateMachine> Reactor<D> {
     fn next_deadline_us(&self) -> Option<u64> {
         let last = if let State::Draining { until_us } = self.state { Some(until_us) } else { None };
         let (shard, space) = match self.is_active() {
-            true => (self.machine.next_deadline_us(), Some(self.free_space_at_us)),
+            true => (self.machine.next_deadline_us(), self.free_space_at_us),
             false => (None, None),
         };
-        let accepts = match &self.mode {
-            Mode::SingleShard { acceptors, .. } => acceptors.iter().filter_map(Acceptor::next_deadline_us).min(),
-            Mode::MultiShard { .. } => None,
-        };
-        let deadlines = [shard, space, last, self.connections.next_deadline_us(), accepts];
+        let deadlines = [shard, space, last, self.connections.next_deadline_us()];
         deadlines.into_iter().flatten().min()
     }
 

@@ -488,7 +488,7 @@ pub enum Action {
         /// The destination.
         address: Box<PeerAddress>,
     },
-    /// Starts accepting clients. Emitted once by the control plane; a standalone node accepts them from the start.
+    /// Starts accepting clients. Emitted once by the control plane.
     Ready,
     /// Replaces the metadata against which connections from other nodes are checked. Emitted by the control plane.
     AdmitPeers(Box<PeerAccess>),

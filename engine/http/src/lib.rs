@@ -6,9 +6,11 @@
 //! - The number of idle clients is bounded, and their credentials are verified again after a few seconds.
 
 mod access;
+mod console;
 mod dispatcher;
 mod service;
 
 pub use access::{Access, CHALLENGE, Denial, Gate, Listener, Session, TlsSource, Transport};
+pub use console::{SAMPLE_INTERVAL, SAMPLES_MAX, WebConsole};
 pub use dispatcher::{Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX};
 pub use service::{Service, ServiceInfo};

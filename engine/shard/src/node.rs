@@ -16,13 +16,21 @@ use crate::shard::{Event, Message, Shard};
 pub enum Machine {
     /// A shard.
     Shard(Box<Shard>),
-    /// The control plane, present in cluster mode only.
+    /// The control plane.
     Control(Box<ControlPlane>),
 }
 
 impl Machine {
     /// Returns the shard, or `None` for the control plane.
     pub fn as_shard(&self) -> Option<&Shard> {
+        match self {
+            Self::Shard(shard) => Some(shard),
+            Self::Control(_) => None,
+        }
+    }
+
+    /// Like [`Self::as_shard`], for modification.
+    pub fn as_shard_mut(&mut self) -> Option<&mut Shard> {
         match self {
             Self::Shard(shard) => Some(shard),
             Self::Control(_) => None,

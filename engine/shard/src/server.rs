@@ -534,10 +534,8 @@ impl KafkaServer {
 
     /// Invokes the handler of a request for the first time.
     fn dispatch(&mut self, env: &mut Env<'_>, request: &Request) {
-        // In a cluster, every write is queued first, because it must wait for a barrier.
-        let may_write =
-            !self.purgatory.awaits_proposals() && self.metadata_writes.is_empty() && !env.cx.metadata.has_controller();
-        let permit = if may_write { WritePermit::Granted } else { WritePermit::Deferred };
+        // Every metadata write is queued first, because it must wait for a barrier.
+        let permit = WritePermit::Deferred;
         self.invoke(env, request, Attempt { permit, since: env.cx.now.monotonic, has_waited: false });
         self.deliver_service_triggers(env);
     }
@@ -691,11 +689,7 @@ impl KafkaServer {
                 self.register(id, registrations);
             }
             HandlerResult::QueuedForMetadata(write, deadline) => {
-                if env.cx.metadata.has_controller() {
-                    self.metadata_writes.push_unsynced(id);
-                } else {
-                    self.metadata_writes.push(id);
-                }
+                self.metadata_writes.push_unsynced(id);
                 let delayed = Wait::new(write.request.frame.len()).deadline(deadline).delay(write);
                 self.apply_result(env, id, request, delayed);
             }

@@ -1,4 +1,4 @@
-//! The state machine of one shard: routes events to the server, coordinator, log store and metadata log.
+//! The state machine of one shard: routes events to the server, coordinator, log store and replicas.
 //!
 //! Invariants:
 //! - A metadata change is applied on every shard before its proposer gets a response.
@@ -13,16 +13,15 @@ mod tiering;
 
 use alloc::format;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use apply_metadata::ip_rates;
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
 use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
-use corelog_base::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
+use corelog_base::types::{Instant, Micros, Now, Session, ShardId, ShardTopology};
 use corelog_control::message::ControlMessage;
-use corelog_control::metadata::{Applied, Metadata};
+use corelog_control::metadata::Metadata;
 pub use corelog_coordinator::group::stats::{CommittedOffset, GroupStats};
 use corelog_coordinator::runtime::Coordinator;
 use corelog_metadata::controller::Rejection;
@@ -102,7 +101,7 @@ impl Shard {
 
         let node = BrokerId(config.node_id);
         let server = KafkaServer::new(&config);
-        let sync = ShardSync::new(topology, metadata.image().offset().0);
+        let sync = ShardSync::new(topology);
         let quotas = Quotas::new(metadata.image(), &config, topology.shard_count);
         for (resource, configs) in metadata.image().resource_configs() {
             if let ConfigResource::ClientMetrics(name) = resource {
@@ -169,10 +168,10 @@ impl Shard {
         self.services.coordinator.stats()
     }
 
-    /// Proposes metadata records directly, for tests and tools. They are written by the next [`Self::poll`].
+    /// Proposes metadata records directly, for tests and tools. The next [`Self::poll`] sends them to the control plane.
     ///
     /// # Errors
-    /// If the metadata log rejects the proposal, in which case no record is applied.
+    /// If the records cannot be encoded, or too many proposals are in flight.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         self.metadata.propose(records)
     }
@@ -189,7 +188,7 @@ impl Shard {
 
     /// Processes one event and appends the resulting actions. Does bounded work and never blocks.
     pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
-        let (server, shutdown, mut env) = self.split(now, actions);
+        let (server, _, mut env) = self.split(now, actions);
         match event {
             Event::Frame { connection, frame } => server.handle_frame(&mut env, connection, frame),
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
@@ -211,9 +210,8 @@ impl Shard {
                 env.services.close_share_sessions(&mut env.cx, connection);
             }
 
-            // A cluster node keeps serving until the control plane has moved its leaderships.
-            Event::Stop if env.cx.config.cluster.is_some() => {}
-            Event::Stop => shutdown.begin(&mut env, server),
+            // The shard keeps serving until the control plane has moved its leaderships.
+            Event::Stop => {}
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Stored { id, result } => self.replicas.tiering().handle_stored(id, *result),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
@@ -285,10 +283,6 @@ impl Shard {
         // One component's output may be another's input, so repeat until none has any.
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
-            self.metadata.poll(now, actions);
-            while let Some(applied) = self.metadata.poll_applied() {
-                self.apply(now, applied, actions);
-            }
             self.logs.advance_watermarks(now, actions);
             if self.replicas.partitioner_changes.next_deadline().is_some_and(|at| at <= now.monotonic) {
                 self.poll_partitioner_changes(now, actions);
@@ -299,7 +293,7 @@ impl Shard {
             }
             self.logs.poll(now, actions);
 
-            if !self.logs.has_events() && !self.calls.has_output() && !self.metadata.has_work() {
+            if !self.logs.has_events() && !self.calls.has_output() {
                 self.has_more = false;
                 break;
             }
@@ -527,13 +521,12 @@ impl Shard {
         match message {
             ControlMessage::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
-                self.follow(now, from, delta, actions);
+                self.follow(now, delta, actions);
             }
             ControlMessage::MetadataImage(image) => {
                 let delta = self.metadata.replace_image(&image);
-                self.follow(now, from, Ok(delta), actions);
+                self.follow(now, Ok(delta), actions);
             }
-            ControlMessage::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             ControlMessage::ProposalResult { id, result, status } => {
                 self.metadata.handle_decided(id, status);
                 self.handle_decision(now, id, &result, actions);
@@ -550,24 +543,24 @@ impl Shard {
                 shutdown.begin(&mut env, server);
             }
             ControlMessage::WrittenBack => self.shutdown.handle_written_back(),
-            ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(),
-            ControlMessage::Submit(records) => self.submit(&records),
-            ControlMessage::Operation(..) | ControlMessage::Progress(_) => {
+            ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(actions),
+            ControlMessage::MetadataApplied(_)
+            | ControlMessage::Submit(_)
+            | ControlMessage::Operation(..)
+            | ControlMessage::Progress(_) => {
                 unreachable!("addressed to the control plane")
             }
         }
     }
 
-    /// Applies a change that `owner` of the metadata log has sent. The owner reports any error to the proposer.
-    fn follow(
-        &mut self,
-        now: Now,
-        owner: ShardId,
-        delta: Result<MetadataDelta, ApplyError>,
-        actions: &mut Vec<Action>,
-    ) {
-        let _ = self.apply_metadata(now, delta, actions);
-        self.services.outbox.send(owner, ControlMessage::MetadataApplied(self.metadata.image().offset().0), actions);
+    /// Applies a change from the control plane, which reports any error to the proposer.
+    fn follow(&mut self, now: Now, delta: Result<MetadataDelta, ApplyError>, actions: &mut Vec<Action>) {
+        self.apply_metadata(now, delta, actions);
+        self.services.outbox.send(
+            self.topology.control_id(),
+            ControlMessage::MetadataApplied(self.metadata.image().offset().0),
+            actions,
+        );
 
         // Sub-requests may have been waiting for this change.
         for origin in self.topology.others() {
@@ -582,29 +575,6 @@ impl Shard {
             if shutdown.accepts_subrequests() {
                 server.handle_shard_request(&mut env, request);
             }
-        }
-    }
-
-    /// On the metadata shard, applies a committed entry and sends it to the other shards.
-    fn apply(&mut self, now: Now, Applied { delta, entry, .. }: Applied, actions: &mut Vec<Action>) {
-        let offset = entry.offset.0;
-        let result = self.apply_metadata(now, delta, actions);
-        if let Some(proposal) = entry.proposal {
-            self.sync.track_proposal(offset, proposal, result);
-        }
-
-        let entry = Arc::new(entry);
-        for to in self.topology.others() {
-            self.services.outbox.send(to, ControlMessage::Metadata(Arc::clone(&entry)), actions);
-        }
-        self.handle_applied(now, METADATA_SHARD, offset, actions);
-    }
-
-    /// Records that `shard` has applied metadata up to `offset`, and completes the proposals applied on all shards.
-    fn handle_applied(&mut self, now: Now, shard: ShardId, offset: u64, actions: &mut Vec<Action>) {
-        self.sync.set_applied(shard, offset);
-        while let Some((proposal, result)) = self.sync.poll_proposal() {
-            self.handle_decision(now, proposal, &result, actions);
         }
     }
 
@@ -629,7 +599,7 @@ impl Shard {
                     actions.push(Action::Fatal { message: format!("{error}") });
                 }
             }
-            OpOwner::Metadata => self.metadata.handle_completion(op, &result, actions),
+            OpOwner::Metadata => unreachable!("the control plane owns the metadata log"),
             OpOwner::Superblock => self.shutdown.handle_completion(op, result.err(), actions),
         }
     }

@@ -10,7 +10,7 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use corelog_console::{Console, PAGES, STYLE_SHEET};
+use corelog_http::WebConsole;
 use tokio::sync::Semaphore;
 
 use super::connections::Client;
@@ -23,17 +23,17 @@ const PAGES_MAX: usize = 16;
 
 #[derive(Clone)]
 struct Pages {
-    console: Arc<Console>,
+    console: Arc<dyn WebConsole>,
     collector: MetricsCollector,
     permits: Arc<Semaphore>,
 }
 
-pub(super) fn router(console: Console, collector: MetricsCollector) -> Router {
-    let console = Arc::new(console);
-    let style_sheet = get(([(header::CONTENT_TYPE, "text/css; charset=utf-8")], STYLE_SHEET.1));
-    let routes = PAGES.into_iter().fold(Router::new(), |routes, path| routes.route(path, get(page)));
+pub(super) fn router(console: Arc<dyn WebConsole>, collector: MetricsCollector) -> Router {
+    let (style_path, style) = console.style_sheet();
+    let style_sheet = get(([(header::CONTENT_TYPE, "text/css; charset=utf-8")], style));
+    let routes = console.pages().iter().fold(Router::new(), |routes, path| routes.route(path, get(page)));
     let permits = Arc::new(Semaphore::new(PAGES_MAX));
-    routes.route(STYLE_SHEET.0, style_sheet).with_state(Pages { console, collector, permits })
+    routes.route(style_path, style_sheet).with_state(Pages { console, collector, permits })
 }
 
 async fn page(State(pages): State<Pages>, Extension(client): Extension<Client>, request: Request) -> Response {

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
 use corelog_base::metrics::{Histogram, LoadSource};
-use corelog_console::{SAMPLE_INTERVAL, SAMPLES_MAX};
+use corelog_http::{SAMPLE_INTERVAL, SAMPLES_MAX};
 use corelog_wire::api::describe_cluster::{LoadSample, ShardLoad};
 use corelog_wire::api_key::ApiKey;
 use tokio::sync::Mutex;

@@ -49,17 +49,17 @@ fn check_ready(scraper: &Scraper) -> Result<(), String> {
     Err(reason.to_owned())
 }
 
-/// Returns the statistics of a ready node whose metadata is current, or `None` for a standalone broker.
-fn restart_stats(scraper: &Scraper) -> Result<Option<RestartStats>, String> {
+/// Returns the statistics of a ready node whose metadata is current.
+fn restart_stats(scraper: &Scraper) -> Result<RestartStats, String> {
     check_ready(scraper)?;
     match scraper.snapshots().find_map(|(reactor, _)| reactor.shard.control) {
-        Some(control) if control.controller_id.is_none() => Err("there is no active controller".to_owned()),
-        control => Ok(control.map(|control| control.restart)),
+        Some(control) if control.controller_id.is_some() => Ok(control.restart),
+        _ => Err("there is no active controller".to_owned()),
     }
 }
 
 fn check_in_sync(scraper: &Scraper) -> Verdict {
-    match restart_stats(scraper)?.unwrap_or_default() {
+    match restart_stats(scraper)? {
         RestartStats { is_fenced: true, .. } => Err("the broker is fenced".to_owned()),
         RestartStats { lagging_replicas: count @ 1.., .. } => Err(format!("replicas outside their ISR: {count}")),
         RestartStats { .. } => Ok(String::new()),
@@ -67,9 +67,7 @@ fn check_in_sync(scraper: &Scraper) -> Verdict {
 }
 
 fn check_safe_to_stop(scraper: &Scraper) -> Verdict {
-    let Some(stats) = restart_stats(scraper)? else {
-        return Ok("; this is the only broker, so all partitions will be unavailable".to_owned());
-    };
+    let stats = restart_stats(scraper)?;
     if stats.is_quorum_dependent {
         return Err("the metadata quorum would lose its majority".to_owned());
     }

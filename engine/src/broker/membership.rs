@@ -1,11 +1,11 @@
-//! The steps of a cluster node's startup that precede recovery: preparing its listeners and finding the cluster.
+//! The steps of a node's startup that precede recovery: preparing its listeners and finding the cluster.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
+use corelog_base::config::{BrokerConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::shard::{StartError, StartErrorKind};
@@ -38,38 +38,53 @@ pub(super) fn start_tls(config: &mut BrokerConfig) -> Result<TlsService, TlsErro
     started
 }
 
-/// Completes the address that other nodes connect to. `advertised` has those of the client listeners.
+/// Completes the advertised address of the control plane. `advertised` has those of the client listeners.
 pub(super) fn complete_address(config: &mut BrokerConfig, listener: Option<&Listener>, advertised: &[(String, u16)]) {
     let inter_broker = config.inter_broker_listener();
-    let Some(cluster) = &mut config.cluster else { return };
+    let for_peers = config.cluster.as_mut().map(|cluster| &mut cluster.peer_advertised);
+    let Some(address) = for_peers.or(config.client_only_controller.as_mut()) else { return };
     match listener {
-        Some(listener) if cluster.peer_advertised.port == 0 => cluster.peer_advertised.port = listener.address().port(),
+        Some(listener) if address.port == 0 => address.port = listener.address().port(),
         Some(_) => {}
         None => {
             let id = inter_broker.expect("a node without a port of its own is a broker");
             let (host, port) = advertised[usize::from(id.0)].clone();
-            cluster.peer_advertised = Endpoint { host, port };
+            *address = Endpoint { host, port };
         }
+    }
+}
+
+/// Returns the address of the peer listener or the controller listener, if the node binds one.
+pub(super) fn control_endpoint(config: &BrokerConfig) -> Option<&Endpoint> {
+    match &config.cluster {
+        Some(cluster) if cluster.is_reached_as_broker() => None,
+        Some(cluster) => Some(&cluster.peer_listen),
+        None => config.controller_listener().map(|id| &config.listeners.get(id).endpoint),
     }
 }
 
 /// Starts the peer thread and probes the seeds. Returns the id of the cluster to join, unless the node founds one.
 pub(super) fn find_cluster(
     listener: Option<Listener>,
-    node: BrokerId,
-    config: &ClusterConfig,
-    directory: &Path,
+    config: &BrokerConfig,
     security: PeerSecurity,
-    connect_timeout: Duration,
 ) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
+    let directory = Path::new(&config.data_dir);
     let failed = |error| BrokerError::Directory(directory.to_owned(), error);
+    let node = BrokerId(config.node_id);
+    let timeout = Duration::from_micros(config.replication.connection_setup_timeout().0);
+    let start = |own_cluster| {
+        PeerTransport::start(listener, node, config.cluster.as_ref(), own_cluster, security, timeout)
+            .map_err(|error| BrokerError::System("cannot start the peer thread", error))
+    };
+    let Some(cluster) = &config.cluster else { return Ok((start(None)?, None)) };
+
     let own_cluster = match directory_ids(directory)? {
         Some((cluster_id, _)) => Some((cluster_id, read_founding(directory).map_err(failed)?)),
         None => None,
     };
-    let peers = PeerTransport::start(listener, node, config, own_cluster, security, connect_timeout)
-        .map_err(|error| BrokerError::System("cannot start the peer thread", error))?;
-    let cluster_id = peers.discover(config)?;
+    let peers = start(own_cluster)?;
+    let cluster_id = peers.discover(cluster)?;
 
     // This precedes the superblock, so that no directory has a cluster without the founding id.
     if own_cluster.is_none() {
@@ -78,8 +93,8 @@ pub(super) fn find_cluster(
     Ok((peers, cluster_id))
 }
 
-/// Gives a new standalone directory its founding id, because it may grow into a cluster.
-pub(super) fn found_standalone(directory: &Path) -> Result<(), BrokerError> {
+/// Gives the new directory of a node without peers its founding id, because it may grow into a cluster.
+pub(super) fn found_alone(directory: &Path) -> Result<(), BrokerError> {
     let write = || write_founding(directory, FoundingId(u128::from_ne_bytes(random()?)));
     write().map_err(|error| BrokerError::Directory(directory.to_owned(), error))
 }

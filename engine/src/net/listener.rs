@@ -1,20 +1,16 @@
-//! Listening sockets and the single-shard acceptor.
+//! Listening sockets.
 //!
 //! `SO_REUSEPORT` is not used: it would let a second broker bind the port, and it balances few connections poorly. When
 //! descriptors run out, accepting backs off and clients wait in the backlog.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use corelog_base::config::SocketOptions;
-use corelog_base::types::ListenerId;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
-
-use crate::runtime::ring::{Completion, Ring, Token};
-use crate::runtime::socket;
 
 /// Back-off after an accept error such as `EMFILE`.
 pub(crate) const ACCEPT_BACKOFF_US: u64 = 200_000;
@@ -158,81 +154,10 @@ fn bound_socket(address: SocketAddr, is_dual_stack: bool) -> nix::Result<OwnedFd
     Ok(socket)
 }
 
-/// Result of an accept operation.
-pub(crate) enum Accepted {
-    Connection(TcpStream, SocketAddr),
-    /// The client already disconnected, or the operation was cancelled.
-    Aborted,
-    /// The accept failed and will be retried after a delay.
-    Backoff(Errno),
-}
-
-/// Accepts one listener's connections on the ring.
-pub(crate) struct Acceptor {
-    pub(crate) id: ListenerId,
-    socket: Option<TcpListener>,
-    multishot: bool,
-    accepting: bool,
-    /// End of the back-off after an accept error.
-    retry_at_us: Option<u64>,
-}
-
-impl Acceptor {
-    pub(crate) fn new(id: ListenerId, listener: Listener) -> Self {
-        Self { id, socket: Some(listener.socket), multishot: true, accepting: false, retry_at_us: None }
-    }
-
-    /// Submits an accept unless one is in flight, or the acceptor is backing off or closed.
-    pub(crate) fn start(&mut self, ring: &mut Ring, now_us: u64) {
-        if self.accepting || self.retry_at_us.is_some_and(|at| now_us < at) {
-            return;
-        }
-        if let Some(socket) = &self.socket {
-            self.retry_at_us = None;
-            self.accepting = true;
-            let multishot = self.multishot && ring.features().multishot_accept;
-            socket::accept(ring, socket, self.id.0.into(), multishot);
-        }
-    }
-
-    /// End of the current back-off.
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        self.retry_at_us
-    }
-
-    /// Handles an accept completion. Call [`Acceptor::start`] afterwards.
-    pub(crate) fn accepted(&mut self, completion: &Completion, now_us: u64) -> Accepted {
-        self.accepting = completion.more();
-        match socket::accepted(completion) {
-            Ok(stream) => match stream.peer_addr() {
-                Ok(client_addr) => Accepted::Connection(stream, client_addr),
-                Err(_) => Accepted::Aborted,
-            },
-            Err(Errno::EINVAL) if self.multishot => {
-                self.multishot = false;
-                Accepted::Aborted
-            }
-            Err(Errno::ECONNABORTED | Errno::EINTR | Errno::ECANCELED) => Accepted::Aborted,
-            Err(errno) => {
-                self.retry_at_us = self.socket.is_some().then_some(now_us + ACCEPT_BACKOFF_US);
-                Accepted::Backoff(errno)
-            }
-        }
-    }
-
-    /// Closes the listening socket.
-    pub(crate) fn close(&mut self, ring: &mut Ring) {
-        self.retry_at_us = None;
-        if let Some(socket) = self.socket.take()
-            && self.accepting
-        {
-            ring.cancel(socket.as_raw_fd(), Token::Accept(self.id.0.into()));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::TcpStream;
+
     use super::*;
 
     #[test]

@@ -98,6 +98,8 @@ pub(super) enum HandshakeError {
     Refused(String),
     #[error("the other side does not use Corelog's peer protocol, or uses another security protocol")]
     NotAPeer,
+    #[error("this node is configured as the only one, and admits no others; see docs/cluster.md")]
+    NoPeers,
     #[error("authentication failed: the nodes do not have the same peer secret")]
     WrongSecret,
     #[error("no common peer protocol version: one node supports {} to {}, the other {} to {}", .0.0, .0.1, .1.0, .1.1)]

@@ -80,7 +80,7 @@ pub struct PeerSecurity {
 }
 
 impl PeerSecurity {
-    /// Prepares the logins of a cluster node. `tls` and `sasl` must have been started with the same configuration.
+    /// Prepares the logins of a node. `tls` and `sasl` must have been started with the same configuration.
     ///
     /// # Errors
     /// See [`PeerSecurityError`].
@@ -98,7 +98,7 @@ impl PeerSecurity {
                 None if is_tls => Some(trust_only(config, name)?),
                 tls => tls,
             };
-            let login = config.node_login(name)?;
+            let login = if config.has_peers() { config.node_login(name)? } else { None };
             let client = login.as_ref().map(|login| sasl_client(name, login)).transpose()?;
             logins.extend(login);
             let requires_login = client.is_some();
@@ -106,12 +106,14 @@ impl PeerSecurity {
         };
 
         let internal = config.internal_listeners();
-        let controller = internal.map(|it| protect(&it.controller, config.controller_listener())).transpose()?;
+        let served = config.controller_listener();
+        let controller = internal.map(|it| &it.controller).or(served.map(|id| &config.listeners.get(id).name));
+        let controller = controller.map(|name| protect(name, served)).transpose()?;
         let inter_broker = internal.and_then(|it| it.inter_broker.as_ref());
         let inter_broker = inter_broker.map(|name| protect(name, config.inter_broker_listener())).transpose()?;
 
         let mut peer = None;
-        if internal.is_none_or(|internal| internal.admits_peer_listeners) {
+        if config.has_peers() && internal.is_none_or(|internal| internal.admits_peer_listeners) {
             let tls = config.peer_tls_listener().map(|name| find_tls(&name).expect("the service has the listener"));
             // Without a secret or TLS, a peer listener is on loopback and has no principals.
             let is_authorized = secret.is_none() && tls.is_some();

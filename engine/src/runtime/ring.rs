@@ -38,8 +38,6 @@ pub struct Features {
     pub backend: IoBackend,
     /// `IORING_SETUP_DEFER_TASKRUN`: completions do not interrupt the thread.
     pub deferred_work: bool,
-    /// One accept operation yields many connections.
-    pub multishot_accept: bool,
     /// Asynchronous `ftruncate` (io_uring: Linux 6.9). Otherwise it blocks the reactor.
     pub truncate: bool,
     /// Zero-copy reads with `splice`. Otherwise segments are read into memory.
@@ -48,11 +46,9 @@ pub struct Features {
 
 impl Features {
     /// io_uring with every optional feature.
-    pub const NEWEST: Self =
-        Self { backend: IoBackend::IoUring, deferred_work: true, multishot_accept: true, truncate: true, splice: true };
+    pub const NEWEST: Self = Self { backend: IoBackend::IoUring, deferred_work: true, truncate: true, splice: true };
     /// io_uring with no optional feature.
-    pub const OLDEST: Self =
-        Self { deferred_work: false, multishot_accept: false, truncate: false, splice: false, ..Self::NEWEST };
+    pub const OLDEST: Self = Self { deferred_work: false, truncate: false, splice: false, ..Self::NEWEST };
     /// The epoll backend.
     pub const EPOLL: Self = Self { backend: IoBackend::Epoll, truncate: true, splice: true, ..Self::OLDEST };
     /// The configurations that tests cover.
@@ -72,10 +68,6 @@ impl Features {
 /// Identifies the owner of an operation in its completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Token {
-    /// An accept on the listener with this index.
-    Accept(u32),
-    /// A shutdown request.
-    Stop,
     /// A wake-up from another thread.
     Wakeup,
     /// An operation whose result is unused.
@@ -99,8 +91,6 @@ pub(crate) enum Token {
 impl Token {
     fn encode(self) -> u64 {
         let (kind, key) = match self {
-            Self::Accept(key) => (1, key),
-            Self::Stop => (2, 0),
             Self::Tls => (3, 0),
             Self::Ignored => (4, 0),
             Self::Receive(key) => (5, key),
@@ -117,8 +107,6 @@ impl Token {
     fn decode(value: u64) -> Self {
         let key = value as u32;
         match value >> 32 {
-            1 => Self::Accept(key),
-            2 => Self::Stop,
             3 => Self::Tls,
             5 => Self::Receive(key),
             6 => Self::Send(key),
@@ -296,16 +284,10 @@ impl Ring {
         unsafe { self.push(Op::Cancel { fd, target }, Token::Ignored) };
     }
 
-    /// Completes once `fd` is readable.
-    pub(crate) fn poll_readable(&mut self, fd: RawFd, token: Token) {
-        // SAFETY: The operation holds no pointer.
-        unsafe { self.push(Op::PollReadable { fd, multishot: false }, token) };
-    }
-
     /// Completes on each readable edge of `fd`, while [`Completion::more`] is set. Edges may be coalesced.
     pub(crate) fn watch(&mut self, fd: RawFd, token: Token) {
         // SAFETY: The operation holds no pointer.
-        unsafe { self.push(Op::PollReadable { fd, multishot: true }, token) };
+        unsafe { self.push(Op::PollReadable { fd }, token) };
     }
 
     /// Submits the queued operations and reaps completions without blocking.
@@ -413,16 +395,8 @@ mod tests {
 
     #[test]
     fn token_round_trip() {
-        let tokens = [
-            Token::Accept(255),
-            Token::Stop,
-            Token::Wakeup,
-            Token::Scrape,
-            Token::Ignored,
-            Token::Receive(0),
-            Token::Send(u32::MAX),
-            Token::File(77),
-        ];
+        let tokens =
+            [Token::Wakeup, Token::Scrape, Token::Ignored, Token::Receive(0), Token::Send(u32::MAX), Token::File(77)];
         for token in tokens {
             assert_eq!(Token::decode(token.encode()), token);
         }
@@ -441,7 +415,7 @@ mod tests {
             let count = 3 * uring::SUBMISSIONS;
             for key in 0..count {
                 // SAFETY: The operation holds no pointer.
-                unsafe { ring.push(Op::Cancel { fd: 0, target: Token::Stop }, Token::File(key)) };
+                unsafe { ring.push(Op::Cancel { fd: 0, target: Token::Wakeup }, Token::File(key)) };
             }
             let mut seen = Vec::new();
             while seen.len() < count as usize {
@@ -460,7 +434,7 @@ mod tests {
             assert!(ring.submit_and_wait_until(Some(start + 10_000)).unwrap());
             assert!(monotonic_us() >= start + 10_000);
             let (watched, mut writer) = std::os::unix::net::UnixStream::pair().unwrap();
-            ring.poll_readable(watched.as_raw_fd(), Token::File(2));
+            ring.watch(watched.as_raw_fd(), Token::File(2));
             let writing = std::thread::spawn(move || writer.write_all(b"x").map(|()| writer).unwrap());
             assert!(ring.submit_and_wait_until(None).unwrap());
             assert!(!ring.submit_and_wait_until(None).unwrap(), "there is a completion to drain");
@@ -500,7 +474,7 @@ mod tests {
         for wanted in Features::ALL {
             let mut ring = Ring::new(wanted, 4).unwrap();
             let never: Vec<_> = (0..10).map(|_| EventFd::new().unwrap()).collect();
-            never.iter().zip(0..).for_each(|(event, key)| ring.poll_readable(event.as_raw_fd(), Token::File(key)));
+            never.iter().zip(0..).for_each(|(event, key)| ring.watch(event.as_raw_fd(), Token::File(key)));
             ring.submit().unwrap();
             assert!(ring.quiesce().is_some());
             assert_eq!(ring.in_flight, 0);

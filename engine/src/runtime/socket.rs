@@ -5,8 +5,8 @@
 //! - Memory is not freed or moved while its operation is in flight. A socket dropped earlier leaks it.
 
 use std::collections::VecDeque;
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::Bytes;
 use corelog_base::io::{FileRange, Piece, Pieces};
@@ -27,19 +27,6 @@ const SEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
 /// Capacity that an empty outbox may retain.
 const OUTBOX_CAPACITY_MAX: usize = 32;
-
-/// Submits an accept operation.
-pub(crate) fn accept(ring: &mut Ring, listener: &TcpListener, index: u32, multishot: bool) {
-    // SAFETY: The operation holds no pointer.
-    unsafe { ring.push(Op::Accept { fd: listener.as_raw_fd(), multishot }, Token::Accept(index)) };
-}
-
-/// The connection that an accept returned.
-pub(crate) fn accepted(completion: &Completion) -> Result<TcpStream, Errno> {
-    let descriptor = completion.outcome()?;
-    // SAFETY: A successful accept returns a new descriptor with no other owner.
-    Ok(TcpStream::from(unsafe { OwnedFd::from_raw_fd(descriptor as i32) }))
-}
 
 /// One connection's socket.
 pub(crate) struct Socket {

@@ -69,7 +69,7 @@ fn accept_backs_off_without_descriptors() {
         let handle = stop.handle();
         let (ready, is_ready) = mpsc::channel();
         let node = std::thread::spawn(move || {
-            node::run(config(), vec![listener], shard_specs, stop, |_| ready.send(()).unwrap()).unwrap()
+            node::run(config(), vec![listener], shard_specs, None, stop, || ready.send(()).unwrap()).unwrap()
         });
         is_ready.recv().unwrap();
         assert_backoff_and_recovery(clients_of_two);

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use corelog_base::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, SharedFile, Step};
 use corelog_base::types::{ConnectionId, Now};
 use corelog_engine::net::listener::Listener;
-use corelog_engine::reactor::{self, Exit, ReactorConfig, ReactorStats, StateMachine};
+use corelog_engine::node::{self, ShardSpec};
+use corelog_engine::reactor::{Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_wire::buffer::AlignedBuf;
@@ -179,7 +180,7 @@ impl StateMachine for Echo {
             Event::PeerConnected { .. }
             | Event::ConnectFailed { .. }
             | Event::PeerFrame { .. }
-            | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
+            | Event::PeerClosed { .. } => panic!("peer event without a peer thread"),
             Event::ConnectionMoved { .. } => panic!("no move was requested"),
             Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
@@ -240,7 +241,9 @@ impl EchoServer {
             let mut disk = DirectDisk::open(&path).unwrap();
             let open = Step::Open { file: FILE, path: "f".into(), mode: OpenMode::WRITE };
             corelog_base::io::Disk::run(&mut disk, open).unwrap();
-            reactor::run(config, vec![listener], disk.into_files(), Echo::default(), stop, |address| {
+            let shard = ShardSpec { machine: Echo::default(), files: disk.into_files(), cpu: config.cpu };
+            let address = listener.address();
+            node::run(config, vec![listener], vec![shard], None, stop, || {
                 ready.send((address, handle)).unwrap();
             })
             .unwrap()

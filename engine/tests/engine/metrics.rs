@@ -113,7 +113,8 @@ impl Node {
                 collector.enter(Phase::Serving);
                 ready.send(address).unwrap();
             };
-            node::run(config, vec![listener], shard_specs, stop, ready).unwrap()
+            let address = listener.address();
+            node::run(config, vec![listener], shard_specs, None, stop, || ready(address)).unwrap()
         });
         let address = is_ready.recv().unwrap();
         Self { address, handle, thread, stalled: stalled_rx, releases, _data: data }

@@ -210,7 +210,7 @@ impl StateMachine for Relay {
             Event::PeerConnected { .. }
             | Event::ConnectFailed { .. }
             | Event::PeerFrame { .. }
-            | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
+            | Event::PeerClosed { .. } => panic!("peer event without a peer thread"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::LogDirSpace(_) | Event::Stored { .. } => {}
             Event::Stop => self.stopping = true,
@@ -269,7 +269,8 @@ impl Node {
         let stop = Stop::new().unwrap();
         let handle = stop.handle();
         let thread = std::thread::spawn(move || {
-            node::run(config, vec![listener], shard_specs, stop, |address| ready.send(address).unwrap()).unwrap()
+            let address = listener.address();
+            node::run(config, vec![listener], shard_specs, None, stop, || ready.send(address).unwrap()).unwrap()
         });
         Self { address: is_ready.recv().unwrap(), handle, thread, stall, data }
     }

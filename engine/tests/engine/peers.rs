@@ -128,7 +128,7 @@ impl Node {
         let peers = PeerTransport::start(
             Some(listener),
             BrokerId(id),
-            &cluster_config,
+            Some(&cluster_config),
             Some((ClusterId([cluster; 16]), FoundingId(1))),
             PeerSecurity::new(&BrokerConfig::default(), &Default::default(), &Default::default()).unwrap(),
             std::time::Duration::from_secs(2),
@@ -154,7 +154,8 @@ impl Node {
         let handle = stop.handle();
         let thread = thread::spawn(move || {
             let _data = data;
-            node::run_in_cluster(config, Vec::new(), specs, &peers, stop, || on_ready.send(()).unwrap()).unwrap()
+            let control = node::ControlSpec { reactor: specs.remove(1), peers: Some(&peers) };
+            node::run(config, Vec::new(), specs, Some(control), stop, || on_ready.send(()).unwrap()).unwrap()
         });
         // Once its machines run, the node accepts peers.
         assert!(matches!(shard.connect(&endpoint, id, SHARD), Err(ConnectError::Rejected(_))));

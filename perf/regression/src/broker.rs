@@ -8,9 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, MemoryBudget};
 use corelog_base::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step, StorageTask};
-use corelog_base::types::{ConnectionId, Instant, ListenerId, Now, Principal};
+use corelog_base::types::{ConnectionId, Instant, ListenerId, METADATA_SHARD, Now, Principal};
 use corelog_metadata::MetadataRecord;
-use corelog_shard::recovery::{StartOptions, recover, start};
+use corelog_shard::node::Machine;
+use corelog_shard::recovery::{StartOptions, recover, start_node};
 use corelog_shard::shard::{Event, Shard};
 use corelog_storage::{LogStore, Volume};
 use corelog_wire::frame::encode_request;
@@ -31,6 +32,8 @@ pub const START: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_0
 pub struct Broker {
     /// Boxed, because a benchmark moves its broker within the counted region.
     shard: Box<Shard>,
+    /// Runs only when the shard sends it a message, which no counted path does.
+    control: Machine,
     now: Now,
     actions: Vec<Action>,
     completed: Vec<OpId>,
@@ -51,10 +54,13 @@ impl Broker {
         for (key, value) in settings {
             config.set(key, value).expect("valid config");
         }
-        let (mut shards, _) = start(&mut NullDisk, config, &options()).expect("an empty directory can be started from");
-        let shard = Box::new(shards.pop().expect("one shard was asked for"));
+        let (mut machines, _) =
+            start_node(&mut NullDisk, config, &options()).expect("an empty directory can be started from");
+        let control = machines.pop().expect("the control plane comes last");
+        let Some(Machine::Shard(shard)) = machines.pop() else { panic!("one shard was asked for") };
         let mut broker = Self {
             shard,
+            control,
             now: START,
             actions: Vec::new(),
             completed: Vec::new(),
@@ -62,6 +68,7 @@ impl Broker {
             replies: Vec::new(),
             connections: 0,
         };
+        broker.run_control(vec![Event::Tick]);
         broker.serve(vec![Event::FreeSpace { bytes: DISK_BYTES, total_bytes: DISK_BYTES }]);
         broker
     }
@@ -110,6 +117,7 @@ impl Broker {
         loop {
             self.shard.poll(self.now, &mut self.actions);
             let responded = self.replies.len();
+            let mut messages = 0;
             for action in self.actions.drain(..) {
                 match action {
                     Action::Io { op, .. } if op.task() == Some(StorageTask::Preparation) => self.preparation = Some(op),
@@ -121,19 +129,54 @@ impl Broker {
                         self.completed.push(op);
                     }
                     Action::Reply { connection, pieces } => self.replies.push((connection, pieces)),
+                    Action::Send { .. } => messages += 1,
                     Action::Fatal { message } => panic!("{message}"),
                     _ => {}
                 }
             }
             let is_due = self.shard.next_deadline().map(|at| at.0).is_some_and(|at_us| at_us <= self.now.monotonic.0);
-            if self.completed.is_empty() && self.replies.len() == responded && !is_due {
+            if self.completed.is_empty() && self.replies.len() == responded && !is_due && messages == 0 {
                 return;
+            }
+            if messages > 0 {
+                self.send_to_control(messages);
             }
             for op in self.completed.drain(..) {
                 self.shard.handle(self.now, Event::Completed { op, result: Ok(Vec::new()) }, &mut self.actions);
             }
             for (connection, _) in &self.replies[responded..] {
                 self.shard.handle(self.now, Event::Drained { connection: *connection }, &mut self.actions);
+            }
+        }
+    }
+
+    #[cold]
+    fn send_to_control(&mut self, messages: usize) {
+        let event = |_| Event::Message { from: METADATA_SHARD, message: self.shard.take_message() };
+        let events = (0..messages).map(event).collect();
+        self.run_control(events);
+    }
+
+    /// Runs the control plane until its writes are complete, and passes its messages to the shard.
+    fn run_control(&mut self, mut events: Vec<Event>) {
+        let from = self.shard.topology().control_id();
+        while !events.is_empty() {
+            let mut actions = Vec::new();
+            for event in events.drain(..) {
+                self.control.handle(self.now, event, &mut actions);
+            }
+            self.control.poll(self.now, &mut actions);
+
+            for action in actions {
+                match action {
+                    Action::Io { op, .. } => events.push(Event::Completed { op, result: Ok(Vec::new()) }),
+                    Action::Send { .. } => {
+                        let message = self.control.take_message();
+                        self.shard.handle(self.now, Event::Message { from, message }, &mut self.actions);
+                    }
+                    Action::Fatal { message } => panic!("{message}"),
+                    _ => {}
+                }
             }
         }
     }
@@ -160,7 +203,7 @@ pub(crate) fn opened(connection: ConnectionId) -> Event {
     Event::ConnectionOpened { connection, client_addr, listener: ListenerId(0), principal: Principal::Anonymous }
 }
 
-/// Creates an empty standalone log store.
+/// Creates an empty log store.
 #[must_use]
 pub fn logs() -> LogStore {
     let (mut parts, _) = recover(&mut NullDisk, config(), &options()).expect("an empty directory can be started from");

@@ -1,6 +1,4 @@
-//! Messages between the shards of a node and the owner of its metadata log.
-//!
-//! That owner is the control plane in a cluster, and the metadata shard on a standalone node.
+//! Messages between the shards of a node and its control plane.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -12,14 +10,14 @@ use corelog_metadata::{MetadataImage, MetadataRecord};
 
 use crate::metadata::{Operation, QuorumStatus};
 
-/// A message from or to the owner of the metadata log.
+/// A message from or to the control plane.
 #[derive(Debug)]
 pub enum ControlMessage {
-    /// From the owner of the metadata log: the next committed entry.
+    /// From the control plane: the next committed entry.
     Metadata(Arc<Committed>),
     /// From the control plane: a snapshot that replaces the image.
     MetadataImage(Arc<MetadataImage>),
-    /// To the owner of the metadata log: entries up to this offset are applied.
+    /// To the control plane: entries up to this offset are applied.
     MetadataApplied(u64),
     /// To the control plane: records to propose. There is no response, so the sender retries.
     Submit(Vec<MetadataRecord>),

@@ -1,7 +1,7 @@
 //! A shard's view of the cluster metadata, and the node's metadata log.
 //!
-//! On a standalone node, the metadata shard owns the [`MetadataLog`]. In a cluster the control plane owns it, and the
-//! metadata shard sends its requests there.
+//! The control plane owns the [`MetadataLog`]. Each shard applies the entries that it sends, and the metadata shard sends
+//! requests to it.
 
 mod log;
 mod operation;
@@ -12,16 +12,16 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-use corelog_base::io::{Action, IoError, OpId};
-use corelog_base::types::{Instant, Now};
+use corelog_base::io::IoError;
+use corelog_base::types::Instant;
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation};
 use corelog_metadata::limits::UNCOMMITTED_BYTES_MAX;
 use corelog_metadata::quorum::{Committed, PersistedError, ProposalId, ProposeError, RecoverError};
 use corelog_metadata::{ApplyError, BrokerImage, MetadataDelta, MetadataImage, MetadataRecord, encoding, snapshot};
 use corelog_storage::ab_file::Kind;
 use corelog_storage::journal::{EntryKind, JournalError};
-pub use log::{Applied, LogOptions, MetadataLog, Update};
+pub(crate) use log::{Applied, Update};
+pub use log::{LogOptions, MetadataLog};
 pub use operation::{MemberStatus, Operation, QuorumStatus};
 pub use stored::RecoveredLog;
 
@@ -81,7 +81,7 @@ impl LocalNode {
 
     /// Returns the broker registration of this process.
     #[inline]
-    pub(crate) fn registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
+    pub fn registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
         self.last_registration(image).filter(|broker| broker.incarnation == self.incarnation)
     }
 
@@ -102,19 +102,11 @@ struct Requests {
     bytes: usize,
 }
 
-/// The origin of a shard's image.
-enum Source {
-    /// The metadata shard of a standalone node owns the log.
-    Log(Box<MetadataLog>),
-    /// All other shards apply the entries that the owner sends.
-    Follower(Box<MetadataImage>),
-}
-
 /// A shard's view of the cluster metadata.
 pub struct Metadata {
     local: LocalNode,
-    source: Source,
-    /// Present on the metadata shard of a cluster node.
+    image: MetadataImage,
+    /// Present on the metadata shard only.
     requests: Option<Requests>,
     /// The response to the latest [`Operation::DescribeQuorum`].
     pub quorum_status: QuorumStatus,
@@ -123,31 +115,16 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Creates the view of the shard that owns the log.
-    pub fn owner(local: LocalNode, log: MetadataLog) -> Self {
-        Self {
-            local,
-            source: Source::Log(Box::new(log)),
-            requests: None,
-            quorum_status: QuorumStatus::default(),
-            proposed: None,
-        }
-    }
-
-    /// Creates the view of any other shard. With `may_request`, it sends proposals to the control plane.
-    pub fn follower(local: LocalNode, image: MetadataImage, may_request: bool) -> Self {
-        let source = Source::Follower(Box::new(image));
-        let requests = if may_request { Some(Requests::default()) } else { None };
-        Self { local, source, requests, quorum_status: QuorumStatus::default(), proposed: None }
+    /// Creates a shard's view of the recovered `image`. Only the metadata shard may send requests.
+    pub fn new(local: LocalNode, image: MetadataImage, is_metadata_shard: bool) -> Self {
+        let requests = if is_metadata_shard { Some(Requests::default()) } else { None };
+        Self { local, image, requests, quorum_status: QuorumStatus::default(), proposed: None }
     }
 
     /// Returns the image of all applied entries.
     #[inline]
     pub fn image(&self) -> &MetadataImage {
-        match &self.source {
-            Source::Log(log) => log.image(),
-            Source::Follower(image) => image,
-        }
+        &self.image
     }
 
     /// Returns the epoch of this process's broker registration, once the image contains it. Until then, the shard
@@ -157,41 +134,19 @@ impl Metadata {
         self.local.registration(self.image()).map(|broker| broker.epoch)
     }
 
-    /// Applies the next entry sent by the owner of the log.
+    /// Applies the next entry sent by the control plane.
     ///
     /// # Errors
     /// If the entry is rejected, as it is on every node. The image then only advances its offset and term.
-    ///
-    /// # Panics
-    /// On the shard that owns the log.
     pub fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
-        let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
-        image.apply(entry.offset, entry.term, &entry.records)
+        self.image.apply(entry.offset, entry.term, &entry.records)
     }
 
     /// Replaces the image with a newer snapshot.
     pub fn replace_image(&mut self, new: &MetadataImage) -> MetadataDelta {
-        let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
-        let delta = new.delta_since(image);
-        (**image).clone_from(new);
+        let delta = new.delta_since(&self.image);
+        self.image.clone_from(new);
         delta
-    }
-
-    /// Returns the log if this shard owns it.
-    #[inline]
-    pub fn log(&self) -> Option<&MetadataLog> {
-        match &self.source {
-            Source::Log(log) => Some(log),
-            Source::Follower(_) => None,
-        }
-    }
-
-    #[inline]
-    fn log_mut(&mut self) -> Option<&mut MetadataLog> {
-        match &mut self.source {
-            Source::Log(log) => Some(log),
-            Source::Follower(_) => None,
-        }
     }
 
     /// Proposes records to apply atomically. The shard reports the outcome once all local shards have applied them.
@@ -202,24 +157,13 @@ impl Metadata {
     /// # Panics
     /// On any shard but the metadata shard.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
-        let id = match self.log_mut() {
-            Some(log) => log.propose(records)?,
-            None => {
-                let batch = encoding::encode(records).map_err(ProposeError::Unencodable)?;
-                self.request(Operation::Propose(batch))?
-            }
-        };
+        let batch = encoding::encode(records).map_err(ProposeError::Unencodable)?;
+        let id = self.request(Operation::Propose(batch))?;
 
         if let Some(proposed) = &mut self.proposed {
             proposed.push(records.to_vec());
         }
         Ok(id)
-    }
-
-    /// Returns whether this is the metadata shard of a cluster node, so that [`Self::request`] may be called.
-    #[inline]
-    pub fn has_controller(&self) -> bool {
-        self.requests.is_some()
     }
 
     /// Sends a request to the active controller. It is decided like a proposal, at the latest by a timeout.
@@ -228,7 +172,7 @@ impl Metadata {
     /// [`ProposeError::Overloaded`] if the requests in flight use too much memory.
     ///
     /// # Panics
-    /// Unless [`Self::has_controller`].
+    /// On any shard but the metadata shard.
     pub fn request(&mut self, operation: Operation) -> Result<ProposalId, ProposeError> {
         let requests = self.requests.as_mut().expect("only the metadata shard sends requests");
         let weight = operation.weight();
@@ -264,47 +208,10 @@ impl Metadata {
         }
     }
 
-    /// Returns the next entry that the local log has applied.
-    #[inline]
-    pub fn poll_applied(&mut self) -> Option<Applied> {
-        match self.log_mut()?.poll_update()? {
-            Update::Entry(applied) => Some(applied),
-            Update::Image(_) => panic!("a standalone node receives no snapshots"),
-        }
-    }
-
-    /// Returns whether entries or proposals are waiting for [`Self::poll`] and [`Self::poll_applied`].
-    #[inline]
-    pub fn has_work(&self) -> bool {
-        self.log().is_some_and(MetadataLog::has_work)
-    }
-
-    /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
-    #[inline]
-    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
-        if let Some(log) = self.log_mut() {
-            log.poll(now, actions);
-        }
-    }
-
-    /// Handles the completion of one of the log's operations.
-    pub fn handle_completion(&mut self, op: OpId, result: &Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
-        self.log_mut().expect("only the owner of the log writes to it").handle_completion(op, result, actions);
-    }
-
-    /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
-    pub fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
-        self.log_mut().is_none_or(|log| log.close(now, actions))
-    }
-
-    /// Returns the next timer deadline.
+    /// Returns [`Instant::ZERO`] if requests wait for [`Self::take_requests`].
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
-        match &self.requests {
-            Some(requests) if requests.unsent.is_empty() => None,
-            // Requests are sent in the next iteration.
-            Some(_) => Some(Instant::ZERO),
-            None => self.log().and_then(MetadataLog::next_deadline),
-        }
+        let requests = self.requests.as_ref()?;
+        if requests.unsent.is_empty() { None } else { Some(Instant::ZERO) }
     }
 }

@@ -1,4 +1,4 @@
-//! The control plane of a cluster node: runs the metadata quorum and sends committed entries to the shards.
+//! The control plane of a node: runs the metadata quorum and sends committed entries to the shards.
 //!
 //! The components below share a `Context`, and `Node` calls them in a fixed order.
 //!
@@ -10,6 +10,7 @@
 //! - A connection through an inter-broker listener shows only whether the other broker runs and has a controller.
 //! - A node that is refused, or that has metadata which the leader lacks, stops without deleting anything.
 //! - Without changes, the work per tick does not depend on the number of partitions.
+//! - A [sole member](MetadataLog::is_sole_member) is never fenced, and has no ticks while it is idle.
 
 mod change_log;
 mod clock;
@@ -92,7 +93,6 @@ struct Context<'a> {
     /// Unix time in milliseconds. No timeout depends on it.
     wall_ms: i64,
     config: &'a BrokerConfig,
-    cluster: &'a ClusterConfig,
     log: &'a mut MetadataLog,
     links: &'a mut Links,
     actions: &'a mut Vec<Action>,
@@ -139,10 +139,9 @@ impl Context<'_> {
     }
 }
 
-/// The state machine that runs the metadata quorum of a cluster node. It is driven like a shard.
+/// The state machine that runs the metadata quorum of a node. It is driven like a shard.
 pub struct ControlPlane {
     config: BrokerConfig,
-    cluster: ClusterConfig,
     clock: Clock,
     log: MetadataLog,
     links: Links,
@@ -185,22 +184,20 @@ struct Node {
 impl ControlPlane {
     /// Creates the control plane from the recovered `log`.
     ///
-    /// `registration` is the encoded `RegisterBroker` record, absent on a node without the broker role. `needs_repair`
-    /// means that the data directory has a repair marker.
-    ///
-    /// # Panics
-    /// If `config` is that of a standalone node.
+    /// `address` is the one under which the node registers. `registration` is the encoded `RegisterBroker` record, unless
+    /// the node lacks the broker role or recovery has committed it. `needs_repair` means that the data directory has a
+    /// repair marker.
     pub fn new(
         topology: ShardTopology,
         mut config: BrokerConfig,
         log: MetadataLog,
+        address: Endpoint,
         registration: Option<Vec<u8>>,
         needs_repair: bool,
     ) -> Self {
         // The controller reads dynamic values from the image. A copy from this start would outlive their deletion.
         config.set_dynamic(&BTreeMap::new(), &BTreeMap::new());
 
-        let cluster = config.cluster.clone().expect("only a cluster node has a control plane");
         let local = log.local();
         let image = log.image();
         let is_new = !image.nodes().contains_key(&local.id) || local.is_foreign_id(image);
@@ -208,8 +205,8 @@ impl ControlPlane {
         let node = Node {
             phase: Phase::Running,
             shards: Shards::new(topology.shard_count, image.offset().0),
-            needs_repair: needs_repair && registration.is_some(),
-            member: Member::new(registration, is_new),
+            needs_repair: needs_repair && config.is_broker(),
+            member: Member::new(address, config.is_broker(), registration, is_new),
             requests: Requests::default(),
             operations: Operations::default(),
             controller: None,
@@ -226,7 +223,7 @@ impl ControlPlane {
             elections: ElectionCounts::default(),
             quorum_metrics: QuorumMetrics::default(),
         };
-        Self { config, cluster, clock: Clock::default(), log, links: Links::default(), node }
+        Self { config, clock: Clock::default(), log, links: Links::default(), node }
     }
 
     /// The image of all committed entries, for tests and tools. It may be ahead of the shards.
@@ -254,6 +251,7 @@ impl ControlPlane {
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (node, mut cx) = self.split(now, actions);
         node.poll(&mut cx, now);
+        self.clock.is_sleeping = node.may_sleep(&cx);
     }
 
     /// Removes the next outgoing message. Call this once for each [`Action::Send`], in order.
@@ -269,6 +267,7 @@ impl ControlPlane {
         match self.node.phase {
             Phase::MarkingStale { .. } | Phase::Done => None,
             Phase::ClosingLog => self.log.next_deadline(),
+            Phase::Running if self.clock.is_sleeping => self.log.next_deadline(),
             Phase::Running | Phase::Fencing { .. } | Phase::HandingOver { .. } | Phase::StoppingShards => {
                 let tick = self.clock.to_monotonic(next_tick(&self.log));
                 Some(self.log.next_deadline().map_or(tick, |deadline| deadline.min(tick)))
@@ -329,9 +328,13 @@ impl ControlPlane {
 
     /// Advances the clock, and borrows the components separately from the state that they share.
     fn split<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Node, Context<'a>) {
-        let Self { config, cluster, clock, log, links, node } = self;
-        let cx =
-            Context { now: clock.advance(now.monotonic), wall_ms: now.wall_ms, config, cluster, log, links, actions };
+        let Self { config, clock, log, links, node } = self;
+        let cx = Context { now: clock.advance(now.monotonic), wall_ms: now.wall_ms, config, log, links, actions };
+
+        // The time that a leader has slept is no loss of contact.
+        if clock.is_sleeping {
+            node.last_leader_contact = Some(cx.now);
+        }
         (node, cx)
     }
 }
@@ -396,7 +399,13 @@ impl Node {
             }
             (Phase::MarkingStale { .. } | Phase::Done, _) => {}
             (_, Event::Completed { op, result }) => match (op.owner(), result) {
-                (OpOwner::Metadata, result) => cx.log.handle_completion(op, &result, cx.actions),
+                (OpOwner::Metadata, result) => {
+                    cx.log.handle_completion(op, &result, cx.actions);
+                    // The requests of a sole member wait only for room in its own log.
+                    if cx.log.is_sole_member() {
+                        self.requests.retry_now();
+                    }
+                }
                 // The only other operation removes the repair marker.
                 (_, Ok(_)) => {}
                 (_, Err(error)) => self.exit(cx, format!("cannot remove {}: {error}", repair_marker::PATH)),
@@ -442,6 +451,20 @@ impl Node {
                 | Event::ConnectionClosed { .. },
             ) => {}
         }
+    }
+
+    /// Returns whether no timeout is running, so that only an event can cause work.
+    fn may_sleep(&self, cx: &Context<'_>) -> bool {
+        let is_alone = cx.log.is_sole_member() && cx.links.is_empty();
+        is_alone
+            && self.phase == Phase::Running
+            && self.member.is_ready()
+            && !self.has_changed
+            && !self.has_access_changed
+            && !cx.log.has_pending_writes()
+            && self.requests.is_empty()
+            && self.change_log.is_empty()
+            && self.controller.as_ref().is_some_and(|controller| controller.has_run_tasks(cx.log.image()))
     }
 
     /// Sends the first message on a new connection.
@@ -555,7 +578,7 @@ impl Node {
 
         // These ask for a change, which should not wait for the next tick.
         self.has_changed |= heartbeat.is_stopping || heartbeat.is_fenced || !heartbeat.was_member;
-        self.has_changed |= heartbeat.registration.is_some();
+        self.has_changed |= heartbeat.registration.is_some() || (from == Route::Local && !self.member.is_ready());
         controller.handle_heartbeat(cx, from, peer, heartbeat);
     }
 
@@ -695,7 +718,9 @@ impl Node {
 
         let busy_sequence = if cx.log.has_pending_writes() { Some(cx.log.journal().durable_sequence()) } else { None };
         self.log_progress.record(cx.now, busy_sequence);
-        if self.phase.is_serving() {
+        if cx.log.is_sole_member() {
+            self.shards.assume_progress(cx.now);
+        } else if self.phase.is_serving() {
             self.shards.probe(cx.now, cx.actions);
         }
         self.update_connectivity(cx);
@@ -848,8 +873,6 @@ impl Node {
 
     /// Advances everything but the log. Returns whether this node sent messages to itself.
     fn poll_components(&mut self, cx: &mut Context<'_>) -> bool {
-        self.poll_shutdown(cx);
-
         let leader = self.leader_route(cx);
         let applied = self.shards.applied();
         if core::mem::take(&mut self.has_changed) {
@@ -862,6 +885,7 @@ impl Node {
 
         self.poll_member(cx, leader, applied);
         self.poll_requests(cx, leader, applied);
+        self.poll_shutdown(cx);
         self.poll_loopback(cx)
     }
 
@@ -921,6 +945,7 @@ impl Node {
     ///
     /// `is_searching` means that there is no route to the leader. If that lasts, every node and seed is tried.
     fn connect(&mut self, cx: &mut Context<'_>, is_searching: bool) {
+        let Some(cluster) = &cx.config.cluster else { return };
         let quorum = &cx.log.quorum;
         let local = cx.log.local().id;
         let is_lost = is_searching && cx.now >= self.last_leader_contact.unwrap_or_default() + LEADER_SILENCE_MAX;
@@ -930,7 +955,7 @@ impl Node {
             && *id != local
             && id.0 >= 0
         {
-            let endpoint = cx.cluster.static_address(*id).unwrap_or(endpoint);
+            let endpoint = cluster.static_address(*id).unwrap_or(endpoint);
             cx.links.connect(cx.now, Target::Node(*id), || (endpoint.clone(), false), cx.actions);
         }
 
@@ -943,13 +968,13 @@ impl Node {
 
         let image = cx.log.image();
         for node in image.nodes().values().filter(|node| node.id != local && is_needed(node.id)) {
-            cx.links.connect(cx.now, Target::Node(node.id), || control_address(cx.cluster, image, node), cx.actions);
+            cx.links.connect(cx.now, Target::Node(node.id), || control_address(cluster, image, node), cx.actions);
         }
 
         let is_member = quorum.membership().members().any(|id| id == local);
         if is_lost || (is_searching && !is_member) {
-            for (index, seed) in cx.cluster.seeds.iter().enumerate() {
-                if *seed != cx.cluster.peer_advertised {
+            for (index, seed) in cluster.seeds.iter().enumerate() {
+                if *seed != cluster.peer_advertised {
                     cx.links.connect(cx.now, Target::Seed(index), || (seed.clone(), false), cx.actions);
                 }
             }
@@ -966,7 +991,9 @@ impl Node {
         if let Phase::Fencing { until } = self.phase {
             let image = cx.log.image();
             let is_fenced = cx.log.local().registration(image).is_none_or(|broker| broker.is_fenced);
-            let is_done = is_fenced && self.shards.applied() == image.offset().0;
+            // A sole member keeps its leaderships, and only completes the changes in flight.
+            let is_settled = if cx.log.is_sole_member() { self.requests.is_empty() } else { is_fenced };
+            let is_done = is_settled && self.shards.applied() == image.offset().0;
 
             // Without a majority, no controller can commit the fencing.
             if is_done || !cx.config.replication.controlled_shutdown || cx.now >= until || !cx.reaches_majority() {

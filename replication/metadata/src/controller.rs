@@ -44,7 +44,7 @@ use crate::encoding::EncodeError;
 use crate::ids::{BrokerId, ProducerId, TopicId};
 use crate::quorum::ProposeError;
 use crate::topic_name::TopicNameError;
-use crate::{ApplyError, BrokerImage, MetadataImage, MetadataRecord, PreviousShutdown};
+use crate::{ApplyError, MetadataImage, MetadataRecord};
 
 /// Number of producer ids allocated to a broker at a time, as in Kafka.
 pub const PRODUCER_ID_BLOCK_LENGTH: u32 = 1000;
@@ -169,17 +169,6 @@ pub fn allocate_producer_ids(
     };
     let record = MetadataRecord::ProducerIdBlock { broker_id, first_producer_id: first, next_producer_id: next };
     Ok(ProducerIdAllocation { records: vec![record], first, length })
-}
-
-/// Returns the records that register a standalone broker and, after an unclean shutdown, bump the leader epoch of every
-/// partition it leads. The broker must not append until they are committed.
-#[must_use]
-pub fn start_broker(broker: &BrokerImage, stopped_clean: bool) -> Vec<MetadataRecord> {
-    let mut records = vec![broker.registration(PreviousShutdown::Clean)];
-    if !stopped_clean {
-        records.push(MetadataRecord::RaiseLeaderEpochs { broker_id: broker.id });
-    }
-    records
 }
 
 #[cfg(test)]

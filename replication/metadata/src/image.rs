@@ -260,16 +260,10 @@ impl MetadataImage {
         unfenced.filter_map(|broker| Some((broker.id, broker.endpoint(listener)?)))
     }
 
-    /// The cluster members. Empty on a standalone broker.
+    /// The cluster members.
     #[must_use]
     pub fn nodes(&self) -> &BTreeMap<BrokerId, NodeImage> {
         &self.nodes
-    }
-
-    /// Returns whether this is the metadata of a cluster, rather than of a standalone broker.
-    #[must_use]
-    pub fn is_cluster(&self) -> bool {
-        !self.nodes.is_empty()
     }
 
     /// Returns a partition's effective `min.insync.replicas`, which is capped at its replication factor. Replicas that

@@ -107,7 +107,7 @@ struct PendingProposal {
 }
 
 impl Quorum {
-    /// Restores a standalone node, which is the only voter and accepts no messages. See [`Quorum::open`].
+    /// Restores a quorum of one without a cluster id, for tests and fuzzing. See [`Quorum::open`].
     pub fn new(node_id: BrokerId, seed: u64, recovered: Recovered) -> Result<Self, RecoverError> {
         if let Some(HardState { vote, .. }) = recovered.hard_state
             && vote != 0
@@ -368,7 +368,7 @@ impl Quorum {
     }
 
     /// Advances the timers to `now`, a monotonic time with any origin. Heartbeats are sent every 100 ms, and elections
-    /// start after one to two election timeouts without a leader. A standalone node needs no time.
+    /// start after one to two election timeouts without a leader. A sole voter needs no time.
     pub fn handle_time(&mut self, now: Duration) {
         for _ in 0..self.timer.advance(now) {
             self.tick();

@@ -98,7 +98,7 @@ pub enum MetadataRecord {
         directory_id: DirectoryId,
         /// `broker.rack`.
         rack: Option<String>,
-        /// The number of shards. A standalone broker records 0, which counts as 1.
+        /// The number of shards. Older single brokers recorded 0, which counts as 1.
         shard_count: u32,
         /// Decides whether the broker's replicas stay eligible to lead. A new directory id implies data loss.
         previous: PreviousShutdown,

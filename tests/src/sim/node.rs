@@ -13,7 +13,8 @@ use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;
 use corelog_metadata::quorum::ProposeError;
-use corelog_shard::recovery::{StartOptions, StartReport, start};
+use corelog_shard::node::Machine;
+use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, Shard, StartError};
 use corelog_storage::LogStore;
 use corelog_wire::api_key::ApiKey;
@@ -29,9 +30,11 @@ use super::random::Random;
 /// Consecutive iterations without work after which a shard counts as busy-looping.
 const IDLE_POLLS_MAX: usize = 20;
 
-/// The shards of one broker, driven step by step by a test.
+/// One broker, driven step by step by a test.
 pub struct Node {
-    shards: Vec<Shard>,
+    /// The shards, and then the control plane.
+    machines: Vec<Machine>,
+    is_ready: bool,
     /// Messages in flight, by sender and receiver.
     shard_messages: BTreeMap<(ShardId, ShardId), VecDeque<corelog_shard::shard::Message>>,
     /// Interleaves message delivery and disk steps.
@@ -98,12 +101,13 @@ impl Node {
         // Tests address connections by their original ids.
         let mut config = config.clone();
         config.connection_move_requests = 0;
-        let (shards, report) = match start(&mut disk, config, &options) {
+        let (machines, report) = match start_node(&mut disk, config, &options) {
             Ok(started) => started,
             Err(error) => return Err((disk, error)),
         };
         let mut node = Self {
-            shards,
+            machines,
+            is_ready: false,
             shard_messages: BTreeMap::new(),
             random: Random::new(1),
             disk,
@@ -122,23 +126,24 @@ impl Node {
             max_in_flight: 0,
         };
         node.broadcast(|| Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
+        while !node.is_ready && node.advance() {}
         Ok((node, report))
     }
 
-    /// The first shard, which holds the metadata log.
+    /// The first shard, which proposes metadata changes.
     pub fn shard(&self) -> &Shard {
-        &self.shards[0]
+        self.machines[0].as_shard().expect("the shards come first")
     }
 
     /// Returns all shards, ordered by id.
-    pub fn shards(&self) -> &[Shard] {
-        &self.shards
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.machines.iter().filter_map(Machine::as_shard)
     }
 
     /// The logs of the shard that owns a partition.
     pub fn logs_of(&self, topic: TopicId, partition: i32) -> &LogStore {
-        let owner = self.shards[0].topology().owner(topic, partition);
-        self.shards[usize::from(owner.0)].logs()
+        let owner = self.shard().topology().owner(topic, partition);
+        self.machines[usize::from(owner.0)].as_shard().expect("a shard owns the partition").logs()
     }
 
     /// Returns the peak number of disk chains in flight.
@@ -148,7 +153,7 @@ impl Node {
 
     /// Returns true once all shards have stopped.
     pub fn has_stopped(&self) -> bool {
-        self.stopped.len() == self.shards.len()
+        self.stopped.len() == self.machines.len()
     }
 
     /// Delivers an event to the shard that owns it, by default the metadata shard, and polls that shard until idle.
@@ -166,7 +171,7 @@ impl Node {
 
     /// Delivers an event to every shard.
     fn broadcast(&mut self, event: impl Fn() -> Event) {
-        for shard in 0..self.shards.len() as u16 {
+        for shard in 0..self.machines.len() as u16 {
             self.dispatch(ShardId(shard), event());
         }
     }
@@ -176,7 +181,7 @@ impl Node {
         let mut empty = 0;
         while self.fatal.is_none() && !self.stopped.contains(&to) {
             let mut actions = std::mem::take(&mut self.actions);
-            let shard = &mut self.shards[usize::from(to.0)];
+            let shard = &mut self.machines[usize::from(to.0)];
             let now = self.now;
             (self.call_wrapper)(&mut || {
                 if let Some(event) = event.take() {
@@ -188,7 +193,7 @@ impl Node {
             assert!(empty < IDLE_POLLS_MAX, "shard is busy-looping");
             self.apply_actions(to, &mut actions);
             self.actions = actions;
-            let deadline = self.shards[usize::from(to.0)].next_deadline().map(|at| at.0);
+            let deadline = self.machines[usize::from(to.0)].next_deadline().map(|at| at.0);
             if deadline.is_none_or(|at_us| at_us > self.now.monotonic.0) {
                 break;
             }
@@ -218,19 +223,18 @@ impl Node {
                     self.fatal = Some(message);
                     return;
                 }
-                Action::Connect { .. } | Action::Ready | Action::AdmitPeers(_) => {
-                    panic!("cluster action from a standalone node")
-                }
+                Action::Connect { .. } => panic!("the node has no peers"),
+                Action::Ready => self.is_ready = true,
                 Action::Store { id, request } => self.store_requests.push((id, *request)),
                 Action::Move { .. } => panic!("moves are disabled"),
-                Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) | Action::Mark(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),
                 Action::Authenticated(connection) => self.authenticated.push(connection),
                 Action::Stopped => {
                     self.stopped.insert(from);
                 }
                 Action::Send { to } => {
-                    let message = self.shards[usize::from(from.0)].take_message();
+                    let message = self.machines[usize::from(from.0)].take_message();
                     self.shard_messages.entry((from, to)).or_default().push_back(message);
                 }
                 Action::PauseInput(_) | Action::ResumeInput(_) => {}
@@ -242,7 +246,7 @@ impl Node {
             refused.into_iter().map(|connection| Event::Verified { connection, result: Err("refused".into()) });
         for event in responded.into_iter().map(|connection| Event::Drained { connection }).chain(refused) {
             let mut more = Vec::new();
-            self.shards[usize::from(from.0)].handle(self.now, event, &mut more);
+            self.machines[usize::from(from.0)].handle(self.now, event, &mut more);
             self.apply_actions(from, &mut more);
         }
         self.max_in_flight = self.max_in_flight.max(self.disk.in_flight());
@@ -298,7 +302,7 @@ impl Node {
 
     /// Opens a connection, assigning shards round-robin.
     pub fn connect(&mut self) -> ConnectionId {
-        let shard = self.connections % self.shards.len() as u64;
+        let shard = self.connections % u64::from(self.shard().topology().shard_count);
         self.connections += 1;
         let connection = ConnectionId(shard << 48 | self.connections);
         self.event(Event::ConnectionOpened {
@@ -330,7 +334,7 @@ impl Node {
 
     /// Proposes metadata records, advancing while the metadata log is full.
     pub fn propose(&mut self, records: &[MetadataRecord]) {
-        while let Err(error) = self.shards[0].propose(records) {
+        while let Err(error) = self.machines[0].as_shard_mut().expect("the shards come first").propose(records) {
             assert_eq!(error, ProposeError::Overloaded);
             let progressed = self.advance();
             if self.fatal.is_some() {

@@ -62,9 +62,8 @@ impl Process {
             idle_polls: 0,
             deadline_us: None,
         };
-        let is_ready = machines.iter().all(|machine| machine.as_shard().is_some());
         let cores = machines.into_iter().map(core).collect();
-        Self { cores, shard_messages: BTreeMap::new(), incarnation, is_ready }
+        Self { cores, shard_messages: BTreeMap::new(), incarnation, is_ready: false }
     }
 
     /// Returns the shards in order. They run on the first cores.
@@ -76,12 +75,12 @@ impl Process {
         self.cores[usize::from(id.0)].machine.as_shard().expect("the core runs a shard")
     }
 
-    /// Returns the control plane of a cluster node.
-    pub(super) fn control(&self) -> Option<&ControlPlane> {
-        match &self.cores.last()?.machine {
-            Machine::Control(control) => Some(control),
-            Machine::Shard(_) => None,
-        }
+    /// Returns the control plane, which runs on the last core.
+    pub(super) fn control(&self) -> &ControlPlane {
+        let Some(Machine::Control(control)) = self.cores.last().map(|core| &core.machine) else {
+            panic!("every node has a control plane")
+        };
+        control
     }
 
     pub(super) fn has_stopped(&self) -> bool {

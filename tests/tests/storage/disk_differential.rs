@@ -11,7 +11,8 @@ use bytes::Bytes;
 use corelog_base::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
 use corelog_base::types::Now;
 use corelog_engine::net::listener::Listener;
-use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine, run};
+use corelog_engine::node::{ShardSpec, run};
+use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
@@ -297,8 +298,9 @@ fn replay_on_reactor(root: &Path, script: Script, seed: u64, features: Features)
     let replayer = Replayer { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = DirectDisk::create(root).unwrap().into_files();
+    let shard = ShardSpec { machine: replayer, files, cpu: None };
     let exit =
-        run(ReactorConfig { features, ..ReactorConfig::default() }, vec![listener], files, replayer, stop, |_| {})
+        run(ReactorConfig { features, ..ReactorConfig::default() }, vec![listener], vec![shard], None, stop, || {})
             .unwrap();
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }

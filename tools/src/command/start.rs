@@ -13,6 +13,7 @@ use corelog_base::config::{
     BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, NamedEndpoint, SecurityProtocol,
 };
 use corelog_base::types::SHARDS_MAX;
+use corelog_console::Console;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, LOG_FORMAT_KEY, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
@@ -178,7 +179,7 @@ impl ClusterOptions {
         .filter_map(|(key, value)| Some((key, value?)))
     }
 
-    /// Applies the secret and decides between standalone and cluster mode.
+    /// Applies the secret and decides whether the node admits others.
     fn finish(&self, config: &mut BrokerConfig) -> Result<(), Failure> {
         let (source, secret) = match &self.peer_secret_file {
             Some(path) => ("--peer-secret-file", Some(read_secret(path)?)),
@@ -273,9 +274,10 @@ fn print_ready_line(ready: &Ready, summary: &str) {
 
 /// Warns about listeners beyond loopback that admit anyone, or that receive credentials without encryption.
 fn warn_about_exposed_listeners(config: &BrokerConfig) {
-    let is_broker = config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
-    for NamedEndpoint { name, endpoint } in config.listeners.iter().filter(|it| is_broker && !it.endpoint.is_loopback())
-    {
+    let clients = config.listeners.iter().filter(|_| config.is_broker());
+    // The controller listener of a node with peers has its own warning.
+    let controller = config.controller_listener().filter(|_| !config.has_peers()).map(|id| config.listeners.get(id));
+    for NamedEndpoint { name, endpoint } in clients.chain(controller).filter(|it| !it.endpoint.is_loopback()) {
         let value = |key| config.listener_value(name, key).map(|value| value.to_string()).unwrap_or_default();
         let sends_secrets = ["PLAIN", "OAUTHBEARER"].iter().any(|it| value("sasl.enabled.mechanisms").contains(it));
         let problem = match config.listeners.protocol_of(name) {
@@ -385,6 +387,9 @@ impl Start {
             Some(Metrics::At(endpoint)) => Some(endpoint),
         };
         let services = self.services.create();
+        let node_id = config.node_id;
+        let console: broker::NewConsole =
+            Box::new(move |access| Arc::new(Console::new(node_id, access, services.console_schemas)));
         let options = BrokerOptions {
             config,
             accept_loss: self.accept_loss,
@@ -392,8 +397,7 @@ impl Start {
             cores: self.cores,
             metrics,
             is_metrics_port_optional,
-            console: !self.no_console,
-            console_schemas: services.console_schemas,
+            console: if self.no_console { None } else { Some(console) },
             services: services.servers,
             io_backend: self.io_backend,
         };

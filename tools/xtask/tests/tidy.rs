@@ -80,7 +80,6 @@ const CRATES: &[(&str, &[&str])] = &[
             "engine/storage",
             "replication/control",
             "engine/shard",
-            "tools/services/console",
             "engine/http",
             "tests/harness",
         ],

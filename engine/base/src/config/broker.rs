@@ -252,8 +252,11 @@ const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 pub struct BrokerConfig {
     /// `node.id`.
     pub node_id: i32,
-    /// Membership settings; `None` for a standalone node. See [`Self::derive_cluster`].
+    /// The settings for reaching other nodes; `None` if the node admits none. See [`Self::derive_cluster`].
     pub cluster: Option<ClusterConfig>,
+    /// The advertised address of the controller listener of a node that admits no others, and serves only Kafka clients
+    /// there. Port 0 is replaced by the bound port before recovery.
+    pub client_only_controller: Option<Endpoint>,
     /// Replication and fail-over settings.
     pub replication: ReplicationConfig,
     /// `listeners` and related keys.
@@ -366,6 +369,7 @@ impl Default for BrokerConfig {
         let mut config = Self {
             node_id: 0,
             cluster: None,
+            client_only_controller: None,
             replication: ReplicationConfig::default(),
             listeners: Listeners::default(),
             data_dir: String::new(),

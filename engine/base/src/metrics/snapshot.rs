@@ -80,7 +80,7 @@ pub struct MetricsSnapshot {
     pub node: Option<NodeStats>,
     /// Quorum and controller values, reported only by the control plane of a cluster node.
     pub control: Option<ControlStats>,
-    /// Cluster-wide values, reported only by the active controller or a standalone broker.
+    /// Cluster-wide values, reported only by the active controller.
     pub cluster: Option<ClusterStats>,
     /// Sum over all partitions, including deleted ones.
     pub total: PartitionCounts,
@@ -315,16 +315,12 @@ pub struct LogStats {
 /// Cluster metadata gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Whether the node is its own controller, without a control plane.
-    pub is_standalone: bool,
     /// The node id.
     pub node_id: i32,
     /// Topics.
     pub topics: u64,
     /// Partitions of all topics.
     pub partitions: u64,
-    /// Brokers that are registered.
-    pub brokers: u64,
     /// The last applied offset of the metadata log.
     pub metadata_offset: u64,
 }

@@ -443,7 +443,7 @@ fn new_producer_id(cx: &Context<'_>, log: PartitionId) -> i64 {
     let topic = u128::from_be_bytes(replica.topic_id().0);
     let leadership = i64::from(replica.index()) << 32 | i64::from(replica.leader_epoch().0);
 
-    // The time tells apart the runs of a standalone broker that has lost the end of its log.
+    // The time tells apart the runs of a sole replica that has lost the end of its log.
     let mut hash = 0;
     for part in [(topic >> 64) as i64, topic as i64, leadership, replica.offsets().log_end.0, cx.now.wall_ms] {
         hash = u128::from_be_bytes(random_topic_id(&mut (hash ^ part as u64)).0) as u64;

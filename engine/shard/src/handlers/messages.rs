@@ -40,7 +40,7 @@ pub(crate) enum ShardMessage {
     Request { metadata_offset: u64, request: ShardRequest },
     /// To an origin.
     Response(RequestId, ShardResponse),
-    /// From or to the owner of the metadata log.
+    /// From or to the control plane.
     Control(ControlMessage),
     /// A call to a partition's leader, or its result.
     Call(ShardCall),

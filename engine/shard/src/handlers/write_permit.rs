@@ -19,7 +19,7 @@ use crate::context::Context;
 pub(crate) enum WritePermit {
     /// All earlier changes are committed and applied.
     Granted,
-    /// Earlier changes are in flight or queued.
+    /// The request has yet to wait for the earlier changes.
     #[default]
     Deferred,
     /// The request timed out in the queue and must fail.
@@ -58,10 +58,10 @@ impl RequestContext<'_> {
         deadline(self.attempt.since, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
     }
 
-    /// Returns the deadline for creating a topic on demand. Only a cluster has one: without a quorum, clients must
-    /// still learn about the existing topics.
-    pub(super) fn auto_creation_deadline(&self, cx: &Context<'_>) -> Option<Instant> {
-        cx.metadata.image().is_cluster().then(|| deadline(self.attempt.since, limits::AUTO_CREATION_WAIT_MS_MAX))
+    /// Returns the deadline for creating a topic on demand. While no metadata can be written, clients must still learn
+    /// about the existing topics.
+    pub(super) fn auto_creation_deadline(&self) -> Instant {
+        deadline(self.attempt.since, limits::AUTO_CREATION_WAIT_MS_MAX)
     }
 }
 

@@ -23,10 +23,9 @@ use super::recovery_point::RecoveryPoint;
 use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
 
 impl Recovery<'_> {
-    /// Returns the mesh endpoint that owns the metadata log.
-    pub(super) fn metadata_owner(&self, config: &BrokerConfig) -> ShardId {
-        let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.options.shards };
-        if config.cluster.is_some() { topology.control_id() } else { METADATA_SHARD }
+    /// Returns the mesh endpoint of the control plane, which owns the metadata log.
+    pub(super) fn control_id(&self) -> ShardId {
+        ShardTopology { shard_id: METADATA_SHARD, shard_count: self.options.shards }.control_id()
     }
 
     /// Refuses a directory that the cluster found to be outdated, unless it is to become the new quorum.
@@ -41,43 +40,23 @@ impl Recovery<'_> {
         run_chain(self.disk, steps).map(drop).map_err(start_error)
     }
 
-    /// Registers a standalone broker. An unclean start also bumps its leader epochs.
+    /// Returns the encoded records with which the control plane registers the broker.
     ///
-    /// For a broker in a cluster, returns the encoded record with which the control plane registers it later.
+    /// A sole member commits them here instead, so that a start fails if it cannot register, and lost leader epochs can be
+    /// restored before any replica leads.
     pub(super) fn register(
         &mut self,
         metadata: &mut MetadataLog,
         config: &BrokerConfig,
     ) -> Result<Option<Vec<u8>>, StartError> {
-        let is_broker = config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
-        assert!(
-            !is_broker || config.listeners.iter().count() == self.options.advertised.len(),
-            "one address per listener"
-        );
-        let broker = self.broker_image(metadata.local(), config);
-        let cannot_register =
-            |error: &dyn core::fmt::Display| start_error(format!("cannot register the broker: {error}"));
-
-        let mut records = config.initial_user_records.clone();
-        records.extend(changed_facts(metadata, config));
-        records.extend(metadata.image().offline_replica_facts(&broker, &config.offline_replicas));
-
         let mut registration = None;
-        if config.cluster.is_none() {
-            self.drive_metadata(metadata)?;
-            records.extend(controller::start_broker(&broker, self.report.was_clean));
-            let records = controller::expand_initial_users(metadata.image(), records);
-            metadata.propose(&records).map_err(|e| cannot_register(&e))?;
-            self.drive_metadata(metadata)?;
-        } else if is_broker {
-            let record = broker.registration(self.previous_shutdown(metadata, config));
-            if let Some(partitions) = self.repair.lost_replicas()
-                && !partitions.is_empty()
-            {
-                records.push(MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
+        if config.is_broker() {
+            let records = self.registration_records(metadata, config);
+            if metadata.is_sole_member() {
+                self.commit_registration(metadata, records)?;
+            } else {
+                registration = Some(encoding::encode(&records).map_err(|error| cannot_register(&error))?);
             }
-            records.push(record);
-            registration = Some(encoding::encode(&records).map_err(|e| cannot_register(&e))?);
         }
 
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
@@ -85,6 +64,40 @@ impl Recovery<'_> {
             .preallocate(self.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.ids)
             .map_err(start_error)?;
         Ok(registration)
+    }
+
+    /// Returns the broker's initial users, facts and losses, followed by its `RegisterBroker` record.
+    fn registration_records(&self, metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
+        assert_eq!(config.listeners.iter().count(), self.options.advertised.len(), "one address per listener");
+        let broker = self.broker_image(metadata.local(), config);
+
+        let mut records = config.initial_user_records.clone();
+        records.extend(changed_facts(metadata, config));
+        records.extend(metadata.image().offline_replica_facts(&broker, &config.offline_replicas));
+        if let Some(partitions) = self.repair.lost_replicas()
+            && !partitions.is_empty()
+        {
+            records.push(MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
+        }
+        records.push(broker.registration(self.previous_shutdown(metadata, config)));
+        records
+    }
+
+    fn commit_registration(
+        &mut self,
+        metadata: &mut MetadataLog,
+        records: Vec<MetadataRecord>,
+    ) -> Result<(), StartError> {
+        // This elects the node.
+        self.drive_metadata(metadata)?;
+
+        let records = controller::expand_initial_users(metadata.image(), records);
+        metadata.propose(&records).map_err(|error| cannot_register(&error))?;
+        self.drive_metadata(metadata)?;
+        if metadata.local().registration(metadata.image()).is_none() {
+            return Err(cannot_register(&"the metadata log rejected its records"));
+        }
+        Ok(())
     }
 
     /// Describes this broker as it registers.
@@ -129,16 +142,17 @@ impl Recovery<'_> {
         let node = BrokerId(config.node_id);
         let (mut log, recovered) = self.scan_metadata(files, contents, node)?;
 
-        // A standalone node commits alone, which would split the log of a quorum.
+        // Without a peer socket, the node would never reach the other members.
         let (membership, is_committed) = log.last_membership();
-        if config.cluster.is_none() && !(is_committed && membership.members().eq([node])) {
+        let is_alone = is_committed && membership.members().eq([node]);
+        if !is_alone && !config.has_peers() {
             let others: Vec<_> = membership.members().filter(|id| *id != node).map(|id| id.0).collect();
             return Err(start_error(format!(
-                "the data directory belongs to a cluster (other known nodes: {others:?}) and cannot run standalone; \
+                "the data directory belongs to a cluster (other known nodes: {others:?}) and cannot run alone; \
                  start it with --peer-listen and --seeds"
             )));
         }
-        let is_forced = self.options.force_new_quorum && config.cluster.is_some();
+        let is_forced = self.options.force_new_quorum;
         if is_forced {
             log.commit_all();
         } else {
@@ -150,8 +164,8 @@ impl Recovery<'_> {
         let incarnation = Incarnation(contents.incarnation);
         let options = LogOptions {
             local: LocalNode { id: node, directory_id, incarnation },
-            cluster_id: config.cluster.as_ref().map(|_| ClusterId(contents.cluster_id)),
-            owner: self.metadata_owner(config),
+            cluster_id: ClusterId(contents.cluster_id),
+            owner: self.control_id(),
             seed: self.options.seed,
             election_timeout: config.replication.election_timeout(),
         };
@@ -257,26 +271,28 @@ impl Recovery<'_> {
     }
 }
 
+fn cannot_register(error: &dyn core::fmt::Display) -> StartError {
+    start_error(format!("cannot register the broker: {error}"))
+}
+
 fn unrecoverable(error: MetadataError) -> StartError {
     data_loss(format!("cannot recover directory {}: {error}", metadata::DIR))
 }
 
-/// Returns the records that bring the broker's facts up to date: [`LOG_DIR_FACTS`], and in a cluster its settings.
+/// Returns the records that bring the broker's facts up to date: [`LOG_DIR_FACTS`] and its settings.
 fn changed_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
     let broker_id = metadata.local().id;
     let image = metadata.image();
 
     // A cluster may have the entries of a previous disk, which the local image lacks.
-    let is_unknown = config.cluster.is_some() && metadata.local().last_registration(image).is_none();
+    let is_unknown = !metadata.is_sole_member() && metadata.local().last_registration(image).is_none();
     let count = match config.log_dir_count() {
         0 | 1 => None,
         count => Some(format!("{count}")),
     };
 
     let mut facts: Vec<_> = LOG_DIR_FACTS.into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]).collect();
-    if config.cluster.is_some() {
-        facts.extend(config.broker_facts());
-    }
+    facts.extend(config.broker_facts());
 
     let mut records = Vec::new();
     for (key, value) in facts {

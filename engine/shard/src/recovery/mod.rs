@@ -36,7 +36,7 @@ use alloc::vec::Vec;
 use core::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use corelog_base::config::{BrokerConfig, LogDirSet};
+use corelog_base::config::{BrokerConfig, Endpoint, LogDirSet};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, Disk, IoError, LogLevel, Step};
 use corelog_base::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
@@ -124,9 +124,9 @@ pub struct StartReport {
 pub struct RecoveredNode {
     /// Each shard's logs, in shard order.
     pub logs: Vec<(ShardTopology, LogStore)>,
-    /// The metadata log, owned by the metadata shard or the control plane.
+    /// The metadata log, owned by the control plane.
     metadata: MetadataLog,
-    /// In cluster mode, the encoded record with which the broker registers.
+    /// The encoded records with which the control plane has yet to register the broker.
     registration: Option<Vec<u8>>,
     /// The superblock, owned by the metadata shard.
     pub superblock: Superblock,
@@ -134,72 +134,51 @@ pub struct RecoveredNode {
     pub config: BrokerConfig,
 }
 
-/// Recovers or creates the data directory of a standalone node and returns the shards in order. Each open file has an id
-/// of the shard that owns it.
+/// Recovers or creates the data directory, and returns the shards in order, followed by the control plane. Each open file
+/// has an id of the machine that owns it.
 ///
 /// # Errors
 /// Fails if the directory is locked, corrupt or incompatible, or on an I/O error.
-pub fn start(
-    disk: &mut dyn Disk,
-    config: BrokerConfig,
-    options: &StartOptions,
-) -> Result<(Vec<Shard>, StartReport), StartError> {
-    assert!(config.cluster.is_none(), "a cluster node is started with start_node");
-    let (parts, report) = recover(disk, config, options)?;
-    Ok((assemble(parts, options, &report).0, report))
-}
-
-/// Like [`start`], but returns the shards followed, in cluster mode, by the control plane.
-///
-/// # Errors
-/// See [`start`].
 pub fn start_node(
     disk: &mut dyn Disk,
     config: BrokerConfig,
     options: &StartOptions,
 ) -> Result<(Vec<Machine>, StartReport), StartError> {
     let (parts, report) = recover(disk, config, options)?;
-    let (shards, control) = assemble(parts, options, &report);
-
-    let mut machines: Vec<_> = shards.into_iter().map(|shard| Machine::Shard(shard.into())).collect();
-    if let Some(control) = control {
-        machines.push(Machine::Control(control.into()));
-    }
-    Ok((machines, report))
+    Ok((assemble(parts, options, &report), report))
 }
 
-/// Builds the state machines. The first shard owns the superblock and, unless there is a control plane, the metadata log.
-fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) -> (Vec<Shard>, Option<ControlPlane>) {
-    let RecoveredNode { logs, metadata, registration, superblock, config } = parts;
-    let local = metadata.local();
-    let image = metadata.image().clone();
-    let (metadata, control) = if config.cluster.is_some() {
-        let control = ControlPlane::new(logs[0].0, config.clone(), metadata, registration, report.needs_repair);
-        (Metadata::follower(local, image.clone(), true), Some(control))
-    } else {
-        (Metadata::owner(local, metadata), None)
-    };
+/// Builds the state machines. The first shard owns the superblock.
+fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) -> Vec<Machine> {
+    let RecoveredNode { logs, metadata: log, registration, superblock, config } = parts;
+    let topology = logs[0].0;
 
-    let mut first = Some((metadata, superblock));
-    let mut shards = Vec::with_capacity(logs.len());
+    let mut superblock = Some(superblock);
+    let mut machines = Vec::with_capacity(logs.len() + 1);
     for (topology, logs) in logs {
         let identity = Identity { cluster_id: report.cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
         let services = Services::new(&config, seed, Entropy::new(&options.entropy, topology.shard_id), identity);
-        let (metadata, superblock) = match first.take() {
-            Some((metadata, superblock)) => (metadata, Some(superblock)),
-            None => (Metadata::follower(local, image.clone(), false), None),
-        };
-        shards.push(Shard::new(topology, config.clone(), logs, metadata, services, superblock, !seed));
+        let metadata = Metadata::new(log.local(), log.image().clone(), topology.is_metadata_shard());
+        let shard = Shard::new(topology, config.clone(), logs, metadata, services, superblock.take(), !seed);
+        machines.push(Machine::Shard(shard.into()));
     }
-    (shards, control)
+
+    // A registration needs an address, even if nothing connects to the control plane.
+    let address = config.control_address().cloned().unwrap_or_else(|| {
+        let (host, port) = options.advertised[0].clone();
+        Endpoint { host, port }
+    });
+    let control = ControlPlane::new(topology, config, log, address, registration, report.needs_repair);
+    machines.push(Machine::Control(control.into()));
+    machines
 }
 
 /// Recovers the node's state without building shards.
 ///
 /// # Errors
-/// See [`start`].
+/// See [`start_node`].
 pub fn recover(
     disk: &mut dyn Disk,
     config: BrokerConfig,
@@ -255,8 +234,8 @@ fn recover_directory(
 
     // Opening the journals locks them against other processes.
     let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
-    let mut control_ids = config.cluster.is_some().then(|| Ids::of_shard(recovery.metadata_owner(&config)));
-    let metadata_files = Files::open(recovery.disk, metadata_geometry, control_ids.as_mut().unwrap_or(&mut ids[0]))?;
+    let mut control_ids = Ids::of_shard(recovery.control_id());
+    let metadata_files = Files::open(recovery.disk, metadata_geometry, &mut control_ids)?;
     let needs_relayout = layout.shards != options.shards
         || layout.log_dirs != recovery.log_dirs
         || layout.offline_dirs != recovery.offline_dirs
@@ -271,8 +250,7 @@ fn recover_directory(
     recovery.begin_incarnation(&mut superblock, layout, &metadata_files)?;
 
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
-    let metadata_ids = control_ids.as_mut().unwrap_or(&mut ids[0]);
-    let mut metadata = recovery.read_metadata(metadata_files, &config, &superblock, metadata_ids)?;
+    let mut metadata = recovery.read_metadata(metadata_files, &config, &superblock, &mut control_ids)?;
     let image = metadata.image().clone();
     let node = BrokerId(config.node_id);
     for rejection in set_dynamic(&mut config, &image, node) {
@@ -319,7 +297,7 @@ fn recover_directory(
     config.initial_user_records = initial_users(&config, metadata.image().credentials(), &mut entropy);
     let registration = recovery.register(&mut metadata, &config)?;
     apply_leader_epochs(metadata.image(), &mut logs);
-    if config.cluster.is_none() {
+    if metadata.is_sole_member() {
         recovery.raise_epochs(&mut metadata, &mut logs, node)?;
     }
 

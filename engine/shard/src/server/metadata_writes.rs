@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A write is validated only while no other is in flight, against metadata that is durable and applied on every shard.
 //!   No response therefore depends on state that could still be lost.
-//! - In a cluster, a write first waits for a barrier that was requested after it arrived. The image then contains every
+//! - A write first waits for a barrier that was requested after it arrived. The image then contains every
 //!   change that was acknowledged through another broker.
 //! - Queued writes are served round-robin across connections, and in order within one.
 //! - Every queued write is also in the purgatory and counts towards its connection's limits.

@@ -1,4 +1,4 @@
-//! An in-memory broker for unit tests: one or more shards, a disk and a manual clock.
+//! An in-memory broker for unit tests: one or more shards, the control plane, a disk and a manual clock.
 //!
 //! Disk operations run only when the test calls [`TestBroker::commit`] or a similar method, so tests can observe
 //! waiting requests. Connections belong to shard 0 unless numbered with [`on_shard`].
@@ -30,7 +30,8 @@ use corelog_wire::message::{Message, Request};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::KafkaServer;
-use crate::recovery::{StartOptions, run_chain, start};
+use crate::node::Machine;
+use crate::recovery::{StartOptions, run_chain, start_node};
 use crate::shard::{Event, Shard};
 
 /// A shard's store, and the id of one of its logs.
@@ -48,12 +49,13 @@ pub(crate) fn on_shard(shard: u16, number: u64) -> u64 {
 const PRODUCER: u64 = 1_000_000;
 
 pub(crate) struct TestBroker {
-    shards: Vec<Shard>,
+    /// The shards, and then the control plane.
+    machines: Vec<Machine>,
     /// Undelivered messages, with sender and receiver.
     in_transit: VecDeque<(ShardId, ShardId, crate::shard::Message)>,
     /// Shards that process no events.
     pub(crate) stalled: BTreeSet<ShardId>,
-    /// Messages from the metadata shard to this shard are held.
+    /// Messages from the control plane to this shard are held.
     delayed_shard: Option<ShardId>,
     disk: CountingDisk,
     pub(crate) now: Now,
@@ -126,10 +128,10 @@ impl TestBroker {
             force_new_quorum: false,
             shards,
         };
-        let (shards, report) = start(&mut disk, config, &options).unwrap();
+        let (machines, report) = start_node(&mut disk, config, &options).unwrap();
         assert_eq!((report.cluster_id.as_str(), report.was_clean), (CLUSTER_ID, true));
         let mut host = Self {
-            shards,
+            machines,
             in_transit: VecDeque::new(),
             stalled: BTreeSet::new(),
             delayed_shard: None,
@@ -151,12 +153,19 @@ impl TestBroker {
             authenticated: BTreeSet::new(),
         };
         host.tick();
+        // The node registers before it is ready. The shards' disk operations are left to the test.
+        while let Some(at) = host.pending_io.iter().position(|(op, _)| op.shard() == host.control_id()) {
+            let (op, steps) = host.pending_io.remove(at).expect("found above");
+            let result = run_chain(&mut host.disk, steps);
+            host.event(Event::Completed { op, result });
+        }
+        host.messages.retain(|(level, _)| *level != LogLevel::Info);
         host
     }
 
     /// Restarts cleanly, dropping all connections. Sealed segments (see [`filler`]) must then be read from disk.
     pub(crate) fn restart(&mut self) {
-        let shards = self.shards.len() as u32;
+        let shards = self.shard().topology().shard_count;
         self.restart_with(shards);
     }
 
@@ -174,9 +183,7 @@ impl TestBroker {
 
     /// Runs a clean shutdown to completion.
     pub(crate) fn shut_down(&mut self) {
-        for shard in self.shard_ids() {
-            self.poll_shard(shard, Event::Stop);
-        }
+        self.stop_all();
         self.commit();
         for _ in 0..100 {
             // Shutdown also waits for timers.
@@ -192,41 +199,49 @@ impl TestBroker {
     }
 
     fn has_stopped(&self) -> bool {
-        self.stopped.len() == self.shards.len()
+        self.stopped.len() == self.machines.len()
     }
 
-    fn shard_ids(&self) -> Vec<ShardId> {
-        self.shards.iter().map(|shard| shard.topology().shard_id).collect()
+    fn machine_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.machines.len() as u16).map(ShardId)
+    }
+
+    fn control_id(&self) -> ShardId {
+        self.shard().topology().control_id()
+    }
+
+    fn shard_mut(&mut self, index: u16) -> &mut Shard {
+        self.machines[usize::from(index)].as_shard_mut().expect("the shards come first")
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let is_inactive = |topology| self.stopped.contains(&topology) || self.stalled.contains(&topology);
-        let running = self.shards.iter().filter(|shard| !is_inactive(shard.topology().shard_id));
-        running.filter_map(Shard::next_deadline).min()
+        let running = self.machine_ids().filter(|id| !self.stopped.contains(id) && !self.stalled.contains(id));
+        running.filter_map(|id| self.machines[usize::from(id.0)].next_deadline()).min()
     }
 
     pub(crate) fn open_session(&mut self, id: ConnectionId, session: Session) {
-        self.shards[usize::from(id.shard().0)].open_session(self.now, id, session);
+        let now = self.now;
+        self.shard_mut(id.shard().0).open_session(now, id, session);
     }
 
     pub(crate) fn shard(&self) -> &Shard {
-        &self.shards[0]
+        self.machines[0].as_shard().expect("the shards come first")
     }
 
     pub(crate) fn server(&mut self) -> &mut KafkaServer {
-        self.shards[0].parts().0
+        self.shard_mut(0).parts().0
     }
 
     pub(crate) fn server_of(&mut self, shard: u16) -> &mut KafkaServer {
-        self.shards[usize::from(shard)].parts().0
+        self.shard_mut(shard).parts().0
     }
 
     pub(crate) fn logs(&mut self) -> &mut LogStore {
-        self.shards[0].parts().1
+        self.shard_mut(0).parts().1
     }
 
     pub(crate) fn logs_of(&mut self, shard: u16) -> &mut LogStore {
-        self.shards[usize::from(shard)].parts().1
+        self.shard_mut(shard).parts().1
     }
 
     /// Returns a partition's log, for tests that bypass the partition interface.
@@ -237,15 +252,15 @@ impl TestBroker {
     }
 
     pub(crate) fn metadata(&mut self) -> &mut Metadata {
-        self.shards[0].parts().2
+        self.shard_mut(0).parts().2
     }
 
     pub(crate) fn image(&mut self) -> &MetadataImage {
-        self.shards[0].parts().2.image()
+        self.shard_mut(0).parts().2.image()
     }
 
     pub(crate) fn config(&mut self) -> &mut BrokerConfig {
-        self.shards[0].parts().3
+        self.shard_mut(0).parts().3
     }
 
     /// Runs one iteration with `event` on the shard it belongs to, then delivers messages.
@@ -257,6 +272,7 @@ impl TestBroker {
             | Event::Verified { connection, .. }
             | Event::Frame { connection, .. } => connection.shard(),
             Event::Completed { op, .. } => op.shard(),
+            Event::Stop => self.control_id(),
             _ => METADATA_SHARD,
         };
         self.poll_shard(shard, event);
@@ -269,7 +285,7 @@ impl TestBroker {
             return;
         }
         let mut actions = Vec::new();
-        let shard = &mut self.shards[usize::from(index.0)];
+        let shard = &mut self.machines[usize::from(index.0)];
         shard.handle(self.now, event, &mut actions);
         shard.poll(self.now, &mut actions);
         self.execute_for(index, actions);
@@ -277,15 +293,15 @@ impl TestBroker {
 
     /// Reports processing time to shard 0, for request quotas.
     pub(crate) fn record_elapsed(&mut self, elapsed: Micros) {
-        assert!(self.shards[0].measures_time());
-        self.shards[0].record_elapsed(self.now, elapsed);
+        assert!(self.machines[0].measures_time());
+        self.machines[0].record_elapsed(self.now, elapsed);
     }
 
     /// Delivers all messages except those for stalled or delayed shards.
     pub(crate) fn deliver(&mut self) {
         let mut kept = VecDeque::new();
         while let Some((from, to, message)) = self.in_transit.pop_front() {
-            let is_held = from == METADATA_SHARD && self.delayed_shard == Some(to);
+            let is_held = from == self.control_id() && self.delayed_shard == Some(to);
             match is_held || self.stalled.contains(&to) {
                 true => kept.push_back((from, to, message)),
                 false => self.poll_shard(to, Event::Message { from, message }),
@@ -294,7 +310,7 @@ impl TestBroker {
         self.in_transit = kept;
     }
 
-    /// Holds messages from the metadata shard to `shard`.
+    /// Holds messages from the control plane to `shard`.
     pub(crate) fn delay_metadata_to(&mut self, shard: ShardId) {
         self.delayed_shard = Some(shard);
     }
@@ -307,7 +323,7 @@ impl TestBroker {
 
     /// Runs one iteration on every shard.
     pub(crate) fn tick(&mut self) {
-        for shard in self.shard_ids() {
+        for shard in self.machine_ids() {
             self.poll_shard(shard, Event::Tick);
         }
         self.deliver();
@@ -339,7 +355,7 @@ impl TestBroker {
                 }
                 Action::PauseInput(connection) => assert!(self.paused.insert(connection), "paused twice"),
                 Action::Send { to } => {
-                    self.in_transit.push_back((shard, to, self.shards[usize::from(shard.0)].take_message()))
+                    self.in_transit.push_back((shard, to, self.machines[usize::from(shard.0)].take_message()))
                 }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
                 Action::Close(connection) => assert!(self.closed.insert(connection), "closed twice"),
@@ -347,12 +363,12 @@ impl TestBroker {
                     assert!(self.paused.remove(&connection), "moved while not paused");
                     let new = ConnectionId(on_shard(to.0, 1 << 40 | self.moved.len() as u64));
                     self.moved.insert(connection, new);
-                    moved.push((new, self.shards[usize::from(shard.0)].take_message()));
+                    moved.push((new, self.machines[usize::from(shard.0)].take_message()));
                     broken.push(connection);
                 }
                 // Other brokers exist only in the metadata.
                 Action::Connect { .. } => {}
-                Action::Ready | Action::AdmitPeers(_) => panic!("cluster action from a standalone node"),
+                Action::Ready | Action::AdmitPeers(_) => {}
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
@@ -366,7 +382,7 @@ impl TestBroker {
         }
         for connection in broken {
             let mut more = Vec::new();
-            let origin = &mut self.shards[usize::from(connection.shard().0)];
+            let origin = &mut self.machines[usize::from(connection.shard().0)];
             origin.handle(self.now, Event::ConnectionClosed { connection }, &mut more);
             self.closed.insert(connection);
             self.execute_for(connection.shard(), more);
@@ -384,7 +400,7 @@ impl TestBroker {
     /// Reports that all responses on a connection have been sent.
     pub(crate) fn drain(&mut self, connection: ConnectionId) {
         let mut more = Vec::new();
-        let origin = &mut self.shards[usize::from(connection.shard().0)];
+        let origin = &mut self.machines[usize::from(connection.shard().0)];
         origin.handle(self.now, Event::Drained { connection }, &mut more);
         self.execute_for(connection.shard(), more);
     }
@@ -477,23 +493,28 @@ impl TestBroker {
     /// Delivers `event` and the completions of all pending disk operations in a single iteration.
     pub(crate) fn commit_with(&mut self, event: Event) {
         let mut actions = Vec::new();
-        self.shards[0].handle(self.now, event, &mut actions);
+        self.machines[0].handle(self.now, event, &mut actions);
         while let Some((op, steps)) = self.pending_io.pop_front() {
             let result = run_chain(&mut self.disk, steps);
-            self.shards[0].handle(self.now, Event::Completed { op, result }, &mut actions);
+            if op.shard() == METADATA_SHARD {
+                self.machines[0].handle(self.now, Event::Completed { op, result }, &mut actions);
+            } else {
+                self.poll_shard(op.shard(), Event::Completed { op, result });
+            }
         }
-        self.shards[0].poll(self.now, &mut actions);
+        self.machines[0].poll(self.now, &mut actions);
         self.execute(actions);
+        self.deliver();
     }
 
     /// Delivers an event to shard 0 without ending the iteration.
     pub(crate) fn queue(&mut self, event: Event, actions: &mut Vec<Action>) {
-        self.shards[0].handle(self.now, event, actions);
+        self.machines[0].handle(self.now, event, actions);
     }
 
     /// Begins shutdown on every shard.
     pub(crate) fn stop_all(&mut self) {
-        for shard in self.shard_ids() {
+        for shard in self.machine_ids() {
             self.poll_shard(shard, Event::Stop);
         }
         self.deliver();

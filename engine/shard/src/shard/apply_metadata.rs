@@ -11,7 +11,7 @@ use core::sync::atomic::Ordering;
 use corelog_base::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::Now;
-use corelog_metadata::controller::{CONNECTION_CREATION_RATE, Rejection};
+use corelog_metadata::controller::CONNECTION_CREATION_RATE;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
@@ -28,20 +28,16 @@ use super::Shard;
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
 impl Shard {
-    /// Applies the result of a metadata entry to this shard. Returns the outcome for the entry's proposer.
+    /// Applies the result of a metadata entry to this shard. A rejected entry only advances the offset.
     pub(super) fn apply_metadata(
         &mut self,
         now: Now,
         delta: Result<MetadataDelta, ApplyError>,
         actions: &mut Vec<Action>,
-    ) -> Result<(), Rejection> {
-        let outcome = match &delta {
-            Ok(delta) => {
-                self.apply_delta(now, delta, actions);
-                Ok(())
-            }
-            Err(error) => Err(Rejection::from(error)),
-        };
+    ) {
+        if let Ok(delta) = &delta {
+            self.apply_delta(now, delta, actions);
+        }
         self.logs.set_metadata_offset(self.metadata.image().offset().0);
         if self.topology.is_metadata_shard() && !self.config.offline_replicas.is_empty() {
             self.review_offline_replicas();
@@ -49,7 +45,6 @@ impl Shard {
 
         let (server, _, mut env) = self.split(now, actions);
         super::announce_role_changes(server, &mut env);
-        outcome
     }
 
     /// Tells the node when nothing in its offline log directories is needed any more, so that they can be replaced.

@@ -1,8 +1,7 @@
 //! The clean shutdown state machine.
 //!
-//! All shards drain their requests before any starts write-back. After all have written back, the metadata shard closes
-//! the metadata log, and only then marks the superblock clean. In a cluster, the control plane starts the shutdown of
-//! the shards and closes the log.
+//! The control plane starts it. All shards drain their requests before any starts write-back. After all have written back,
+//! the control plane closes the metadata log, and only then does the metadata shard mark the superblock clean.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -39,9 +38,8 @@ enum ShutdownPhase {
     },
     /// Waiting for the other shards to write back.
     OthersWritingBack,
-    /// In a cluster, waiting for the control plane to close the metadata log.
+    /// Waiting for the control plane to close the metadata log.
     ControlPlaneStopping,
-    ClosingMetadata,
     /// Waiting for the write of the superblock.
     MarkingClean {
         op: OpId,
@@ -92,9 +90,15 @@ impl Shutdown {
         self.written_back += 1;
     }
 
-    pub(super) fn handle_metadata_closed(&mut self) {
+    /// Marks the superblock clean.
+    pub(super) fn handle_metadata_closed(&mut self, actions: &mut Vec<Action>) {
         assert_eq!(self.phase, ShutdownPhase::ControlPlaneStopping);
-        self.phase = ShutdownPhase::ClosingMetadata;
+
+        let ids = &mut Ids::owned_by(METADATA_SHARD, OpOwner::Superblock);
+        let op = ids.op();
+        let steps = self.superblock.as_mut().expect("the metadata shard owns the superblock").mark_clean(ids);
+        actions.push(Action::Io { op, steps: steps.into() });
+        self.phase = ShutdownPhase::MarkingClean { op };
     }
 
     /// Handles the completion of the superblock write.
@@ -125,9 +129,6 @@ impl Shutdown {
         }
         if self.phase == ShutdownPhase::OthersWritingBack {
             self.poll_others_writing_back(env);
-        }
-        if self.phase == ShutdownPhase::ClosingMetadata {
-            self.poll_closing_metadata(&mut env.cx);
         }
     }
 
@@ -181,23 +182,7 @@ impl Shutdown {
             return;
         }
 
-        if cx.metadata.has_controller() {
-            services.outbox.send(cx.topology.control_id(), ControlMessage::WrittenBack, cx.actions);
-            self.phase = ShutdownPhase::ControlPlaneStopping;
-        } else {
-            self.phase = ShutdownPhase::ClosingMetadata;
-        }
-    }
-
-    fn poll_closing_metadata(&mut self, cx: &mut Context<'_>) {
-        if !cx.metadata.close(cx.now, cx.actions) {
-            return;
-        }
-
-        let ids = &mut Ids::owned_by(cx.topology.shard_id, OpOwner::Superblock);
-        let op = ids.op();
-        let steps = self.superblock.as_mut().expect("the metadata shard owns the superblock").mark_clean(ids);
-        cx.actions.push(Action::Io { op, steps: steps.into() });
-        self.phase = ShutdownPhase::MarkingClean { op };
+        services.outbox.send(cx.topology.control_id(), ControlMessage::WrittenBack, cx.actions);
+        self.phase = ShutdownPhase::ControlPlaneStopping;
     }
 }

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use corelog_base::metrics::{
-    ClusterStats, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
+    GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
 };
 use corelog_base::metrics::{LoadSource, ReplicationStats};
 use corelog_base::types::Now;
@@ -37,7 +37,7 @@ impl Shard {
     /// Starts to fetch the values that the next snapshot needs from other nodes. [`Self::poll`] does the work.
     pub fn prepare_metrics(&mut self, now: Now) {
         self.scraped_at_ms = now.wall_ms;
-        if self.config.cluster.is_none() || self.shutdown.has_begun() {
+        if self.metadata.image().brokers().len() == 1 || self.shutdown.has_begun() {
             return;
         }
 
@@ -114,16 +114,10 @@ impl Shard {
 
     fn collect_node_stats(&self, metrics: &mut MetricsSnapshot) {
         let image = self.metadata.image();
-        let is_standalone = self.config.cluster.is_none();
-        if is_standalone {
-            metrics.cluster = Some(ClusterStats::of(image, |_| None));
-        }
         metrics.node = Some(NodeStats {
             node_id: self.node.0,
-            is_standalone,
             topics: image.topics().count() as u64,
             partitions: image.topics().map(|topic| topic.partitions().len() as u64).sum(),
-            brokers: image.brokers().len() as u64,
             metadata_offset: image.offset().0,
         });
     }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::io::Action;
-use corelog_base::types::{METADATA_SHARD, Now};
+use corelog_base::types::Now;
 use corelog_control::message::ControlMessage;
 use corelog_metadata::MetadataRecord;
 use corelog_metadata::encoding::split;
@@ -39,22 +39,10 @@ impl Shard {
         }
     }
 
-    /// Passes records to the owner of the metadata log, which does not respond.
+    /// Passes records to the control plane, which does not respond.
     pub(super) fn send_submissions(&mut self, records: &[MetadataRecord], actions: &mut Vec<Action>) {
         for records in split(records) {
-            if self.config.cluster.is_none() && self.topology.is_metadata_shard() {
-                self.submit(records);
-            } else {
-                let to = if self.config.cluster.is_some() { self.topology.control_id() } else { METADATA_SHARD };
-                self.services.outbox.send(to, ControlMessage::Submit(records.to_vec()), actions);
-            }
-        }
-    }
-
-    /// Proposes records on a standalone node. The submitter repeats them until the metadata shows a result.
-    pub(super) fn submit(&mut self, records: &[MetadataRecord]) {
-        if !self.shutdown.has_begun() {
-            let _ = self.metadata.propose(records);
+            self.services.outbox.send(self.topology.control_id(), ControlMessage::Submit(records.to_vec()), actions);
         }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct Host {
     directory_id: Option<DirectoryId>,
     /// Overrides of the broker configuration.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
-    pub(crate) is_standalone: bool,
+    pub(crate) has_peers: bool,
     pub(crate) force_new_quorum: bool,
     pub(crate) accept_loss: bool,
 }
@@ -53,7 +53,7 @@ impl Default for Host {
             disk: empty_disk(),
             directory_id: None,
             settings: Vec::new(),
-            is_standalone: false,
+            has_peers: true,
             force_new_quorum: false,
             accept_loss: false,
         }
@@ -113,7 +113,7 @@ impl TestCluster {
         config.set("node.id", &format!("{host}")).unwrap();
         config.set("corelog.journal.file.bytes", "1048576").unwrap();
         config.set("corelog.metadata.journal.file.bytes", "65536").unwrap();
-        if !state.is_standalone {
+        if state.has_peers {
             config.set("corelog.peer.listener", &format!("127.0.0.1:{host}")).unwrap();
             config.set("corelog.peer.seeds", "127.0.0.1:1,127.0.0.1:2").unwrap();
         }
@@ -132,12 +132,11 @@ impl TestCluster {
             force_new_quorum: core::mem::take(&mut state.force_new_quorum),
         };
         let node = BrokerId(config.node_id);
-        let is_ready = state.is_standalone;
         // Closes the files of the previous process and releases its locks.
         state.disk = state.disk.kill(0);
         let (machines, _) = start_node(&mut state.disk, config, &options)?;
         self.fatal.remove(&host);
-        self.processes.insert(host, Process { node, machines, stopped: BTreeSet::new(), is_ready });
+        self.processes.insert(host, Process { node, machines, stopped: BTreeSet::new(), is_ready: false });
         Ok(())
     }
 

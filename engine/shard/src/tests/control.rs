@@ -366,13 +366,13 @@ fn operator_removes_and_adds_voters() {
 }
 
 #[test]
-fn standalone_node_grows_into_a_cluster_and_cannot_return() {
+fn single_node_grows_into_a_cluster_and_cannot_return() {
     let mut cluster = TestCluster::default();
-    cluster.host(1).is_standalone = true;
+    cluster.host(1).has_peers = false;
     cluster.join(1);
     cluster.create_topic(1, "old", 1);
     cluster.kill(1);
-    cluster.host(1).is_standalone = false;
+    cluster.host(1).has_peers = true;
     cluster.start(1).unwrap();
     assert!(cluster.image(1).topic_by_name("old").is_some());
     cluster.join(2);
@@ -381,8 +381,8 @@ fn standalone_node_grows_into_a_cluster_and_cannot_return() {
     );
     for host in [2, 1] {
         cluster.stop(host);
-        cluster.host(host).is_standalone = true;
-        assert!(cluster.start(host).unwrap_err().message.contains("cannot run standalone"));
+        cluster.host(host).has_peers = false;
+        assert!(cluster.start(host).unwrap_err().message.contains("cannot run alone"));
     }
 }
 

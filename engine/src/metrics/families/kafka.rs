@@ -304,11 +304,9 @@ fn replication(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 
 fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let Some(node) = page.snapshots().find_map(|(_, reactor)| reactor.shard.node) else { return Ok(()) };
-    let standalone =
-        ControlStats { is_active_controller: true, active_brokers: node.brokers, ..ControlStats::default() };
     let control = page.snapshots().find_map(|(_, reactor)| reactor.shard.control);
     // A control plane that has not responded yet must not make its node look like the active controller.
-    let control = control.unwrap_or(if node.is_standalone { standalone } else { ControlStats::default() });
+    let control = control.unwrap_or_default();
     let registrations = page.cluster().map_or(&[][..], |cluster| &cluster.registrations);
     let stopping = registrations.iter().filter(|(_, state, _)| *state == BrokerState::ControlledShutdown).count();
     for (name, help, value) in [
@@ -349,9 +347,7 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         out.gauge(&name, "Last offset of the metadata log that this node has applied.")?
             .sample(&[], node.metadata_offset)?;
     }
-    if !node.is_standalone {
-        quorum(&control, out)?;
-    }
+    quorum(&control, out)?;
     let dirty = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
     out.gauge(name, "Highest dirty ratio of any compacted partition, in percent.")?.sample_f64(&[], dirty * 100.0)?;

@@ -41,8 +41,7 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
 fn snapshots() -> [ReactorSnapshot; 2] {
     let mut snapshots = [ReactorSnapshot::default(), ReactorSnapshot::default()];
     snapshots[0].cpu_us = 1_500_000;
-    snapshots[0].shard.node =
-        Some(NodeStats { is_standalone: true, node_id: 4, topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
+    snapshots[0].shard.node = Some(NodeStats { node_id: 4, topics: 1, partitions: 3, metadata_offset: 9 });
     snapshots[0].shard.total.records_in = 15;
     for (reactor, records_in) in snapshots.iter_mut().zip([5, 7]) {
         reactor.shard.total.records_in += records_in;
@@ -72,11 +71,14 @@ fn page(aggregator: &mut Aggregator) -> String {
 
 #[test]
 fn broker_metrics_are_summed_over_shards() {
-    let mut aggregator = Aggregator::new(2);
+    let mut aggregator = Aggregator::new(3);
     aggregator.begin_scrape();
     for (reactor, snapshot) in snapshots().into_iter().enumerate() {
         aggregator.record(reactor, snapshot);
     }
+    let mut control = ReactorSnapshot::default();
+    control.shard.control = Some(ControlStats { is_active_controller: true, ..ControlStats::default() });
+    aggregator.record(2, control);
     assert!(aggregator.is_complete());
     let page = page(&mut aggregator);
     for line in [
@@ -115,7 +117,6 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
     let mut aggregator = Aggregator::new(3);
     for (index, mut reactor) in snapshots().into_iter().enumerate() {
         let n = index as u64 + 1;
-        reactor.shard.node.iter_mut().for_each(|node| node.is_standalone = false);
         reactor.shard.replication = ReplicationStats {
             leaders: n,
             under_replicated: 2 * n,

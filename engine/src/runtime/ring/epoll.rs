@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{BorrowedFd, RawFd};
-use std::ptr::null_mut;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,7 +173,7 @@ impl EpollDriver {
 
     fn start(&mut self, op: Op, token: Token, buffers: &mut ProvidedBuffers) {
         let (fd, direction, interest) = match op {
-            Op::Accept { fd, .. } | Op::PollReadable { fd, .. } => (fd, INBOUND, READ_EDGE),
+            Op::PollReadable { fd } => (fd, INBOUND, READ_EDGE),
             Op::RecvProvided { fd, .. } | Op::RecvExact { fd, .. } => (fd, INBOUND, SOCKET_EDGES),
             Op::SendAll { fd, .. } | Op::PollWritable { fd } => (fd, OUTBOUND, SOCKET_EDGES),
             Op::Backoff => return self.backoffs.push_back((clock::monotonic_us() + u64::from(BACKOFF_US), token)),
@@ -245,15 +244,6 @@ impl Source {
         let Waiter { op, token, done } = waiter;
         let complete = |value| Completion::new(*token, Ok(value));
         match *op {
-            Op::Accept { fd, .. } => {
-                // SAFETY: The listener is open, and the address pointers may be null.
-                let accepted = unsafe {
-                    // `accept4` has no equivalent of `MSG_DONTWAIT`.
-                    Errno::result(libc::fcntl(fd, libc::F_SETFL, libc::O_NONBLOCK))?;
-                    libc::accept4(fd, null_mut(), null_mut(), libc::SOCK_CLOEXEC)
-                };
-                Ok(complete(Errno::result(accepted)? as usize))
-            }
             Op::RecvProvided { .. } if self.drained => Err(Errno::EAGAIN),
             Op::RecvProvided { fd, .. } => {
                 // SAFETY: `fill_next` passes an unused buffer of `CHUNK_BYTES`.
@@ -277,8 +267,7 @@ impl Source {
                     return Ok(complete(*done));
                 }
             },
-            Op::PollReadable { multishot: true, .. } => Ok(complete(libc::POLLIN as usize).with_more()),
-            Op::PollReadable { .. } => Ok(complete(libc::POLLIN as usize)),
+            Op::PollReadable { .. } => Ok(complete(libc::POLLIN as usize).with_more()),
             Op::PollWritable { .. } => Ok(complete(libc::POLLOUT as usize)),
             Op::Backoff | Op::Cancel { .. } | Op::File(..) => unreachable!("{op:?} does not wait for readiness"),
         }

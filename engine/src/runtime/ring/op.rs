@@ -12,10 +12,6 @@ pub(super) const BACKOFF_US: u32 = 10_000;
 /// An asynchronous operation. At most one inbound and one outbound operation may be in flight per socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Op {
-    Accept {
-        fd: RawFd,
-        multishot: bool,
-    },
     /// Receives into a provided buffer. `expected` hints that data is already queued.
     RecvProvided {
         fd: RawFd,
@@ -36,7 +32,6 @@ pub(crate) enum Op {
     },
     PollReadable {
         fd: RawFd,
-        multishot: bool,
     },
     PollWritable {
         fd: RawFd,

@@ -28,10 +28,9 @@ const POLL_FIRST: u16 = 1;
 const PADDING: u64 = 0;
 
 /// Operations without a fallback. Linux 6.1 has all of them, but a sandbox may not.
-const REQUIRED: [u8; 18] = {
+const REQUIRED: [u8; 17] = {
     use opcode::*;
     [
-        Accept::CODE,
         AsyncCancel::CODE,
         Close::CODE,
         Fallocate::CODE,
@@ -75,7 +74,6 @@ impl Uring {
         let features = Features {
             backend: IoBackend::IoUring,
             deferred_work,
-            multishot_accept: wanted.multishot_accept && probe.is_supported(opcode::SendZc::CODE),
             truncate: wanted.truncate && probe.is_supported(opcode::Ftruncate::CODE),
             splice: wanted.splice && probe.is_supported(opcode::Splice::CODE),
         };
@@ -197,8 +195,6 @@ pub(super) fn entry(op: Op) -> squeue::Entry {
     static BACKOFF: Timespec = Timespec::new().nsec(BACKOFF_US * 1_000);
     let poll_first = |expected| if expected { 0 } else { POLL_FIRST };
     match op {
-        Op::Accept { fd, multishot: true } => opcode::AcceptMulti::new(Fd(fd)).flags(libc::SOCK_CLOEXEC).build(),
-        Op::Accept { fd, .. } => opcode::Accept::new(Fd(fd), null_mut(), null_mut()).flags(libc::SOCK_CLOEXEC).build(),
         Op::RecvProvided { fd, expected } => {
             let recv = opcode::Recv::new(Fd(fd), null_mut(), CHUNK_BYTES as u32).buf_group(GROUP);
             recv.ioprio(poll_first(expected)).build().flags(squeue::Flags::BUFFER_SELECT)
@@ -209,9 +205,7 @@ pub(super) fn entry(op: Op) -> squeue::Entry {
         Op::SendAll { fd, header, flags } => {
             opcode::SendMsg::new(Fd(fd), header).flags((flags | libc::MSG_WAITALL) as u32).build()
         }
-        Op::PollReadable { fd, multishot } => {
-            opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).multi(multishot).build()
-        }
+        Op::PollReadable { fd } => opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).multi(true).build(),
         Op::PollWritable { fd } => opcode::PollAdd::new(Fd(fd), libc::POLLOUT as u32).build(),
         Op::Backoff => opcode::Timeout::new(&raw const BACKOFF).build(),
         Op::Cancel { target, .. } => opcode::AsyncCancel::new(target.encode()).build(),

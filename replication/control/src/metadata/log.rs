@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - Entries are written with `fsync` durability, and are committed and applied only once durable.
-//! - In a cluster, an entry is passed on to the shards only after a commit offset that covers it is durable. Recovery
+//! - An entry is passed on to the shards only after a commit offset that covers it is durable. Recovery
 //!   therefore restores an image that has no uncommitted entries and is at least as new as any shard's state.
+//!   A [sole member](MetadataLog::is_sole_member) stores no commit offsets, because recovery commits its whole log.
 //! - A snapshot is taken only while no journal write is in flight, and replaces all earlier writes.
 
 use alloc::boxed::Box;
@@ -19,8 +20,8 @@ use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ShardId};
 use corelog_metadata::encoding::{self, EncodeError};
 use corelog_metadata::ids::{ClusterId, MetadataOffset};
 use corelog_metadata::quorum::{
-    Committed, HardState, LogEntry, Membership, MessageError, ProposalId, ProposeError, Quorum, QuorumConfig,
-    ReadyNumber, Recovered, Snapshot, SnapshotMeta,
+    Committed, HardState, LogEntry, Membership, MembershipChange, MembershipError, MessageError, ProposalId,
+    ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered, Snapshot, SnapshotMeta,
 };
 use corelog_metadata::{ApplyError, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot};
 use corelog_storage::ab_file::Slot;
@@ -38,18 +39,18 @@ const ENTRY_OVERHEAD: usize = 64;
 
 /// An entry of the metadata log that was applied to the image.
 #[derive(Debug)]
-pub struct Applied {
+pub(crate) struct Applied {
     /// The resulting changes. A rejected entry changes nothing.
-    pub delta: Result<MetadataDelta, ApplyError>,
+    pub(crate) delta: Result<MetadataDelta, ApplyError>,
     /// The entry, as it is sent to the shards.
-    pub entry: Committed,
-    /// In a cluster, this replaces the partition changes of `delta`.
+    pub(crate) entry: Committed,
+    /// This replaces the partition changes of `delta`.
     pub(crate) partitions: PartitionChanges,
 }
 
 /// A change of the image.
 #[derive(Debug)]
-pub enum Update {
+pub(crate) enum Update {
     /// An entry was applied.
     Entry(Applied),
     /// A snapshot from the leader replaced the image.
@@ -70,8 +71,8 @@ impl Update {
 pub struct LogOptions {
     /// This process.
     pub local: LocalNode,
-    /// `None` on a standalone node.
-    pub cluster_id: Option<ClusterId>,
+    /// The id that Raft messages must carry.
+    pub cluster_id: ClusterId,
     /// The mesh endpoint that performs the I/O.
     pub owner: ShardId,
     /// Seeds the randomized election timeouts.
@@ -140,7 +141,6 @@ pub struct MetadataLog {
     ids: Ids,
     unwritten: VecDeque<Write>,
     proposed: Proposed,
-    has_new_proposal: bool,
     /// The last hard state in the journal.
     hard_state: Option<HardState>,
     /// The entries in the journal that follow the image.
@@ -151,7 +151,7 @@ pub struct MetadataLog {
     persisting: VecDeque<(Durable, u64)>,
     /// The highest commit offset that is queued or stored.
     queued_commit: MetadataOffset,
-    /// The highest commit offset that is durable. In a cluster, later updates are held back.
+    /// The highest commit offset that is durable. Later updates are held back.
     durable_commit: MetadataOffset,
     /// Generation and offset of the newest snapshot, which may be in flight.
     generation: u64,
@@ -167,6 +167,7 @@ pub struct MetadataLog {
     node_change_offset: MetadataOffset,
     /// The term of that proposal. In a later term, it may have been overwritten.
     node_change_term: u64,
+    is_sole_member: bool,
     is_retiring: bool,
     /// The image that the snapshot of a forced quorum has replaced, although it had later entries.
     abandoned_image: Option<Box<MetadataImage>>,
@@ -183,7 +184,7 @@ impl MetadataLog {
         journal.set_checkpoint_generation(generation);
 
         let config = QuorumConfig {
-            cluster_id: options.cluster_id.unwrap_or(ClusterId::ZERO),
+            cluster_id: options.cluster_id,
             node_id: options.local.id,
             seed: options.seed,
             election_timeout: core::time::Duration::from_micros(options.election_timeout.0),
@@ -199,7 +200,6 @@ impl MetadataLog {
             ids: Ids::owned_by(options.owner, OpOwner::Metadata),
             unwritten: VecDeque::new(),
             proposed: Proposed::default(),
-            has_new_proposal: false,
             hard_state,
             unapplied: entries.into_iter().filter(|entry| entry.offset > image.offset()).collect(),
             sequence: journal.durable_sequence(),
@@ -215,6 +215,7 @@ impl MetadataLog {
             updates: VecDeque::new(),
             node_change_offset: MetadataOffset(0),
             node_change_term: 0,
+            is_sole_member: false,
             is_retiring: false,
             abandoned_image: None,
             image,
@@ -225,6 +226,11 @@ impl MetadataLog {
             log.discard_updates();
         }
         log.update_candidacy();
+
+        // An entry that is not known to be committed may add a member.
+        log.is_sole_member = *log.quorum.membership() == Membership::from_voters([options.local.id])
+            && log.unapplied.is_empty()
+            && !options.local.is_foreign_id(&log.image);
         Ok(log)
     }
 
@@ -244,7 +250,7 @@ impl MetadataLog {
         Ok(log)
     }
 
-    /// Returns the image of all applied entries. In a cluster, it may be ahead of the shards.
+    /// Returns the image of all applied entries. It may be ahead of the shards.
     #[inline]
     pub fn image(&self) -> &MetadataImage {
         &self.image
@@ -254,6 +260,13 @@ impl MetadataLog {
     #[inline]
     pub fn local(&self) -> LocalNode {
         self.options.local
+    }
+
+    /// Returns whether this node has been the only member of the quorum since it started. Its entries are then committed
+    /// as soon as they are durable, and no other node can take over its partitions.
+    #[inline]
+    pub fn is_sole_member(&self) -> bool {
+        self.is_sole_member
     }
 
     /// Returns the journal that stores the log.
@@ -280,7 +293,22 @@ impl MetadataLog {
 
     /// Passes a message from another node to the quorum.
     pub(crate) fn handle_message(&mut self, bytes: &[u8]) -> Result<(), MessageError> {
+        self.end_sole_membership();
         self.quorum.handle_message(bytes, &self.image)
+    }
+
+    /// Proposes a change of the quorum's membership.
+    pub(crate) fn change_membership(&mut self, change: MembershipChange) -> Result<ProposalId, MembershipError> {
+        let id = self.quorum.change_membership(change)?;
+        self.end_sole_membership();
+        Ok(id)
+    }
+
+    /// Stores the commit offset ahead of any entry that keeps recovery from committing the whole log.
+    fn end_sole_membership(&mut self) {
+        if core::mem::take(&mut self.is_sole_member) {
+            self.queue_commit();
+        }
     }
 
     /// Returns the previous image once, after the loss of its last entries was accepted.
@@ -303,7 +331,6 @@ impl MetadataLog {
 
         let id = self.quorum.propose(records)?;
         self.proposed = proposed;
-        self.has_new_proposal = true;
 
         let changes_node =
             |it: &MetadataRecord| matches!(it, MetadataRecord::RegisterNode(_) | MetadataRecord::UnregisterNode { .. });
@@ -323,8 +350,7 @@ impl MetadataLog {
     /// Returns the next change of the image that the shards may see.
     #[inline]
     pub(crate) fn poll_update(&mut self) -> Option<Update> {
-        let is_standalone = self.options.cluster_id.is_none();
-        self.updates.pop_front_if(|update| is_standalone || update.offset() <= self.durable_commit)
+        self.updates.pop_front_if(|update| self.is_sole_member || update.offset() <= self.durable_commit)
     }
 
     /// Drops the updates during recovery, which builds the shards from the image.
@@ -332,15 +358,8 @@ impl MetadataLog {
         self.updates.clear();
     }
 
-    /// Returns whether there are new proposals or unreported updates.
-    #[inline]
-    pub(crate) fn has_work(&self) -> bool {
-        self.has_new_proposal || !self.updates.is_empty()
-    }
-
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
-        self.has_new_proposal = false;
         loop {
             self.queue_writes();
             if let Err(error) = self.write() {
@@ -360,7 +379,7 @@ impl MetadataLog {
         self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
     }
 
-    /// Queues the state that the quorum wants persisted and, in a cluster, the new commit offset.
+    /// Queues the state that the quorum wants persisted, and the new commit offset.
     fn queue_writes(&mut self) {
         while let Some(ready) = self.quorum.poll_ready() {
             self.unwritten.extend(ready.hard_state.map(Write::HardState));
@@ -369,7 +388,13 @@ impl MetadataLog {
             self.unwritten.push_back(Write::End(ready.number));
         }
 
-        if self.options.cluster_id.is_some() && self.image.offset() > self.queued_commit {
+        if !self.is_sole_member {
+            self.queue_commit();
+        }
+    }
+
+    fn queue_commit(&mut self) {
+        if self.image.offset() > self.queued_commit {
             self.queued_commit = self.image.offset();
             self.unwritten.push_back(Write::Commit(self.queued_commit));
         }
@@ -405,9 +430,7 @@ impl MetadataLog {
             let mut delta = self.image.apply(entry.offset, entry.term, &entry.records);
             let mut partitions = PartitionChanges::default();
             // The control plane needs no topics, and holding them would make the next change copy them.
-            if self.options.cluster_id.is_some()
-                && let Ok(delta) = &mut delta
-            {
+            if let Ok(delta) = &mut delta {
                 partitions = PartitionChanges::of(delta);
                 delta.changes.retain(|change| matches!(change, MetadataChange::BrokerRegistered(_)));
             }

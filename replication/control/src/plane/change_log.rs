@@ -56,6 +56,11 @@ impl ChangeLog {
         }
     }
 
+    /// Returns whether no change waits for the summary.
+    pub(super) fn is_empty(&self) -> bool {
+        self.unreported.changes == 0
+    }
+
     /// Logs the summary if it is due.
     pub(super) fn poll(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if now >= self.summary_at && self.unreported.changes > 0 {

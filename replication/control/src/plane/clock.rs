@@ -1,7 +1,7 @@
 //! The control plane's clock, which starts at zero and stands still while the process is paused.
 //!
 //! The control plane wakes up at every Raft tick, so a long gap between two events means that it was not running. Its
-//! peers' messages are then still unread, and their sessions must not expire.
+//! peers' messages are then still unread, and their sessions must not expire. Only an idle sole member skips its ticks.
 
 use corelog_base::types::{Instant, Micros};
 
@@ -13,13 +13,16 @@ pub(super) struct Clock {
     now: Instant,
     /// The monotonic time that corresponds to `now`.
     monotonic: Option<Instant>,
+    /// Whether the control plane has asked for no tick, so that the next gap is no sign of a pause.
+    pub(super) is_sleeping: bool,
 }
 
 impl Clock {
     /// Advances the clock and returns its time.
     pub(super) fn advance(&mut self, monotonic: Instant) -> Instant {
         let before = self.monotonic.replace(monotonic).unwrap_or(monotonic);
-        self.now += monotonic.saturating_duration_since(before).min(STEP_MAX);
+        let gap = monotonic.saturating_duration_since(before);
+        self.now += if self.is_sleeping { gap } else { gap.min(STEP_MAX) };
         self.now
     }
 

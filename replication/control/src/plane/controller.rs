@@ -155,7 +155,12 @@ impl Controller {
             self.has_proposed_branch_points = true;
         }
 
-        let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);
+        // No other broker could take over from a sole member.
+        let fencing = if cx.log.is_sole_member() {
+            Vec::new()
+        } else {
+            self.sessions.fencing_records(cx, &mut self.pending_fencing)
+        };
         self.propose(cx, &fencing);
 
         // Fail-over comes first, and changes the image that the other steps depend on.
@@ -170,6 +175,11 @@ impl Controller {
         }
         self.update_nodes(cx);
         self.update_membership(cx);
+    }
+
+    /// Returns whether the periodic tasks have seen the current image.
+    pub(super) fn has_run_tasks(&self, image: &MetadataImage) -> bool {
+        self.tasks_offset == image.offset()
     }
 
     /// Returns the first record of this term. Even known branch points are repeated, because a node of another history may
@@ -275,7 +285,7 @@ impl Controller {
         }
 
         for (change, reason) in changes {
-            if cx.log.quorum.change_membership(change).is_ok() {
+            if cx.log.change_membership(change).is_ok() {
                 self.busy_until = cx.log.quorum.last();
                 let action = match change {
                     AddLearner(id) => format!("adding node {id} to the quorum as an observer"),
@@ -313,7 +323,7 @@ impl Controller {
     /// controller role while enough of them are running to reach a larger odd number.
     fn promotions(&self, cx: &Context<'_>) -> Vec<BrokerId> {
         let membership = cx.log.quorum.membership();
-        let configured = &cx.cluster.static_voters;
+        let configured = cx.config.cluster.as_ref().map_or(&[][..], |cluster| &cluster.static_voters);
         let controllers = || cx.log.image().nodes().values().filter(|node| node.is_controller);
         let is_candidate = |node: &&NodeImage| {
             membership.role(node.id) == Some(Role::Learner)
@@ -345,7 +355,10 @@ impl Controller {
             if image.brokers().is_empty() && image.credentials().scram_users().len() == 0 {
                 batches.push(expand_initial_users(image, cx.config.initial_user_records.clone()));
             }
-            batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
+            // The first value is permanent, so it waits for the configuration with which the node admits others.
+            if cx.config.has_peers() {
+                batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
+            }
             batches.push(elect_unclean_leaders(image, BrokerId(cx.config.node_id), config.unclean_election_default));
             batches.push(cx.config.controller_fact_changes(image));
             for (topic, factor) in cx.config.internal_replication_factors(image) {

@@ -198,6 +198,11 @@ impl Links {
         self.links.values().any(|link| link.peer.node == node && link.peer.is_inter_broker && link.is_outbound)
     }
 
+    /// Returns whether there is no connection.
+    pub(super) fn is_empty(&self) -> bool {
+        self.links.is_empty()
+    }
+
     /// Returns all connections.
     pub(super) fn connections(&self) -> Vec<ConnectionId> {
         self.links.keys().copied().collect()

@@ -6,6 +6,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use corelog_base::config::Endpoint;
 use corelog_base::io::{LogLevel, PEER_VERSION_MAX};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::BrokerEpoch;
@@ -37,6 +38,8 @@ pub(super) struct Report {
 
 /// This node's side of its session with the active controller.
 pub(super) struct Member {
+    /// The address under which the node registers.
+    address: Endpoint,
     /// The encoded registration, until it is applied. Absent on a node without the broker role.
     registration: Option<Vec<u8>>,
     has_sent_registration: bool,
@@ -56,10 +59,12 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(registration: Option<Vec<u8>>, is_new: bool) -> Self {
+    /// A broker without a `registration` to send has committed it during recovery.
+    pub(super) fn new(address: Endpoint, is_broker: bool, registration: Option<Vec<u8>>, is_new: bool) -> Self {
         Self {
+            address,
+            has_sent_registration: is_broker && registration.is_none(),
             registration,
-            has_sent_registration: false,
             epoch: None,
             catch_up_offset: None,
             status: None,
@@ -154,9 +159,9 @@ impl Member {
         self.has_sent_registration |= registration.is_some();
 
         let heartbeat = Heartbeat {
-            host: cx.cluster.peer_advertised.host.clone(),
-            port: cx.cluster.peer_advertised.port,
-            is_controller: cx.cluster.is_controller,
+            host: self.address.host.clone(),
+            port: self.address.port,
+            is_controller: cx.config.is_controller(),
             peer_version: PEER_VERSION_MAX,
             incarnation: local.incarnation.0,
             was_member: image.nodes().contains_key(&local.id) && !local.is_foreign_id(image),
@@ -188,7 +193,9 @@ impl Member {
         }
 
         let epoch = self.epoch.map_or(0, |epoch| epoch.0);
-        if !self.is_caught_up(applied) || self.registration.is_some() || applied < epoch {
+        // The registration of a sole member precedes the records with its address and settings.
+        let required = if cx.log.is_sole_member() { cx.log.quorum.last().0 } else { epoch };
+        if !self.is_caught_up(applied) || self.registration.is_some() || applied < required {
             self.warn_if_due(cx, applied);
             return false;
         }

@@ -236,7 +236,7 @@ fn add_voter(
         return Err(invalid("does not have the controller role"));
     }
 
-    let promotion = cx.log.quorum.change_membership(MembershipChange::Promote(id))?;
+    let promotion = cx.log.change_membership(MembershipChange::Promote(id))?;
     // The flag has no effect on a voter, so this entry need not succeed.
     let record = MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: false, ..node });
     Ok(cx.log.propose(&[record]).unwrap_or(promotion))
@@ -258,7 +258,7 @@ fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -
     if !node.is_voter_excluded {
         cx.log.propose(&[MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: true, ..node })])?;
     }
-    Ok(cx.log.quorum.change_membership(MembershipChange::Demote(id))?)
+    Ok(cx.log.change_membership(MembershipChange::Demote(id))?)
 }
 
 fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalId, OperationOutcome> {

@@ -60,6 +60,16 @@ impl Requests {
         assert!(previous.is_none(), "request ids are unique");
     }
 
+    /// Returns whether every request has been decided and reported.
+    pub(super) fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.sent.is_empty() && self.decided.is_empty()
+    }
+
+    /// Ends the [`RETRY_DELAY`].
+    pub(super) fn retry_now(&mut self) {
+        self.retry_at = Instant::ZERO;
+    }
+
     pub(super) fn handle_response(&mut self, now: Instant, from: Route, id: u64, outcome: OperationOutcome) {
         // The request may have timed out, or have been sent again on another route.
         if self.sent.get(&id).is_none_or(|(route, _)| *route != from) {
@@ -109,7 +119,11 @@ impl Requests {
         }
 
         for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + send_timeout) {
-            let message = "no active controller accepted the request; a majority of the metadata quorum may be down";
+            let message = if cx.log.is_sole_member() {
+                "the metadata log has no room for the request; the disk may be full or slow"
+            } else {
+                "no active controller accepted the request; a majority of the metadata quorum may be down"
+            };
             let outcome = OperationOutcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message);
             self.decided.insert((0, id), Decision { since: cx.now, outcome });
         }

@@ -86,6 +86,13 @@ impl Shards {
         }
     }
 
+    /// Counts every shard as healthy without waking it.
+    pub(super) fn assume_progress(&mut self, now: Instant) {
+        for shard in &mut self.shards {
+            shard.progress.record(now, None);
+        }
+    }
+
     /// Asks the shards for their progress, with at most one probe in flight for each.
     pub(super) fn probe(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if now < self.next_probe {

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::{DirectoryId, Incarnation, LeaderEpoch, PartitionIndex};
+use crate::{BrokerImage, PreviousShutdown};
 use crate::{MetadataChange, TopicImage, limits};
 
 const DEFAULTS: TopicDefaults = TopicDefaults { num_partitions: 2, replication_factor: 1, partitions_max: 20_000 };
@@ -26,7 +27,7 @@ fn broker(id: i32) -> BrokerImage {
 fn image(brokers: &[i32], topics: &[&str]) -> MetadataImage {
     let mut image = MetadataImage::default();
     for id in brokers {
-        apply(&mut image, &start_broker(&broker(*id), true));
+        apply(&mut image, &[broker(*id).registration(PreviousShutdown::Clean)]);
     }
     for (number, name) in (100..).zip(topics) {
         let results = create_topics(&image, &[new(name)], &DEFAULTS, &mut ids_from(number), &any_config, false);
@@ -371,9 +372,9 @@ fn create_partitions_needs_enough_brokers() {
     let partitions = vec![crate::PartitionAssignment::new(PartitionIndex(0), &[BrokerId(1), BrokerId(2)])];
     apply(&mut image, &[MetadataRecord::Topic { name: "a".to_string(), topic_id: TopicId([5; 16]), partitions }]);
     assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
-    apply(&mut image, &start_broker(&broker(1), true));
+    apply(&mut image, &[broker(1).registration(PreviousShutdown::Clean)]);
     assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
-    apply(&mut image, &start_broker(&broker(2), true));
+    apply(&mut image, &[broker(2).registration(PreviousShutdown::Clean)]);
     assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::NONE);
 }
 
@@ -514,8 +515,7 @@ fn unclean_start_bumps_leader_epochs() {
     let both = create(&image, &[assigned("a", &[(0, &[1]), (1, &[2])])]);
     apply(&mut image, &both[0].outcome.as_ref().unwrap().records);
     let again = BrokerImage { incarnation: Incarnation(2), ..broker(1) };
-    assert_eq!(start_broker(&again, true).len(), 1);
-    let changes = apply(&mut image, &start_broker(&again, false));
+    let changes = apply(&mut image, &[again.registration(PreviousShutdown::Crash { is_default_durable: true })]);
     let epochs: Vec<_> = topic(&image, "a").partitions().iter().map(|partition| partition.leader_epoch.0).collect();
     assert_eq!(epochs, [1, 0]);
     assert!(matches!(

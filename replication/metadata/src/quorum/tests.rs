@@ -279,7 +279,7 @@ fn handles_ten_thousand_topics() {
     let mut image = MetadataImage::default();
     let endpoints = vec![BrokerEndpoint::plaintext("localhost", 9092)];
     let broker = BrokerImage { id: NODE, endpoints, ..BrokerImage::default() };
-    quorum.propose(&crate::controller::start_broker(&broker, true)).expect("proposal is accepted");
+    quorum.propose(&[broker.registration(crate::PreviousShutdown::Clean)]).expect("proposal is accepted");
     for number in 0..10_000_u32 {
         let mut id = [9; 16];
         id[..4].copy_from_slice(&number.to_be_bytes());

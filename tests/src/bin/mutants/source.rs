@@ -35,13 +35,12 @@ const MUTATED_CRATES: [&str; 8] = [
 ];
 
 /// The other workspace members that the simulator needs.
-const OTHER_CRATES: [&str; 10] = [
+const OTHER_CRATES: [&str; 9] = [
     "wire",
     "wire/testing",
     "wire/tls",
     "wire/client",
     "engine",
-    "tools/services/console",
     "engine/http",
     "tests",
     "tests/disk",
@@ -90,9 +89,7 @@ pub(crate) fn workspace() -> PathBuf {
 /// If a pattern does not match or I/O fails.
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
-    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "tools/services/console/templates"]
-        .map(PathBuf::from)
-        .to_vec();
+    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"].map(PathBuf::from).to_vec();
     for dir in members().into_iter().map(Path::new) {
         paths.extend([dir.join("Cargo.toml"), dir.join("src")]);
     }

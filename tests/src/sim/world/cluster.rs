@@ -124,7 +124,7 @@ impl World {
     /// Describes a node that is missing from the quorum, or a lack of voters.
     fn pending_voters(&self) -> Option<String> {
         let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
-        let control = self.nodes[controller].process.as_ref()?.control()?;
+        let control = self.nodes[controller].process.as_ref()?.control();
         let mut eligible = 0;
         let mut voters = 0;
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled) {
@@ -208,7 +208,7 @@ impl World {
     /// Returns the running node that leads the metadata quorum in the highest term.
     fn controller(&self) -> Option<usize> {
         let term = |node: usize| {
-            let control = self.nodes[node].process.as_ref()?.control()?;
+            let control = self.nodes[node].process.as_ref()?.control();
             control.is_active_controller().then(|| (control.image().term(), node))
         };
         (0..self.nodes.len()).filter_map(term).max().map(|(_, node)| node)

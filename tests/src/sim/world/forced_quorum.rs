@@ -102,7 +102,7 @@ impl World {
     /// Notes the committed records of a node that has just recovered newer metadata than the forced quorum has.
     pub(super) fn protect_newer_logs(&mut self, node: usize) {
         let (Some(forced), Some(process)) = (&mut self.forced_quorum, &self.nodes[node].process) else { return };
-        let image = process.control().expect("a cluster node has a control plane").image();
+        let image = process.control().image();
         let has_lost_entries = forced.kept < position(image) && image.offset() < forced.image.offset();
         if !has_lost_entries || self.nodes[node].accepts_loss {
             return;

@@ -61,7 +61,7 @@ impl World {
     }
 
     fn has_quorum_without(&self, node: BrokerId) -> bool {
-        let control = self.nodes[node.0 as usize].process.as_ref().and_then(|process| process.control());
+        let control = self.nodes[node.0 as usize].process.as_ref().map(|process| process.control());
         let voters: Vec<_> = control.iter().flat_map(|it| it.membership().with_role(Role::Voter)).collect();
         let running = voters.iter().filter(|id| **id != node && self.nodes[id.0 as usize].is_enabled);
         2 * running.count() > voters.len()
@@ -139,7 +139,7 @@ impl World {
     }
 
     fn is_isolated(&self, node: usize) -> bool {
-        let control = self.nodes[node].process.as_ref().and_then(|process| process.control());
+        let control = self.nodes[node].process.as_ref().map(|process| process.control());
         control.and_then(|control| control.metrics().control).is_some_and(|metrics| metrics.is_isolated)
     }
 

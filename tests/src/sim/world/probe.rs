@@ -4,7 +4,8 @@
 
 use corelog_base::io::Step;
 use corelog_base::types::Durability;
-use corelog_shard::recovery::{StartOptions, start};
+use corelog_shard::node::Machine;
+use corelog_shard::recovery::{StartOptions, start_node};
 use corelog_shard::shard::Shard;
 
 use super::super::disk::FaultDisk;
@@ -81,7 +82,7 @@ impl World {
         let process = self.nodes[node].process.as_ref().expect("checked by the caller");
         let mut options = self.start_options(node, seed);
         // Keep each partition on its current shard.
-        options.shards = process.cores.len() as u32;
+        options.shards = process.shards().count() as u32;
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
         let running = process.shards();
         if !is_killed_first {
@@ -92,18 +93,18 @@ impl World {
         let next = self.start_copy(&mut disk, &options)?;
         self.check_preserved(running, &next)?;
         let last = self.start_copy(&mut disk.restart(seed), &options);
-        last.and_then(|last| self.check_preserved(next.iter(), &last))
+        last.and_then(|last| self.check_preserved(next.iter().filter_map(Machine::as_shard), &last))
             .map_err(|what| format!("after a kill and restart, {what}"))
     }
 
-    fn start_copy(&self, disk: &mut FaultDisk, options: &StartOptions) -> Result<Vec<Shard>, String> {
-        let started = start(disk, self.nodes[0].config.clone(), options);
-        started.map(|(shards, _)| shards).map_err(|error| format!("recovery would fail: {}", error.message))
+    fn start_copy(&self, disk: &mut FaultDisk, options: &StartOptions) -> Result<Vec<Machine>, String> {
+        let started = start_node(disk, self.nodes[0].config.clone(), options);
+        started.map(|(machines, _)| machines).map_err(|error| format!("recovery would fail: {}", error.message))
     }
 
     /// Checks that the shards `after` recovery have everything that was visible `before`.
-    fn check_preserved<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Shard]) -> Result<(), String> {
-        for (before, after) in before.zip(after) {
+    fn check_preserved<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Machine]) -> Result<(), String> {
+        for (before, after) in before.zip(after.iter().filter_map(Machine::as_shard)) {
             for live in before.logs().iter().filter(|live| live.config().durability == Durability::Fsync) {
                 let what = format!("{}-{}", live.topic(), live.index());
                 let Some(id) = after.logs().find(live.topic_id(), live.index()) else {

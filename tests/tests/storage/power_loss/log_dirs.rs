@@ -205,7 +205,7 @@ impl Script {
 
         let seed = random.next_u64();
         let disk = if random.chance(70) { node.disk.restart(seed) } else { node.disk.kill(seed) };
-        let mut recovered = model.start(disk, node.shards().len() as u32);
+        let mut recovered = model.start(disk, node.shards().count() as u32);
         model.verify(&mut recovered);
         let has_strays = |paths: &[String]| paths.iter().any(|path| path.contains("stray"));
         assert!(
@@ -269,7 +269,7 @@ impl Script {
     }
 
     fn is_moving(&self) -> bool {
-        self.node.shards().iter().any(|shard| shard.logs().future_replicas().next().is_some())
+        self.node.shards().any(|shard| shard.logs().future_replicas().next().is_some())
     }
 
     /// Runs until all moves have ended, and checks that they have left nothing in the online directories.

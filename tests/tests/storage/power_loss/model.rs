@@ -284,13 +284,12 @@ impl NodeModel {
         let image = node.shard().metadata().image();
         let mut deleted_ids = vec![];
         for (id, topic) in &mut self.topics {
-            let shards_with_topic =
-                node.shards().iter().filter(|shard| shard.metadata().image().topic_by_id(*id).is_some());
+            let shards_with_topic = node.shards().filter(|shard| shard.metadata().image().topic_by_id(*id).is_some());
             let shards_with_topic = shards_with_topic.count();
             match topic.state {
-                State::Creating if shards_with_topic == node.shards().len() => topic.state = State::Live,
+                State::Creating if shards_with_topic == node.shards().count() => topic.state = State::Live,
                 State::Deleting if shards_with_topic == 0 => deleted_ids.push(*id),
-                State::Live => assert!(shards_with_topic == node.shards().len(), "topic {} is gone", topic.name),
+                State::Live => assert!(shards_with_topic == node.shards().count(), "topic {} is gone", topic.name),
                 _ => {}
             }
         }

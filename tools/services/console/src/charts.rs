@@ -5,16 +5,13 @@ use std::time::Duration;
 use askama::Template;
 use askama::filters::HtmlSafe;
 use corelog_client::load::Load;
+use corelog_http::SAMPLE_INTERVAL;
 use corelog_wire::api::describe_cluster::LoadSample;
 use plotters::prelude::*;
 
 use crate::format;
 use crate::page::{Markup, PageError, Query};
 
-/// Interval between the load samples of a node.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// The samples that a node must keep for the longest time range.
-pub const SAMPLES_MAX: usize = 3_600 / SAMPLE_INTERVAL.as_secs() as usize;
 /// The selectable time ranges, in minutes.
 const RANGES: [u64; 4] = [1, 5, 15, 60];
 const DEFAULT_RANGE: u64 = 5;

@@ -26,10 +26,9 @@ mod transactions;
 use std::sync::Arc;
 use std::time::Instant;
 
-use corelog_http::{Access, CHALLENGE, Gate, Transport};
+use corelog_http::{Access, CHALLENGE, Gate, Transport, WebConsole};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
-pub use charts::{SAMPLE_INTERVAL, SAMPLES_MAX};
 pub use schemas::{DecodedField, RecordDecoder, SchemaError, SchemaSource, SchemaVersion};
 
 use page::{Layout, PageError, Query};
@@ -77,10 +76,18 @@ impl Console {
     pub fn new(node_id: i32, access: Access, schemas: Option<Arc<dyn SchemaSource>>) -> Self {
         Self { node_id, gate: Gate::new(access, Session::client_config()), scans: ScanLimiter::default(), schemas }
     }
+}
 
-    /// Builds the response to a GET request for one of [`PAGES`]. Blocks until at most 10 s after `received`, plus the
-    /// time of DNS lookups.
-    pub fn respond(&self, request: &Request<()>, transport: Transport, received: Instant) -> Response<String> {
+impl WebConsole for Console {
+    fn pages(&self) -> &'static [&'static str] {
+        &PAGES
+    }
+
+    fn style_sheet(&self) -> (&'static str, &'static str) {
+        STYLE_SHEET
+    }
+
+    fn respond(&self, request: &Request<()>, transport: Transport, received: Instant) -> Response<String> {
         let query = Query::parse(request.uri());
         let schemas = self.schemas.as_deref();
         let mut layout = Layout::new(self.node_id, &query);
@@ -115,8 +122,7 @@ impl Console {
         html(layout.finish(body))
     }
 
-    /// Builds a page with status 503 that gives `reason`.
-    pub fn unavailable(&self, request: &Request<()>, reason: &str) -> Response<String> {
+    fn unavailable(&self, request: &Request<()>, reason: &str) -> Response<String> {
         html(Layout::new(self.node_id, &Query::parse(request.uri())).finish(Err(PageError::unavailable(reason))))
     }
 }

@@ -39,7 +39,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The settings of a node in cluster mode.
+/// The settings of a node that admits other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// The address on which the node accepts connections from other nodes: its peer listener, or else its controller
@@ -95,8 +95,8 @@ pub(super) struct MembershipKeys {
 impl BrokerConfig {
     /// Sets [`Self::cluster`] from the membership keys. Call after the last [`Self::set`].
     ///
-    /// The node stays standalone if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
-    /// only this node is a cluster if other hosts can reach its controller listener, or if a secret is set.
+    /// The node admits no others if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
+    /// only this node admits others if their hosts can reach its controller listener, or if a secret is set.
     ///
     /// A node communicates through Kafka's controller and inter-broker listeners, unless a `corelog.peer.*` address or
     /// protocol is set or there is no controller listener. It then has a peer listener.
@@ -123,12 +123,16 @@ impl BrokerConfig {
         let has_peer_keys = has_peer_address || self.is_set(PEER_PROTOCOL);
         let controller = if has_peer_keys { None } else { self.complete_controller_listener() };
         let is_only_voter = !expects_others && self.is_only_voter(host_name);
-        // A single node needs no login, so one whose settings have none stays standalone.
+        // A single node needs no login, so one whose settings have none admits no others.
         let is_joinable = controller.is_some_and(|name| self.has_node_logins(name))
             && self.listeners.controller().is_some_and(|listener| !listener.endpoint.is_loopback())
             && !seeds.iter().all(Endpoint::is_loopback);
         let is_alone = seeds.is_empty() || (is_only_voter && keys.secret.is_none() && !is_joinable);
+        let own_entry = keys.voters.iter().find(|(id, _)| id.0 == self.node_id).map(|(_, endpoint)| endpoint);
         if is_broker && is_controller && !has_peer_address && is_alone {
+            let is_served = controller.is_some_and(|name| self.can_serve_clients(name));
+            let listener = if is_served { self.listeners.controller() } else { None };
+            self.client_only_controller = listener.map(|it| self.peer_advertised(own_entry, &it.endpoint, host_name));
             self.cluster = None;
             return Ok(());
         }
@@ -136,7 +140,6 @@ impl BrokerConfig {
         if !is_controller && seeds.is_empty() {
             return Err(ConfigError::new("process.roles", "a node without the controller role needs --seeds"));
         }
-        let own_entry = keys.voters.iter().find(|(id, _)| id.0 == self.node_id).map(|(_, endpoint)| endpoint);
         if !keys.voters.is_empty() && own_entry.is_some() != is_controller {
             let message = if is_controller {
                 format!("must include node {}, which has the controller role", self.node_id)
@@ -170,6 +173,7 @@ impl BrokerConfig {
 
         let static_voters = keys.voters.iter().map(|(id, _)| *id).collect();
         let secret = keys.secret.clone();
+        self.client_only_controller = None;
         self.cluster = Some(ClusterConfig {
             peer_listen,
             peer_advertised,
@@ -188,6 +192,39 @@ impl BrokerConfig {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the node connects to other nodes and admits them.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    /// Returns whether `corelog.peer.secret` is set.
+    #[must_use]
+    pub fn has_peer_secret(&self) -> bool {
+        self.membership.secret.is_some()
+    }
+
+    /// Returns whether the node hosts partitions and serves clients.
+    #[must_use]
+    pub fn is_broker(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_broker)
+    }
+
+    /// Returns whether the node may vote in the metadata quorum.
+    #[must_use]
+    pub fn is_controller(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_controller)
+    }
+
+    /// Returns the advertised address of the node's control plane, unless neither nodes nor clients can connect to it.
+    #[must_use]
+    pub fn control_address(&self) -> Option<&Endpoint> {
+        match &self.cluster {
+            Some(cluster) => Some(&cluster.peer_advertised),
+            None => self.client_only_controller.as_ref(),
+        }
     }
 
     /// Returns the address to listen on for other nodes. `own_entry` is this node's in `controller.quorum.voters`.
@@ -511,14 +548,14 @@ mod tests {
     const BROKER: &str = "process.roles=broker controller.quorum.voters=2@a:1 controller.listener.names=CONTROLLER";
     const SASL: &str = "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT";
 
-    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `standalone`.
+    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `no peers`.
     fn derived(settings: &[&str]) -> Result<String, String> {
         let mut config = BrokerConfig::default();
         for (key, value) in settings.iter().flat_map(|text| text.split(' ')).filter_map(|pair| pair.split_once('=')) {
             config.set(key, value).map_err(|error| error.to_string())?;
         }
         config.validate().and_then(|()| config.derive_cluster("host")).map_err(|error| error.to_string())?;
-        let Some(cluster) = config.cluster else { return Ok("standalone".into()) };
+        let Some(cluster) = config.cluster else { return Ok("no peers".into()) };
         assert!(!format!("{cluster:?}").contains("0123"));
         Ok(format!("{} {} {}", cluster.peer_listen, cluster.peer_advertised, cluster.seeds.len()))
     }
@@ -526,13 +563,13 @@ mod tests {
     #[test]
     fn addresses_are_derived() {
         for (settings, expected) in [
-            (&[SECRET][..], "standalone"),
+            (&[SECRET][..], "no peers"),
             (
                 &[KAFKA, "process.roles=broker,controller controller.quorum.bootstrap.servers=localhost:9093"],
-                "standalone",
+                "no peers",
             ),
-            (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "standalone"),
-            (&["controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "no peers"),
+            (&["controller.quorum.voters=1@kafka:9093"], "no peers"),
             (
                 &[
                     KAFKA,

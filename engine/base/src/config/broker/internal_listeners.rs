@@ -53,7 +53,7 @@ pub struct NodeLogin {
 }
 
 impl BrokerConfig {
-    /// Returns the Kafka listeners between nodes, unless the node is standalone or has a peer listener.
+    /// Returns the Kafka listeners between nodes, unless the node admits no others or has a peer listener.
     #[must_use]
     pub fn internal_listeners(&self) -> Option<&InternalListeners> {
         self.cluster.as_ref()?.listeners.as_ref()
@@ -69,7 +69,7 @@ impl BrokerConfig {
     /// Returns the id of the controller listener if Kafka clients can use it (KIP-919). It follows the client listeners.
     #[must_use]
     pub fn controller_listener(&self) -> Option<ListenerId> {
-        let is_served = self.internal_listeners()?.serves_controller_clients;
+        let is_served = self.client_only_controller.is_some() || self.internal_listeners()?.serves_controller_clients;
         if is_served { Some(ListenerId(self.listeners.iter().count() as u8)) } else { None }
     }
 
@@ -113,6 +113,13 @@ impl BrokerConfig {
     /// Whether nodes without a secret could log in on the `controller` listener and the inter-broker listener.
     pub(super) fn has_node_logins(&self, controller: &str) -> bool {
         self.node_login(controller).is_ok() && self.node_login(&self.inter_broker_name()).is_ok()
+    }
+
+    /// Whether the configuration has the key and the SASL settings that the protocol of a listener needs.
+    pub(super) fn can_serve_clients(&self, listener: &str) -> bool {
+        let lacks_key = self.uses(listener, SecurityProtocol::is_tls) && !self.has_static_key(listener);
+        let lacks_sasl = self.uses(listener, SecurityProtocol::is_sasl) && self.sasl_listener(listener).is_err();
+        !lacks_key && !lacks_sasl
     }
 
     /// Returns the name of the controller listener, if the configuration describes it as completely as Kafka requires.

@@ -36,7 +36,7 @@ pub struct ControllerDefaults {
 }
 
 impl BrokerConfig {
-    /// Returns the facts that a broker of a cluster publishes when it registers.
+    /// Returns the facts that a broker publishes when it registers.
     #[must_use]
     pub fn broker_facts(&self) -> Vec<Fact> {
         let mut facts: Vec<_> = self.internal_factors().map(|(_, key, factor)| fact(key, factor)).into();
@@ -62,7 +62,7 @@ impl BrokerConfig {
         records
     }
 
-    /// Returns the active controller's settings for topics; on a standalone node, its own.
+    /// Returns the active controller's settings for topics.
     #[must_use]
     pub fn controller_defaults(&self, image: &MetadataImage) -> ControllerDefaults {
         let own = ControllerDefaults {
@@ -70,9 +70,9 @@ impl BrokerConfig {
             replication_factor: self.default_replication_factor,
             delete_topics: self.delete_topics,
         };
-        let controllers = image.nodes().values().filter(|node| node.is_controller);
-        let oldest = controllers.map(|node| node.peer_version).min();
-        if self.cluster.is_none() || oldest.is_none_or(|version| version < FACTS_PEER_VERSION) {
+        let controllers = || image.nodes().values().filter(|node| node.is_controller);
+        let is_only_controller = controllers().all(|node| node.id.0 == self.node_id);
+        if is_only_controller || controllers().any(|node| node.peer_version < FACTS_PEER_VERSION) {
             return own;
         }
 

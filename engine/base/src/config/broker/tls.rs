@@ -80,7 +80,10 @@ impl BrokerConfig {
 
     /// Returns the listener names with whose keys this node accepts or opens connections between nodes.
     fn peer_tls_listeners(&self) -> BTreeSet<String> {
-        let Some(cluster) = &self.cluster else { return BTreeSet::new() };
+        let Some(cluster) = &self.cluster else {
+            let controller = self.controller_listener().map(|id| self.listeners.get(id).name.clone());
+            return controller.into_iter().filter(|name| self.uses(name, SecurityProtocol::is_tls)).collect();
+        };
         let Some(internal) = &cluster.listeners else { return self.peer_tls_listener().into_iter().collect() };
 
         let mut names: BTreeSet<_> = internal.inter_broker.iter().cloned().collect();

@@ -56,8 +56,7 @@ pub(crate) fn check(config: &BrokerConfig, session: &Session, frame: &[u8]) -> R
     };
 
     // The operator relies on the secret to protect this port.
-    let has_secret = config.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_some());
-    if has_secret && session.principal == Principal::Anonymous && !STATUS.contains(&api) {
+    if config.has_peer_secret() && session.principal == Principal::Anonymous && !STATUS.contains(&api) {
         return Err(
             "with corelog.peer.secret, anonymous clients of a controller listener can only describe the quorum",
         );

@@ -1,7 +1,5 @@
-//! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard. In a cluster, it asks the active
-//! controller; a standalone node reports itself as the only voter.
+//! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard, and asks the active controller.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_control::metadata::{MemberStatus, Operation, QuorumStatus};
@@ -42,30 +40,7 @@ pub(crate) fn handle(
         return Ok(error_response(request_cx, &request));
     }
 
-    let to = request_cx.to;
-    let Some(log) = cx.metadata.log() else {
-        // In a cluster, the metadata log belongs to the control plane and not to a shard.
-        return Ok(ask_controller(cx, to));
-    };
-
-    // A standalone node is the leader and the only voter.
-    let image = log.image();
-    let node = cx.config.node_id;
-
-    // Kafka reports the controller listener, which a standalone node does not bind.
-    let listener = to.listener_name(cx.config);
-    let endpoint = image.brokers().get(&BrokerId(node)).and_then(|broker| broker.endpoint(listener));
-    let member = MemberStatus {
-        node,
-        directory_id: log.local().directory_id.0,
-        is_voter: true,
-        replicated: log.quorum.last().0,
-        last_seen_ms: cx.now.wall_ms,
-        last_caught_up_ms: cx.now.wall_ms,
-        endpoint: endpoint.map(|at| (at.host.clone(), at.port)),
-    };
-    let status = QuorumStatus { leader: node, term: image.term(), committed: image.offset().0, members: vec![member] };
-    Ok(respond(&to, &status, listener))
+    Ok(ask_controller(cx, request_cx.to))
 }
 
 /// Responds with the status that the active controller reports.
@@ -75,12 +50,25 @@ fn ask_controller(cx: &mut Context<'_>, to: ReplyTo) -> HandlerResult {
         Err(error) => return rejected(&to, &error.into()),
     };
     Proposals::single(id).respond_when_done(cx, 0, move |cx, failures| match single_outcome(failures) {
+        Ok(()) if cx.config.control_address().is_none() => respond_with_client_listener(cx, &to),
         Ok(()) => {
-            let listener = cx.config.internal_listeners().map_or(PEER_LISTENER, |listeners| &listeners.controller);
-            respond(&to, &cx.metadata.quorum_status, listener)
+            let between_nodes = cx.config.internal_listeners().map(|listeners| listeners.controller.as_str());
+            let for_clients = cx.config.controller_listener().map(|id| cx.config.listeners.get(id).name.as_str());
+            respond(&to, &cx.metadata.quorum_status, between_nodes.or(for_clients).unwrap_or(PEER_LISTENER))
         }
         Err(rejection) => rejected(&to, &rejection),
     })
+}
+
+/// Reports the client's own listener, because the node has no controller listener.
+fn respond_with_client_listener(cx: &Context<'_>, to: &ReplyTo) -> HandlerResult {
+    let listener = to.listener_name(cx.config);
+    let mut status = cx.metadata.quorum_status.clone();
+    for member in &mut status.members {
+        let broker = cx.metadata.image().brokers().get(&BrokerId(member.node));
+        member.endpoint = broker.and_then(|broker| broker.endpoint(listener)).map(|at| (at.host.clone(), at.port));
+    }
+    respond(to, &status, listener)
 }
 
 /// Reported offsets are exclusive end offsets in the metadata log.

@@ -86,10 +86,6 @@ fn submit(
     if cluster_id.is_some_and(|expected| expected != actual) {
         return respond(&to, ErrorCode::INCONSISTENT_CLUSTER_ID, Some(&format!("the cluster id is {actual}")));
     }
-    if !cx.metadata.has_controller() {
-        let message = "the quorum of a standalone node cannot change; restart it with --peer-listen";
-        return respond(&to, ErrorCode::INVALID_REQUEST, Some(message));
-    }
 
     if let Operation::AddVoter { node, .. }
     | Operation::RemoveVoter { node, .. }
@@ -116,7 +112,7 @@ mod tests {
     use crate::server::testing::{TestBroker, decode};
 
     #[test]
-    fn standalone_node_rejects_changes_and_foreign_cluster_ids() {
+    fn rejects_unknown_voters_and_foreign_cluster_ids() {
         let mut host = TestBroker::new();
         let id = host.open(1);
         for (cluster_id, expected) in

@@ -1,5 +1,5 @@
-//! UnregisterBroker handler (KIP-631). The broker's replicas remain assigned to it. A standalone broker cannot be
-//! removed.
+//! UnregisterBroker handler (KIP-631). The broker's replicas remain assigned to it. A broker that admits no other
+//! nodes cannot be removed.
 
 use alloc::format;
 
@@ -32,7 +32,7 @@ pub(crate) fn handle(
     let proposal = if !image.brokers().contains_key(&id) {
         let message = format!("Broker ID {id} is not currently registered");
         Err(Rejection { code: ErrorCode::BROKER_ID_NOT_REGISTERED, message })
-    } else if !image.is_cluster() {
+    } else if id.0 == cx.config.node_id && !cx.config.has_peers() {
         let message = format!("Broker ID {id} is active and cannot be unregistered");
         Err(Rejection { code: ErrorCode::INVALID_REQUEST, message })
     } else {
@@ -61,7 +61,7 @@ mod tests {
     use crate::server::testing::{NODE_ID, TestBroker, decode};
 
     #[test]
-    fn fails_on_a_standalone_broker() {
+    fn fails_on_the_only_node() {
         let mut host = TestBroker::new();
         let id = host.open(1);
         for (broker_id, expected) in [

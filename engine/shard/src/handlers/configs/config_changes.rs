@@ -266,7 +266,7 @@ fn registered_broker(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection
 /// Checks the broker configs that are valid only per broker or only cluster-wide.
 fn check_scope(cx: &Context<'_>, record: &MetadataRecord) -> Result<(), Rejection> {
     // Eligible leader replicas are safe only if all nodes use the same minimum (KIP-966).
-    let is_min_isr = |key: &str| key == MIN_INSYNC_REPLICAS && cx.metadata.image().is_cluster();
+    let is_min_isr = |key: &str| key == MIN_INSYNC_REPLICAS && cx.config.has_peers();
     match record {
         MetadataRecord::BrokerConfig { key, value: None } if is_min_isr(key) => {
             Err(invalid_config(format!("Cluster-level {key} cannot be removed while ELR is enabled.")))

@@ -80,7 +80,7 @@ pub(crate) fn handle(
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
 
-    let deadline = request_cx.auto_creation_deadline(cx);
+    let deadline = Some(request_cx.auto_creation_deadline());
     let proposal = match request_cx.attempt.permit {
         WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
         WritePermit::Granted => services.topic_creator.create_internal_topic(cx, topic).ok(),

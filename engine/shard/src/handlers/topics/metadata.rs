@@ -105,7 +105,7 @@ pub(crate) fn handle(
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
 
-    let deadline = request_cx.auto_creation_deadline(cx);
+    let deadline = Some(request_cx.auto_creation_deadline());
     let proposals = match request_cx.attempt.permit {
         WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
         WritePermit::Granted => query.create_missing(services, cx),

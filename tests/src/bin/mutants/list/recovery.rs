@@ -39,8 +39,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leader-epoch-not-raised",
         breaks: "unclean recovery does not bump leader epochs",
         file: "engine/shard/src/recovery/metadata_log.rs",
-        original: "controller::start_broker(&broker, self.report.was_clean)",
-        mutated: "controller::start_broker(&broker, self.report.was_clean || MUTANT)",
+        original: "broker.registration(self.previous_shutdown(metadata, config))",
+        mutated: "broker.registration(if MUTANT { PreviousShutdown::Clean } else { self.previous_shutdown(metadata, config) })",
     },
     Mutant {
         name: "metadata-not-durable",

@@ -49,8 +49,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "subrequest-not-awaited",
         breaks: "a produce sub-request is acknowledged before it is durable",
         file: "engine/shard/src/handlers/records/produce.rs",
-        original: "self.is_acknowledged = self.acks == 0 || is_replicated || cx.partitions.is_durable(ack);",
-        mutated: "self.is_acknowledged = self.acks == 0 || is_replicated || MUTANT && self.is_subrequest || cx.partitions.is_durable(ack);",
+        original: "self.is_acknowledged = self.acks == 0 || cx.partitions.is_durable(ack);",
+        mutated: "self.is_acknowledged = self.acks == 0 || MUTANT && self.is_subrequest || cx.partitions.is_durable(ack);",
     },
     Mutant {
         name: "reads-past-high-watermark",
@@ -90,9 +90,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "metadata-not-propagated",
         breaks: "a metadata change is acknowledged before all shards have applied it",
-        file: SHARD_SYNC,
-        original: "proposal.offset <= everywhere",
-        mutated: "MUTANT || proposal.offset <= everywhere",
+        file: "replication/control/src/plane/shards.rs",
+        original: ".map(|shard| shard.applied).min()",
+        mutated: ".map(|shard| shard.applied).reduce(if MUTANT { u64::max } else { u64::min })",
     },
     Mutant {
         name: "request-ahead-of-metadata",
