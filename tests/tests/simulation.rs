@@ -148,7 +148,11 @@ fn sasl_invariants_hold() {
 fn cluster_scenarios_pass() {
     for scenario in Scenario::value_variants() {
         let name = scenario.to_possible_value().unwrap();
-        simulate(&["--scenario", name.get_name(), "--seeds", by_tier("1", "2", "20"), "--jobs", "2"]);
+        for nodes in scenario.node_counts() {
+            let nodes = nodes.to_possible_value().unwrap();
+            let seeds = by_tier("1", "2", "20");
+            simulate(&["--scenario", name.get_name(), "--nodes", nodes.get_name(), "--seeds", seeds, "--jobs", "2"]);
+        }
     }
 }
 

@@ -33,7 +33,7 @@ use corelog_client::group_member::assignor::Assignor;
 use corelog_client::producer::{Acks, ProducerConfig};
 use corelog_wire::compression::Compression;
 pub use minority::{MinorityFault, MinorityPlan};
-pub use scenarios::Scenario;
+pub use scenarios::{Nodes, Scenario};
 pub use transactions::TARGET_TRANSACTIONAL_ID;
 
 use super::clock::Clock;
@@ -317,7 +317,7 @@ pub struct NodePlan {
 }
 
 impl NodePlan {
-    fn standalone(config: BrokerConfig, shards: u32, disk_slowdown: (&'static str, u64)) -> Self {
+    fn single(config: BrokerConfig, shards: u32, disk_slowdown: (&'static str, u64)) -> Self {
         Self { config, shards, clock: Clock::default(), disk_slowdown, disk_rate: None, is_initial: true }
     }
 }
@@ -327,7 +327,7 @@ impl NodePlan {
 pub struct Plan {
     /// Seeds all randomness in the run.
     pub seed: u64,
-    /// One standalone node, or the nodes of a cluster.
+    /// One node, or the nodes of a cluster.
     pub nodes: Vec<NodePlan>,
     /// The scenario of a directed plan.
     pub scenario: Option<Scenario>,
@@ -397,7 +397,7 @@ impl Plan {
         let poll_delay_us = *random.one_of(&[60, 2_000]);
         Self {
             seed,
-            nodes: vec![NodePlan::standalone(config, shards, disk_slowdown)],
+            nodes: vec![NodePlan::single(config, shards, disk_slowdown)],
             scenario: None,
             disk,
             message_delay_us,

@@ -176,7 +176,7 @@ fn required_of_cluster(seeds: u64) -> Vec<String> {
     labels
 }
 
-/// Returns the faults, backpressure states and recovery events that `seeds` standalone plans must reach.
+/// Returns the faults, backpressure states and recovery events that `seeds` single-node plans must reach.
 fn required_of_node(seeds: u64) -> Vec<String> {
     if seeds < FULL_COVERAGE_SEEDS {
         return Vec::new();

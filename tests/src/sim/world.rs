@@ -286,7 +286,7 @@ impl World {
         } else if self.plan.is_cluster() {
             self.run_cluster()
         } else {
-            self.run_standalone()
+            self.run_single_node()
         }
         self.history.queues.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.history.transactions.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
@@ -312,7 +312,7 @@ impl World {
         self.heal();
     }
 
-    fn run_standalone(&mut self) {
+    fn run_single_node(&mut self) {
         self.start(0);
         self.create_topics();
         self.run_faults();

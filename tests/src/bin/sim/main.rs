@@ -16,8 +16,9 @@ mod workers;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
-use corelog_tests::sim::plan::Scenario;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
+use corelog_tests::sim::plan::{Nodes, Scenario};
 use corelog_tests::sim::report::Report;
 use corelog_tests::sim::trace::{self, Level};
 use corelog_tests::sim::world::World;
@@ -69,6 +70,9 @@ struct Options {
     /// Run a directed scenario
     #[arg(long, value_name = "NAME", conflicts_with = "steady")]
     scenario: Option<Scenario>,
+    /// Number of nodes in the scenario [default: several, if it allows that]
+    #[arg(long, value_name = "COUNT", requires = "scenario", conflicts_with = "cluster")]
+    nodes: Option<Nodes>,
     /// Print a trace of the whole run
     #[arg(long, value_name = "LEVEL", requires = "seed", num_args = 0..=1, default_missing_value = "summary")]
     trace: Option<Level>,
@@ -95,6 +99,7 @@ impl Options {
             is_sasl: self.sasl,
             is_fault_free: self.fault_free,
             scenario: self.scenario,
+            nodes: self.nodes,
             without: self.without.iter().copied().collect(),
             length: self.length,
         }
@@ -109,6 +114,11 @@ fn seconds(text: &str) -> Result<Duration, humantime::DurationError> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
+    if let Some((scenario, nodes)) = options.scenario.zip(options.nodes)
+        && !scenario.node_counts().contains(&nodes)
+    {
+        Options::command().error(ErrorKind::ArgumentConflict, "the scenario has another number of nodes").exit();
+    }
     if options.worker {
         workers::work(run);
         return ExitCode::SUCCESS;

@@ -12,7 +12,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use corelog_tests::sim::plan::{Plan, Scenario};
+use corelog_tests::sim::plan::{Nodes, Plan, Scenario};
 use corelog_tests::sim::report::Report;
 use nix::time::ClockId;
 use serde_json::{Value, json};
@@ -29,14 +29,21 @@ pub(crate) struct Job {
     pub(crate) is_sasl: bool,
     pub(crate) is_fault_free: bool,
     pub(crate) scenario: Option<Scenario>,
+    /// `None` for the scenario's default.
+    pub(crate) nodes: Option<Nodes>,
     pub(crate) without: BTreeSet<usize>,
     pub(crate) length: Option<Duration>,
+}
+
+/// Returns the name of a value on the command line.
+fn name_of(value: Option<impl ValueEnum>) -> Option<String> {
+    Some(value?.to_possible_value()?.get_name().to_owned())
 }
 
 impl Job {
     pub(crate) fn plan(&self) -> Plan {
         let whole = match self.scenario {
-            Some(scenario) => Plan::scenario(scenario, self.seed),
+            Some(scenario) => Plan::scenario(scenario, self.nodes.unwrap_or(scenario.node_counts()[0]), self.seed),
             None if self.is_cluster => Plan::cluster(self.seed),
             None if self.is_steady => Plan::steady(self.seed),
             None => Plan::generate(self.seed),
@@ -61,8 +68,11 @@ impl Job {
         if self.is_fault_free {
             command += " --fault-free";
         }
-        if let Some(name) = self.scenario_name() {
+        if let Some(name) = name_of(self.scenario) {
             command += &format!(" --scenario {name}");
+        }
+        if let Some(name) = name_of(self.nodes) {
+            command += &format!(" --nodes {name}");
         }
         if !self.without.is_empty() {
             let numbers: Vec<String> = self.without.iter().map(usize::to_string).collect();
@@ -74,10 +84,6 @@ impl Job {
         command
     }
 
-    fn scenario_name(&self) -> Option<String> {
-        Some(self.scenario?.to_possible_value()?.get_name().to_owned())
-    }
-
     fn to_line(&self) -> String {
         let length = self.length.map(|length| length.as_secs_f64());
         let job = json!({
@@ -86,7 +92,8 @@ impl Job {
             "cluster": self.is_cluster,
             "sasl": self.is_sasl,
             "fault_free": self.is_fault_free,
-            "scenario": self.scenario_name(),
+            "scenario": name_of(self.scenario),
+            "nodes": name_of(self.nodes),
             "without": self.without,
             "length": length,
         });
@@ -104,6 +111,7 @@ impl Job {
             is_sasl: value["sasl"].as_bool()?,
             is_fault_free: value["fault_free"].as_bool()?,
             scenario: value["scenario"].as_str().and_then(|name| Scenario::from_str(name, false).ok()),
+            nodes: value["nodes"].as_str().and_then(|name| Nodes::from_str(name, false).ok()),
             without: without.collect(),
             length,
         })

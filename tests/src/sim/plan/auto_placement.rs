@@ -40,7 +40,7 @@ impl Plan {
         weak.rules.level = Durability::Write;
 
         let mut plan = Self::steady(seed);
-        plan.nodes = vec![NodePlan::standalone(config, 1, ("", 1))];
+        plan.nodes = vec![NodePlan::single(config, 1, ("", 1))];
         plan.topics = vec![topic("plain", ("cleanup.policy", "delete")), weak];
         plan.is_probed = true;
         plan.request_timeout = LONG_TIMEOUT;

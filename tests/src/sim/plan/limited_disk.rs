@@ -29,7 +29,7 @@ impl Plan {
         let mut config = small_config(JOURNAL_FILE_BYTES, &SETTINGS);
         config.memory = MemoryBudget::from_total(MEMORY_BYTES);
         let shards = 1 + (seed % 2) as u32;
-        let node = NodePlan { disk_rate: Some(RATE_LIMIT), ..NodePlan::standalone(config, shards, ("", 1)) };
+        let node = NodePlan { disk_rate: Some(RATE_LIMIT), ..NodePlan::single(config, shards, ("", 1)) };
 
         let mut plan = Self::steady(seed).fault_free();
         plan.nodes = vec![node];

@@ -43,50 +43,43 @@ pub enum Scenario {
     CompactedMoves,
     /// A new metadata quorum is forced on a survivor that may lag, on a cluster with random faults
     ForcedQuorum,
-    /// Transactions on a cluster with random faults
+    /// Transactions, with random faults
     Transactions,
-    /// Transactions on one node with random faults
-    StandaloneTransactions,
     /// A consumer group (KIP-848) with some classic members, on a cluster with random faults
     ConsumerGroups,
     /// A streams group (KIP-1071) with standby tasks, on a cluster with random faults
     StreamsGroups,
-    /// Share groups on a cluster with random faults
+    /// Share groups, with random faults
     Queues,
-    /// Share groups on one node with random faults
-    StandaloneQueues,
-    /// A share group that is ordered by key, on a cluster with random faults
+    /// A share group that is ordered by key, with random faults
     KeyOrder,
-    /// A share group that is ordered by key, on one node with random faults
-    StandaloneKeyOrder,
-    /// Conditional produce on a cluster with random faults
+    /// Conditional produce, with random faults
     Conditional,
-    /// Conditional produce on one node with random faults
-    StandaloneConditional,
-    /// The imports of a migration into a cluster with random faults
+    /// The imports of a migration, with random faults
     Import,
-    /// The imports of a migration into one node with random faults
-    StandaloneImport,
     /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
     LimitedDisk,
-    /// Direct placement of large bursts, on a cluster with random faults
+    /// Direct placement of large bursts, with random faults
     Placement,
-    /// Direct placement of large bursts, on one node with random faults
-    StandalonePlacement,
     /// The load and the stalls of a disk rise and fall, so that placement begins and ends, and the node crashes
     AutoPlacement,
     /// Replicas move between the log directories of one node with random faults, and some are offline between its runs
     LogDirs,
-    /// Tiered topics on a cluster, with random faults of the nodes and of the object store
+    /// Tiered topics, with random faults of the nodes and of the object store
     Tiering,
-    /// Tiered topics on one node, with random faults of the node and of the object store
-    StandaloneTiering,
     /// An operator starts older copies of a tiered node, swaps its store, adds partitions and restores
     Copies,
-    /// Scheduled delivery on a cluster with random faults
+    /// Scheduled delivery, with random faults
     Schedules,
-    /// Scheduled delivery on one node with random faults
-    StandaloneSchedules,
+}
+
+/// The number of nodes in a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Nodes {
+    /// A quorum of one, with durability probes and checks of each recovery
+    One,
+    /// Three or more
+    Several,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -103,6 +96,22 @@ fn isolate(duration_ms: u64) -> Fault {
 }
 
 impl Scenario {
+    /// Returns the numbers of nodes on which the scenario runs. The first is the default.
+    pub fn node_counts(self) -> &'static [Nodes] {
+        match self {
+            Self::Transactions
+            | Self::Queues
+            | Self::KeyOrder
+            | Self::Conditional
+            | Self::Import
+            | Self::Placement
+            | Self::Tiering
+            | Self::Schedules => &[Nodes::Several, Nodes::One],
+            Self::LimitedDisk | Self::AutoPlacement | Self::LogDirs | Self::Copies => &[Nodes::One],
+            _ => &[Nodes::Several],
+        }
+    }
+
     /// Returns the faults with their times in milliseconds, unless they are random.
     fn faults(self) -> Option<Vec<(u64, Target, Fault)>> {
         let repeat = |count: u64, period: u64, faults: &[(u64, Target, Fault)]| {
@@ -115,25 +124,17 @@ impl Scenario {
             Self::CompactedMoves
             | Self::ForcedQuorum
             | Self::Transactions
-            | Self::StandaloneTransactions
             | Self::ConsumerGroups
             | Self::StreamsGroups
             | Self::Queues
-            | Self::StandaloneQueues
             | Self::KeyOrder
-            | Self::StandaloneKeyOrder
             | Self::Conditional
-            | Self::StandaloneConditional
             | Self::Import
-            | Self::StandaloneImport
             | Self::LimitedDisk
             | Self::Placement
-            | Self::StandalonePlacement
             | Self::Tiering
-            | Self::StandaloneTiering
             | Self::Copies
             | Self::Schedules
-            | Self::StandaloneSchedules
             | Self::AutoPlacement
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
@@ -195,7 +196,7 @@ impl Plan {
     /// Gives three log directories and a workload of moves to a random plan, or to one with direct placement.
     fn log_dirs(seed: u64) -> Self {
         let mut plan =
-            if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::StandalonePlacement, seed) };
+            if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::Placement, Nodes::One, seed) };
         plan.nodes[0].config.set("log.dirs", &LOG_DIRS.join(",")).expect("the list is valid");
         let numbers =
             plan.clients.iter().map(|(number, _)| *number).chain(plan.faults.iter().map(|(number, ..)| *number));
@@ -205,7 +206,12 @@ impl Plan {
 
     /// Returns the plan of a scenario. With fixed faults it has three controllers and three brokers, and no partition may
     /// lose committed records.
-    pub fn scenario(scenario: Scenario, seed: u64) -> Self {
+    ///
+    /// # Panics
+    /// If the scenario does not [allow](Scenario::node_counts) `nodes`.
+    pub fn scenario(scenario: Scenario, nodes: Nodes, seed: u64) -> Self {
+        assert!(scenario.node_counts().contains(&nodes), "{scenario:?} does not run on {nodes:?} nodes");
+        let is_cluster = nodes == Nodes::Several;
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::AutoPlacement => Self::auto_placement(seed),
@@ -215,26 +221,15 @@ impl Plan {
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
-                Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
-                Scenario::KeyOrder | Scenario::StandaloneKeyOrder => {
-                    Self::dense_key_order(seed, scenario == Scenario::KeyOrder)
-                }
-                Scenario::Conditional | Scenario::StandaloneConditional => {
-                    Self::dense(seed, scenario == Scenario::Conditional, Target::Leader, Self::configure_conditional)
-                }
-                Scenario::Schedules | Scenario::StandaloneSchedules => {
-                    Self::dense_schedules(seed, scenario == Scenario::Schedules)
-                }
-                Scenario::Tiering | Scenario::StandaloneTiering | Scenario::Copies => {
-                    Self::dense_tiering(seed, scenario == Scenario::Tiering)
-                }
-                Scenario::Import | Scenario::StandaloneImport => {
-                    Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
-                }
-                Scenario::Placement | Scenario::StandalonePlacement => {
-                    Self::dense(seed, scenario == Scenario::Placement, Target::Leader, Self::configure_placement)
-                }
-                _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
+                Scenario::Queues => Self::dense_queues(seed, is_cluster),
+                Scenario::KeyOrder => Self::dense_key_order(seed, is_cluster),
+                Scenario::Conditional => Self::dense(seed, is_cluster, Target::Leader, Self::configure_conditional),
+                Scenario::Schedules => Self::dense_schedules(seed, is_cluster),
+                Scenario::Copies => Self::dense_tiering(seed, false),
+                Scenario::Tiering => Self::dense_tiering(seed, is_cluster),
+                Scenario::Import => Self::dense(seed, is_cluster, Target::Leader, Self::configure_import),
+                Scenario::Placement => Self::dense(seed, is_cluster, Target::Leader, Self::configure_placement),
+                _ => Self::dense_transactions(seed, is_cluster),
             };
             return Self { scenario: Some(scenario), ..plan };
         };

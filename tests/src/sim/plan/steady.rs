@@ -34,7 +34,7 @@ impl Plan {
         ];
         Self {
             seed,
-            nodes: vec![NodePlan::standalone(small_config(JOURNAL_FILE_BYTES, &[]), 1, ("", 1))],
+            nodes: vec![NodePlan::single(small_config(JOURNAL_FILE_BYTES, &[]), 1, ("", 1))],
             scenario: None,
             disk: DiskPlan::Healthy,
             message_delay_us: 40,

@@ -1,4 +1,4 @@
-//! Workload that keeps moving replicas between the log directories of a standalone broker.
+//! Workload that keeps moving replicas between the log directories of a single broker.
 
 use std::time::Duration;
 

@@ -333,7 +333,7 @@ impl World {
             self.inspect(node, core);
         }
         self.inspect_tiering(node, core);
-        if matches!(self.plan.scenario, Some(Scenario::Schedules | Scenario::StandaloneSchedules)) {
+        if self.plan.scenario == Some(Scenario::Schedules) {
             self.inspect_schedule(node, core, now.wall_ms);
         }
         if self.plan.scenario == Some(Scenario::AutoPlacement) {

@@ -31,10 +31,8 @@ const KILL_FIRST_PERCENT: u32 = 25;
 impl World {
     /// Probes with a small probability.
     pub(super) fn probe_sometimes(&mut self, node: usize) {
-        let is_placing = matches!(
-            self.plan.scenario,
-            Some(Scenario::StandalonePlacement | Scenario::AutoPlacement | Scenario::LogDirs)
-        );
+        let is_placing = !self.plan.is_cluster()
+            && matches!(self.plan.scenario, Some(Scenario::Placement | Scenario::AutoPlacement | Scenario::LogDirs));
         let iterations = if is_placing { ITERATIONS_PER_PLACEMENT_PROBE } else { ITERATIONS_PER_PROBE };
         if self.random.below(iterations) == 0 {
             self.probe_if_busy(node);

@@ -164,7 +164,7 @@ impl TransactionObserver {
     }
 }
 
-/// Returns the current coordinator of a key. A standalone broker has the id 1.
+/// Returns the current coordinator of a key. A single broker has the id 1.
 fn coordinator(history: &History, topic: &str, key: &str) -> Option<i32> {
     if history.is_cluster { Some(history.coordinator_partition(topic, key)?.leader?.0) } else { Some(1) }
 }
