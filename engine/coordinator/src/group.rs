@@ -35,6 +35,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Now};
 use corelog_metadata::TopicImage;
 use corelog_partition::rpc::CallId;
+use corelog_partition::{LogEvents, PartitionId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
 use self::changes::Change;
@@ -47,7 +48,8 @@ use self::state::classic::GroupSettings;
 use self::stats::GroupStats;
 use self::store::GroupStore;
 use crate::context::Context;
-use crate::runtime::{Coordinator, Records, Runtime, StateMachine, Waiter, Write};
+use crate::interface::{Coordinator, Stage};
+use crate::runtime::{Records, Runtime, StateMachine, Waiter, Write};
 
 /// The group coordinator of one shard.
 #[derive(Debug)]
@@ -91,7 +93,7 @@ impl GroupCoordinator {
     }
 
     /// Runs loading, timers and expiration, then appends queued writes. Call at the end of each iteration.
-    pub fn poll(&mut self, cx: &mut Context<'_>) {
+    fn run(&mut self, cx: &mut Context<'_>) {
         self.refresh(cx);
         self.load(cx);
 
@@ -107,19 +109,6 @@ impl GroupCoordinator {
         self.flush(cx);
         self.apply_committed(cx);
         self.store.budget = limits::GROUP_WORK_PER_ITERATION;
-    }
-
-    /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let has_work = self.store.can_write_groups() || !self.restorations.is_empty();
-        let deadlines = [
-            self.store.runtime.next_deadline(),
-            has_work.then_some(Instant::ZERO),
-            self.expiration.next_deadline(),
-            self.share_tasks.next_deadline(&self.store.share_events),
-            self.store.timers.next_deadline(),
-        ];
-        Instant::earliest(deadlines)
     }
 
     /// Returns true if `__share_group_state` must be created, unless it exists.
@@ -145,11 +134,47 @@ impl GroupCoordinator {
     }
 
     /// Appends queued batches while the log has capacity.
-    pub fn flush(&mut self, cx: &mut Context<'_>) {
+    fn flush(&mut self, cx: &mut Context<'_>) {
         let timeout = Micros::from_millis(cx.config.groups.commit_timeout_ms.unsigned_abs());
         self.store.write_groups(cx);
         self.store.runtime.flush(cx, cx.now.monotonic.saturating_add(timeout));
         self.handle_events(cx);
+    }
+}
+
+impl Coordinator for GroupCoordinator {
+    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        self.refresh_partition(cx, id);
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
+        if events.acks {
+            self.apply_committed(cx);
+        }
+        self.handle_reads(cx, events, ReadOwner::GroupCoordinator);
+    }
+
+    #[inline]
+    fn poll(&mut self, cx: &mut Context<'_>, stage: Stage) {
+        match stage {
+            Stage::BeforeCalls => {}
+            Stage::BeforeRequests => self.flush(cx),
+            Stage::AfterRequests => self.run(cx),
+        }
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        let has_work = self.store.can_write_groups() || !self.restorations.is_empty();
+        let deadlines = [
+            self.store.runtime.next_deadline(),
+            has_work.then_some(Instant::ZERO),
+            self.expiration.next_deadline(),
+            self.share_tasks.next_deadline(&self.store.share_events),
+            self.store.timers.next_deadline(),
+        ];
+        Instant::earliest(deadlines)
     }
 }
 

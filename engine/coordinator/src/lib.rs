@@ -2,6 +2,7 @@
 //!
 //! Each keeps its state in an internal topic, which the [`runtime`] loads and appends to.
 //! The leaders of [`schedule`]s, which also write to other partitions, keep theirs in the schedule itself.
+//! The shard drives all of them through one [`interface`].
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -9,6 +10,7 @@ extern crate alloc;
 
 pub mod context;
 pub mod group;
+pub mod interface;
 pub mod runtime;
 pub mod schedule;
 pub mod share;

@@ -25,7 +25,6 @@ use corelog_base::types::{Instant, LeaderEpoch};
 use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
-pub use self::event_loop::Coordinator;
 pub(crate) use self::event_loop::StateMachine;
 use self::loading::Loader;
 pub(crate) use self::loading::{Records, Replayed};

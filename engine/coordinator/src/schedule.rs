@@ -29,6 +29,7 @@ use corelog_wire::error_code::ErrorCode;
 use self::loading::Loader;
 use self::partition::SchedulePartition;
 use crate::context::Context;
+use crate::interface::{Coordinator, Stage};
 
 /// How often one poll advances a partition, and the bytes of log after which it stops.
 const STEPS_PER_POLL_MAX: usize = 64;
@@ -72,14 +73,6 @@ impl Schedules {
         }
     }
 
-    /// Handles new records, committed checkpoints and finished reads.
-    #[inline]
-    pub fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
-        if !self.partitions.is_empty() {
-            self.handle_events(cx, events);
-        }
-    }
-
     #[cold]
     fn handle_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
         for log in &events.advanced {
@@ -107,14 +100,6 @@ impl Schedules {
         }
     }
 
-    /// Advances the partitions that have work.
-    #[inline]
-    pub fn poll(&mut self, cx: &mut Context<'_>) {
-        if !self.timers.is_empty() {
-            self.poll_partitions(cx);
-        }
-    }
-
     #[cold]
     fn poll_partitions(&mut self, cx: &mut Context<'_>) {
         let scanned_max = self.shared.stats.scanned_bytes + SCANNED_BYTES_PER_POLL_MAX;
@@ -125,12 +110,6 @@ impl Schedules {
                 break;
             }
         }
-    }
-
-    /// Returns the deadline for [`Self::poll`].
-    #[inline]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
     }
 
     /// Loads, advances or unloads a partition, according to its role and configuration.
@@ -201,6 +180,33 @@ impl Schedules {
             });
         }
         stats
+    }
+}
+
+impl Coordinator for Schedules {
+    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        if cx.partitions.exists(id) {
+            self.handle_replica_change(cx.partitions.replica(id));
+        }
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
+        if !self.partitions.is_empty() {
+            self.handle_events(cx, events);
+        }
+    }
+
+    #[inline]
+    fn poll(&mut self, cx: &mut Context<'_>, stage: Stage) {
+        if stage == Stage::BeforeCalls && !self.timers.is_empty() {
+            self.poll_partitions(cx);
+        }
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
     }
 }
 

@@ -37,6 +37,7 @@ use self::keys::KeyIndex;
 use self::partition::SharePartition;
 use self::sessions::TopicPartition;
 use crate::context::Context;
+use crate::interface::{Coordinator, Stage};
 
 /// Bounds on the size of a disk read.
 const READ_AHEAD_BYTES_MIN: usize = 64 << 10;
@@ -386,33 +387,6 @@ impl SharePartitions {
         }
     }
 
-    /// Handles new records, finished reads and finished lookups.
-    #[inline]
-    pub fn handle_log_events(&mut self, cx: &Context<'_>, events: &LogEvents) {
-        if self.table.partitions.is_empty() && self.shared.reads.is_empty() {
-            return;
-        }
-
-        for log in &events.advanced {
-            for key in self.table.keys_of(*log) {
-                self.table.touch(&key);
-            }
-        }
-
-        for (read, result) in events.reads_of(ReadOwner::SharePartition) {
-            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
-                partition.reader.handle_read(*read, result);
-                partition.key_reader.handle_read(*read, result);
-            }
-        }
-
-        for (read, result) in events.lookups_of(ReadOwner::SharePartition) {
-            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
-                partition.handle_lookup(cx, *read, *result);
-            }
-        }
-    }
-
     /// Handles the result of a call to the share coordinator or to a dead-letter topic.
     pub fn handle_call_result(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode, output: Option<CallOutput>) {
         if let Some(partition) = self.shared.calls.remove(&call).and_then(|key| self.table.touch(&key)) {
@@ -442,7 +416,7 @@ impl SharePartitions {
 
     /// Fires the due timers, and advances the share partitions that changed.
     #[inline]
-    pub fn poll(&mut self, cx: &mut Context<'_>) {
+    fn run(&mut self, cx: &mut Context<'_>) {
         if !self.timers.is_empty() || !self.table.queue.is_empty() {
             self.poll_partitions(cx);
         }
@@ -506,15 +480,6 @@ impl SharePartitions {
         self.shared.missing_topics.pop()
     }
 
-    /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
-    #[inline]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        if !self.table.queue.is_empty() || !self.shared.replies.is_empty() {
-            return Some(Instant::ZERO);
-        }
-        self.timers.first().map(|(at, _)| *at)
-    }
-
     /// Returns the numbers of records acquired and acknowledged so far.
     pub fn counts(&self) -> ShareCounts {
         self.shared.counts
@@ -543,6 +508,57 @@ impl SharePartitions {
                 lag,
             })
         })
+    }
+}
+
+impl Coordinator for SharePartitions {
+    fn handle_leadership_change(&mut self, _: &mut Context<'_>, id: PartitionId) {
+        self.unload_log(id);
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
+        for id in &events.removed {
+            self.unload_log(*id);
+        }
+        if self.table.partitions.is_empty() && self.shared.reads.is_empty() {
+            return;
+        }
+
+        for log in &events.advanced {
+            for key in self.table.keys_of(*log) {
+                self.table.touch(&key);
+            }
+        }
+
+        for (read, result) in events.reads_of(ReadOwner::SharePartition) {
+            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
+                partition.reader.handle_read(*read, result);
+                partition.key_reader.handle_read(*read, result);
+            }
+        }
+
+        for (read, result) in events.lookups_of(ReadOwner::SharePartition) {
+            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
+                partition.handle_lookup(cx, *read, *result);
+            }
+        }
+    }
+
+    #[inline]
+    fn poll(&mut self, cx: &mut Context<'_>, stage: Stage) {
+        match stage {
+            Stage::BeforeCalls | Stage::AfterRequests => self.run(cx),
+            Stage::BeforeRequests => {}
+        }
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        if !self.table.queue.is_empty() || !self.shared.replies.is_empty() {
+            return Some(Instant::ZERO);
+        }
+        self.timers.first().map(|(at, _)| *at)
     }
 }
 

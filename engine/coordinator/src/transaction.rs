@@ -21,8 +21,8 @@ use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Now, RequestId};
 use corelog_metadata::ids::PartitionIndex;
-use corelog_partition::ReadOwner;
 use corelog_partition::rpc::{AddPartitions, CallId, CallTicket};
+use corelog_partition::{LogEvents, PartitionId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::transaction_state::TransactionLogKey;
 
@@ -30,8 +30,9 @@ pub use self::entry::COMPLETION_DELAY;
 use self::entry::{Entry, Key, Scope, Shared};
 use self::state::{Operation, Producer, Transaction};
 use crate::context::Context;
+use crate::interface::{Coordinator, Stage};
 use crate::runtime::routing::{LocateError, Route, route};
-use crate::runtime::{Coordinator, Records, Replayed, Runtime, StateMachine, Waiter, Write};
+use crate::runtime::{Records, Replayed, Runtime, StateMachine, Waiter, Write};
 
 /// The time after which an uncommitted write fails its operations.
 pub const WRITE_TIMEOUT: Micros = Micros::from_secs(5);
@@ -249,7 +250,7 @@ impl TransactionCoordinator {
 
     /// Applies committed writes, runs loading and timers, and appends the new writes.
     #[inline]
-    pub fn poll(&mut self, cx: &mut Context<'_>) {
+    fn run(&mut self, cx: &mut Context<'_>) {
         self.refresh(cx);
         if !self.partitions.is_empty() {
             self.poll_partitions(cx);
@@ -280,7 +281,7 @@ impl TransactionCoordinator {
 
     /// Appends the new writes while the log has capacity.
     #[inline]
-    pub fn flush(&mut self, cx: &mut Context<'_>) {
+    fn flush(&mut self, cx: &mut Context<'_>) {
         if !self.partitions.is_empty() {
             self.append(cx);
         }
@@ -304,21 +305,6 @@ impl TransactionCoordinator {
     #[inline]
     pub fn poll_reply(&mut self) -> Option<(RequestId, TransactionOutcome)> {
         self.shared.replies.pop_front()
-    }
-
-    /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
-    #[inline]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        if self.partitions.is_empty() && self.shared.replies.is_empty() {
-            return None;
-        }
-
-        let needs_ids = !self.shared.awaiting_ids.is_empty() && !self.is_requesting_ids;
-        if needs_ids || !self.shared.staged.is_empty() || !self.shared.replies.is_empty() {
-            return Some(Instant::ZERO);
-        }
-        let timer = self.shared.timers.first().map(|(at, _)| *at);
-        timer.into_iter().chain(self.runtime.next_deadline()).min()
     }
 
     /// Applies `change` to an entry, if it still exists, and then does the work that has become due for it.
@@ -348,6 +334,40 @@ impl TransactionCoordinator {
             );
             cx.log(LogLevel::Warn, message);
         }
+    }
+}
+
+impl Coordinator for TransactionCoordinator {
+    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        self.refresh_partition(cx, id);
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
+        self.handle_reads(cx, events, ReadOwner::TransactionCoordinator);
+    }
+
+    #[inline]
+    fn poll(&mut self, cx: &mut Context<'_>, stage: Stage) {
+        match stage {
+            Stage::BeforeCalls => {}
+            Stage::BeforeRequests => self.flush(cx),
+            Stage::AfterRequests => self.run(cx),
+        }
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        if self.partitions.is_empty() && self.shared.replies.is_empty() {
+            return None;
+        }
+
+        let needs_ids = !self.shared.awaiting_ids.is_empty() && !self.is_requesting_ids;
+        if needs_ids || !self.shared.staged.is_empty() || !self.shared.replies.is_empty() {
+            return Some(Instant::ZERO);
+        }
+        let timer = self.shared.timers.first().map(|(at, _)| *at);
+        timer.into_iter().chain(self.runtime.next_deadline()).min()
     }
 }
 

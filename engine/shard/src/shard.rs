@@ -23,16 +23,16 @@ use corelog_base::types::{Instant, Micros, Now, Session, ShardId, ShardTopology}
 use corelog_control::message::ControlMessage;
 use corelog_control::metadata::Metadata;
 pub use corelog_coordinator::group::stats::{CommittedOffset, GroupStats};
-use corelog_coordinator::runtime::Coordinator;
+use corelog_coordinator::interface::{Coordinator, Stage};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{ProposalId, ProposeError};
 use corelog_metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
+use corelog_partition::Partitions;
 use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
 use corelog_partition::rpc::PartitionRpc;
 use corelog_partition::transaction_writes::TransactionWrites;
-use corelog_partition::{Partitions, ReadOwner};
 use corelog_storage::superblock::Superblock;
 use corelog_storage::{LogStore, Volume};
 use corelog_wire::frame::FrameBuffer;
@@ -385,11 +385,7 @@ impl Shard {
             self.replicas.tiering_deadline(),
             self.replicas.partitioner_changes.next_deadline(),
             self.metadata.next_deadline(),
-            self.services.coordinator.next_deadline(),
-            self.services.transactions.next_deadline(),
-            self.services.share_coordinator.next_deadline(),
-            self.services.shares.next_deadline(),
-            self.services.schedules.next_deadline(),
+            self.services.next_deadline(),
             self.services.high_watermarks.next_deadline(),
             self.shutdown.next_deadline(),
         ];
@@ -444,27 +440,17 @@ impl Shard {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
-        env.services.shares.poll(&mut env.cx.for_coordinator());
-        env.services.schedules.poll(&mut env.cx.for_coordinator());
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::BeforeCalls);
         calls::poll(server, &mut env);
 
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
-        let coordinator_cx = &mut env.cx.for_coordinator();
-        env.services.share_coordinator.poll(coordinator_cx);
-        env.services.coordinator.flush(coordinator_cx);
-        env.services.transactions.flush(coordinator_cx);
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::BeforeRequests);
         server.poll_requests(&mut env);
 
         // Run the work that those requests have caused, and complete the operations that waited for it.
-        env.services.coordinator.poll(&mut env.cx.for_coordinator());
-        if env.services.coordinator.poll_state_topic_request() {
-            env.services.create_share_state_topic(&mut env.cx);
-        }
-        env.services.poll_transactions(&mut env.cx);
-        env.services.shares.poll(&mut env.cx.for_coordinator());
-        while let Some(name) = env.services.shares.poll_missing_topic() {
-            env.services.create_dead_letter_topic(&mut env.cx, name);
-        }
+        env.services.poll_producer_ids(&mut env.cx);
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::AfterRequests);
+        env.services.poll_missing_topics(&mut env.cx);
         server.poll_delayed(&mut env);
 
         if is_replicating {
@@ -485,17 +471,9 @@ impl Shard {
             ShardMessage::Control(message) => self.handle_control_message(now, from, message, actions),
             ShardMessage::Call(call) => self.calls.handle_shard_call(from, call),
             ShardMessage::RequestProducerIds => self.services.producer_ids.requesters.push(from),
-            ShardMessage::CreateStreamsTopics(topics) => {
+            ShardMessage::CreateTopics(topics) => {
                 let (_, _, mut env) = self.split(now, actions);
-                topics.create(env.services, &mut env.cx);
-            }
-            ShardMessage::CreateShareStateTopic => {
-                let (_, _, mut env) = self.split(now, actions);
-                env.services.create_share_state_topic(&mut env.cx);
-            }
-            ShardMessage::CreateDeadLetterTopic(name) => {
-                let (_, _, mut env) = self.split(now, actions);
-                env.services.create_dead_letter_topic(&mut env.cx, name);
+                env.services.create_topics(&mut env.cx, topics);
             }
             ShardMessage::ProducerIds(ids) => {
                 let (_, _, mut env) = self.split(now, actions);
@@ -609,9 +587,6 @@ impl Shard {
 #[inline]
 fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
     let events = env.cx.partitions.take_events();
-    for id in &events.removed {
-        env.services.shares.unload_log(*id);
-    }
     if env.cx.partitions.is_replicating() || !events.removed.is_empty() || !events.truncated.is_empty() {
         let (replicas, mut cx) = env.cx.replication();
         replicas.handle_log_events(&mut cx, &events);
@@ -622,27 +597,7 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
         replicas.tiering().handle_log_events(&events);
     }
 
-    let cx = &mut env.cx.for_coordinator();
-    if events.acks {
-        // Apply durable coordinator writes before any client is told about them.
-        env.services.coordinator.apply_committed(cx);
-    }
-    for (read, result) in &events.reads {
-        match read.owner() {
-            ReadOwner::GroupCoordinator => env.services.coordinator.handle_read(cx, *read, result),
-            ReadOwner::TransactionCoordinator => env.services.transactions.handle_read(cx, *read, result),
-            ReadOwner::ShareCoordinator => env.services.share_coordinator.handle_read(cx, *read, result),
-            // These take their reads from `events`, together with the other events that concern them.
-            ReadOwner::Follower
-            | ReadOwner::SharePartition
-            | ReadOwner::Request
-            | ReadOwner::Tiering
-            | ReadOwner::Schedule => {}
-        }
-    }
-    env.services.shares.handle_log_events(cx, &events);
-    env.services.schedules.handle_log_events(cx, &events);
-
+    env.services.handle_log_events(&mut env.cx.for_coordinator(), &events);
     server.handle_log_events(env, &events);
     env.cx.partitions.recycle_events(events);
 }
@@ -662,14 +617,7 @@ fn poll_replication(server: &mut KafkaServer, env: &mut Env<'_>) {
 fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
     for (id, is_leadership_change) in env.cx.partitions.take_role_changes() {
         if is_leadership_change {
-            let cx = &mut env.cx.for_coordinator();
-            env.services.coordinator.handle_leadership_change(cx, id);
-            env.services.transactions.handle_leadership_change(cx, id);
-            env.services.share_coordinator.handle_leadership_change(cx, id);
-            env.services.shares.unload_log(id);
-            if cx.partitions.exists(id) {
-                env.services.schedules.handle_replica_change(cx.partitions.replica(id));
-            }
+            env.services.handle_leadership_change(&mut env.cx.for_coordinator(), id);
         }
         server.interrupt_watchers(env, id);
     }

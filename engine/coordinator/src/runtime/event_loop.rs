@@ -1,28 +1,14 @@
 //! The loop that loads a coordinator's partitions and applies the events of its [`Runtime`].
-//!
-//! A coordinator implements [`StateMachine`], and thereby has the [`Coordinator`] interface that the shard calls.
 
 use alloc::format;
 
 use corelog_base::io::LogLevel;
 use corelog_base::types::Now;
-use corelog_partition::{Fetched, PartitionId, ReadId};
+use corelog_partition::{LogEvents, PartitionId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
 use super::{Event, Records, Runtime, Waiter, Write};
 use crate::context::Context;
-
-/// The inputs that the shard gives to every coordinator.
-pub trait Coordinator {
-    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
-    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId);
-
-    /// Handles a completed read. Ignores reads that the coordinator did not start.
-    fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>);
-
-    /// Applies the writes that have been committed and completes their requests.
-    fn apply_committed(&mut self, cx: &mut Context<'_>);
-}
 
 /// The state that a coordinator keeps in an internal topic. `index` is a partition of that topic.
 pub(crate) trait StateMachine {
@@ -84,20 +70,24 @@ pub(crate) trait StateMachine {
             }
         }
     }
-}
 
-impl<S: StateMachine> Coordinator for S {
-    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+    /// Loads or unloads the partition whose leadership has changed, if it belongs to this coordinator.
+    fn refresh_partition(&mut self, cx: &mut Context<'_>, id: PartitionId) {
         if self.runtime().handle_leadership_change(cx, id) {
             self.refresh(cx);
         }
     }
 
-    fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
-        self.runtime().handle_read(cx, read, result);
-        self.handle_events(cx);
+    /// Continues the loading of the partitions whose reads have finished.
+    #[inline]
+    fn handle_reads(&mut self, cx: &mut Context<'_>, events: &LogEvents, owner: ReadOwner) {
+        for (read, result) in events.reads_of(owner) {
+            self.runtime().handle_read(cx, *read, result);
+            self.handle_events(cx);
+        }
     }
 
+    /// Applies the writes that have been committed and completes their requests.
     fn apply_committed(&mut self, cx: &mut Context<'_>) {
         self.runtime().poll_committed(cx);
         self.handle_events(cx);

@@ -20,17 +20,18 @@ use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Now, Offset};
 use corelog_metadata::ids::PartitionIndex;
-use corelog_partition::ReadOwner;
 use corelog_partition::rpc::{CallOutput, CallTicket};
 use corelog_partition::share_state::{
     DeferredKey, KeyedState, ShareState, StateBatch, StateKey, StateOperation, UNSET,
 };
+use corelog_partition::{LogEvents, PartitionId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use self::records::Stored;
 use crate::context::Context;
-use crate::runtime::{ChangeSet, Coordinator, NewRecord, Records, Replayed, Runtime, StateMachine, Waiter, Write};
+use crate::interface::{Coordinator, Stage};
+use crate::runtime::{ChangeSet, NewRecord, Records, Replayed, Runtime, StateMachine, Waiter, Write};
 
 /// Operations that may wait for the write of one share partition.
 const QUEUED_MAX: usize = 64;
@@ -167,7 +168,7 @@ impl ShareCoordinator {
 
     /// Applies committed writes, runs loading and sweeps, and appends the new writes.
     #[inline]
-    pub fn poll(&mut self, cx: &mut Context<'_>) {
+    fn run(&mut self, cx: &mut Context<'_>) {
         self.refresh(cx);
         if !self.partitions.is_empty() && !self.is_stopping {
             self.poll_partitions(cx);
@@ -193,16 +194,6 @@ impl ShareCoordinator {
         // Callers have their own timeouts.
         self.runtime.flush(cx, Instant::MAX);
         self.apply_committed(cx);
-    }
-
-    /// Returns the deadline for [`Self::poll`].
-    #[inline]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        if self.partitions.is_empty() || self.is_stopping {
-            return None;
-        }
-        let sweeping = self.is_sweeping.then_some(Instant::ZERO);
-        Instant::earliest([sweeping, self.next_pruning, self.runtime.next_deadline()])
     }
 
     /// Starts, continues or ends the sweep of a partition.
@@ -296,6 +287,33 @@ impl ShareCoordinator {
         if entry.memory == 0 {
             partition.entries.remove(key);
         }
+    }
+}
+
+impl Coordinator for ShareCoordinator {
+    fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        self.refresh_partition(cx, id);
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut Context<'_>, events: &LogEvents) {
+        self.handle_reads(cx, events, ReadOwner::ShareCoordinator);
+    }
+
+    #[inline]
+    fn poll(&mut self, cx: &mut Context<'_>, stage: Stage) {
+        if stage == Stage::BeforeRequests {
+            self.run(cx);
+        }
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        if self.partitions.is_empty() || self.is_stopping {
+            return None;
+        }
+        let sweeping = self.is_sweeping.then_some(Instant::ZERO);
+        Instant::earliest([sweeping, self.next_pruning, self.runtime.next_deadline()])
     }
 }
 

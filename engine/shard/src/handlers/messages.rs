@@ -48,12 +48,8 @@ pub(crate) enum ShardMessage {
     RequestProducerIds,
     /// The response to [`Self::RequestProducerIds`]. Empty if none could be allocated.
     ProducerIds(Vec<i64>),
-    /// To the metadata shard: `__share_group_state` is needed. There is no response, so the sender retries.
-    CreateShareStateTopic,
-    /// To the metadata shard: this dead-letter topic is needed. There is no response, so the sender retries.
-    CreateDeadLetterTopic(Arc<str>),
-    /// To the metadata shard: a streams group needs topics. There is no response, so the sender retries.
-    CreateStreamsTopics(StreamsTopics),
+    /// To the metadata shard: a coordinator needs topics. There is no response, so the sender retries.
+    CreateTopics(MissingTopics),
     /// Asks whether a connection may move to the receiver. The sender has `connections` in all.
     MoveRequest { connection: ConnectionId, connections: usize },
     /// The response to [`Self::MoveRequest`].
@@ -89,6 +85,16 @@ pub(crate) struct MovedConnection {
     pub(crate) client: Option<ClientInfo>,
     /// The number of moves so far.
     pub(crate) moves: u32,
+}
+
+/// Topics that the broker creates for a coordinator.
+#[derive(Debug)]
+pub(crate) enum MissingTopics {
+    /// `__share_group_state`.
+    ShareState,
+    /// The dead-letter topic with this name.
+    DeadLetters(Arc<str>),
+    Streams(StreamsTopics),
 }
 
 /// Internal topics of a streams topology that a client may create.

@@ -10,18 +10,21 @@ use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::{LoadSource, RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
+use corelog_coordinator::context::Context as CoordinatorContext;
 use corelog_coordinator::group::{GroupCoordinator, Reply};
+use corelog_coordinator::interface::{Coordinator, Stage};
 use corelog_coordinator::schedule::Schedules;
 use corelog_coordinator::share::coordinator::ShareCoordinator;
 use corelog_coordinator::share::sessions::ShareSessions;
 use corelog_coordinator::share::{self, SharePartitions};
 use corelog_coordinator::transaction::TransactionCoordinator;
 use corelog_partition::high_watermarks::RemoteHighWatermarks;
+use corelog_partition::{LogEvents, PartitionId};
 use corelog_wire::ids::TopicId;
 
 use super::client_info::ClientInfo;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
-use super::messages::{Outbox, ShardMessage, ShardRequest, ShardResponse};
+use super::messages::{MissingTopics, Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::creator::TopicCreator;
 use crate::context::Context;
@@ -60,8 +63,44 @@ pub(crate) struct Services {
     pub(crate) share_requests: ShareRequestCounts,
     /// The part of `share_requests` for each existing topic.
     pub(crate) share_topics: BTreeMap<TopicId, ShareRequestCounts>,
-    /// Rate limit for [`Self::create_share_state_topic`].
+    /// Rate limit for the topics of share groups in [`Self::create_topics`].
     next_topic_creation: Instant,
+}
+
+/// Calls a method of every [`Coordinator`] in order, and returns the results. Unlike trait objects, this inlines the checks
+/// with which the idle ones return in each iteration.
+macro_rules! each_coordinator {
+    ($services:ident.$($call:tt)+) => {
+        [
+            $services.share_coordinator.$($call)+,
+            $services.coordinator.$($call)+,
+            $services.transactions.$($call)+,
+            $services.shares.$($call)+,
+            $services.schedules.$($call)+,
+        ]
+    };
+}
+
+/// All coordinators of the shard as one.
+impl Coordinator for Services {
+    fn handle_leadership_change(&mut self, cx: &mut CoordinatorContext<'_>, id: PartitionId) {
+        each_coordinator!(self.handle_leadership_change(cx, id));
+    }
+
+    #[inline]
+    fn handle_log_events(&mut self, cx: &mut CoordinatorContext<'_>, events: &LogEvents) {
+        each_coordinator!(self.handle_log_events(cx, events));
+    }
+
+    #[inline(always)]
+    fn poll(&mut self, cx: &mut CoordinatorContext<'_>, stage: Stage) {
+        each_coordinator!(self.poll(cx, stage));
+    }
+
+    #[inline]
+    fn next_deadline(&self) -> Option<Instant> {
+        Instant::earliest(each_coordinator!(self.next_deadline()))
+    }
 }
 
 impl Services {
@@ -100,9 +139,9 @@ impl Services {
         Some(client)
     }
 
-    /// Advances the transaction coordinator, and passes producer ids from the metadata shard to those that need them.
+    /// Passes producer ids from the metadata shard to the transaction coordinators that need them.
     #[inline]
-    pub(crate) fn poll_transactions(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_producer_ids(&mut self, cx: &mut Context<'_>) {
         if self.transactions.poll_id_request() {
             if cx.topology.is_metadata_shard() {
                 self.producer_ids.requesters.push(METADATA_SHARD);
@@ -117,7 +156,6 @@ impl Services {
                 _ => self.outbox.send(shard, ShardMessage::ProducerIds(ids), cx.actions),
             }
         }
-        self.transactions.poll(&mut cx.for_coordinator());
     }
 
     /// Ends the share sessions of a closed connection and releases their records.
@@ -146,39 +184,56 @@ impl Services {
         self.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, cx.actions);
     }
 
-    /// Has `__share_group_state` created, unless it exists.
-    pub(crate) fn create_share_state_topic(&mut self, cx: &mut Context<'_>) {
-        if cx.metadata.image().topic_by_name(SHARE_STATE_TOPIC).is_some() || cx.now.monotonic < self.next_topic_creation
-        {
-            return;
+    /// Has the topics created that the coordinators ask for.
+    #[inline]
+    pub(crate) fn poll_missing_topics(&mut self, cx: &mut Context<'_>) {
+        if self.coordinator.poll_state_topic_request() {
+            self.create_topics(cx, MissingTopics::ShareState);
         }
-
-        self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
-        if !cx.topology.is_metadata_shard() {
-            self.outbox.send(METADATA_SHARD, ShardMessage::CreateShareStateTopic, cx.actions);
-        } else if !cx.partitions.is_stopping() {
-            // After a failure, the next heartbeat asks again.
-            let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
+        while let Some(name) = self.shares.poll_missing_topic() {
+            self.create_topics(cx, MissingTopics::DeadLetters(name));
         }
     }
 
-    /// Has a dead-letter topic created, unless it exists.
+    /// Proposes those of `topics` that do not exist, or passes them to the metadata shard. The caller repeats this until
+    /// they exist.
     #[cold]
-    pub(crate) fn create_dead_letter_topic(&mut self, cx: &mut Context<'_>, name: Arc<str>) {
-        if cx.metadata.image().topic_by_name(&name).is_some() {
+    pub(crate) fn create_topics(&mut self, cx: &mut Context<'_>, topics: MissingTopics) {
+        let is_due = match &topics {
+            MissingTopics::ShareState => self.admit_creation(cx, SHARE_STATE_TOPIC),
+            MissingTopics::DeadLetters(name) => self.admit_creation(cx, name),
+            MissingTopics::Streams(_) => true,
+        };
+        if !is_due || cx.partitions.is_stopping() {
+            return;
+        }
+        if !cx.topology.is_metadata_shard() {
+            self.outbox.send(METADATA_SHARD, ShardMessage::CreateTopics(topics), cx.actions);
             return;
         }
 
-        if !cx.topology.is_metadata_shard() {
-            self.outbox.send(METADATA_SHARD, ShardMessage::CreateDeadLetterTopic(name), cx.actions);
-        } else if !cx.partitions.is_stopping() && cx.now.monotonic >= self.next_topic_creation {
-            // Every share partition with dead letters asks, and does so again until the topic exists.
-            self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
-            if let Err(rejection) = self.topic_creator.create_dead_letter_topic(cx, &name) {
-                let message = format!("cannot create the dead-letter topic {name}: {rejection}");
-                cx.actions.push(Action::Log { level: LogLevel::Warn, message });
+        match topics {
+            MissingTopics::ShareState => {
+                // After a failure, the next heartbeat asks again.
+                let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
             }
+            MissingTopics::DeadLetters(name) => {
+                if let Err(rejection) = self.topic_creator.create_dead_letter_topic(cx, &name) {
+                    let message = format!("cannot create the dead-letter topic {name}: {rejection}");
+                    cx.actions.push(Action::Log { level: LogLevel::Warn, message });
+                }
+            }
+            MissingTopics::Streams(topics) => topics.create(&mut self.topic_creator, cx),
         }
+    }
+
+    /// Returns whether `name` is missing and the rate limit allows an attempt. Every member or share partition asks for it.
+    fn admit_creation(&mut self, cx: &Context<'_>, name: &str) -> bool {
+        if cx.metadata.image().topic_by_name(name).is_some() || cx.now.monotonic < self.next_topic_creation {
+            return false;
+        }
+        self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
+        true
     }
 
     /// Returns the next coordinator result for a delayed operation.

@@ -26,7 +26,7 @@ use super::group_heartbeat::{HeartbeatCall, client_host, require};
 use super::routing::locate;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
-use crate::handlers::messages::StreamsTopics;
+use crate::handlers::messages::{MissingTopics, StreamsTopics};
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
@@ -196,7 +196,7 @@ fn create_topics(
     }
 
     if let Some(topics) = topics {
-        topics.create(services, cx);
+        services.create_topics(cx, MissingTopics::Streams(topics));
     }
     error
 }

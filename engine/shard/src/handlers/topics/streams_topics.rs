@@ -9,17 +9,17 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::types::METADATA_SHARD;
 use corelog_coordinator::group::state::streams::topology::{Topology, listed};
 use corelog_metadata::controller::NewTopic;
 use corelog_metadata::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::streams_group_heartbeat::TopicInfo;
 
+use super::creator::TopicCreator;
 use super::{creator, schedule_target};
 use crate::context::Context;
-use crate::handlers::messages::{ShardMessage, StreamsTopics};
-use crate::handlers::{RequestContext, Services};
+use crate::handlers::RequestContext;
+use crate::handlers::messages::StreamsTopics;
 use crate::security::Resource;
 use crate::security::audit::Quoted;
 
@@ -87,17 +87,13 @@ impl StreamsTopics {
         (topics, error)
     }
 
-    /// Proposes the topics that are still missing, or passes them to the metadata shard.
-    pub(crate) fn create(self, services: &mut Services, cx: &mut Context<'_>) {
-        if !cx.topology.is_metadata_shard() {
-            services.outbox.send(METADATA_SHARD, ShardMessage::CreateStreamsTopics(self), cx.actions);
-        } else if !cx.partitions.is_stopping() {
-            let missing = self.topology.missing_topics(cx.metadata.image()).into_iter();
-            let topics: Vec<_> = missing.filter(|topic| self.names.contains(topic.name)).map(new_topic).collect();
-            // The audit log already has these changes.
-            let audited = cx.metadata.proposed.take();
-            services.topic_creator.create_with(cx, &topics);
-            cx.metadata.proposed = audited;
-        }
+    /// Proposes the topics that are still missing.
+    pub(crate) fn create(self, creator: &mut TopicCreator, cx: &mut Context<'_>) {
+        let missing = self.topology.missing_topics(cx.metadata.image()).into_iter();
+        let topics: Vec<_> = missing.filter(|topic| self.names.contains(topic.name)).map(new_topic).collect();
+        // The audit log already has these changes.
+        let audited = cx.metadata.proposed.take();
+        creator.create_with(cx, &topics);
+        cx.metadata.proposed = audited;
     }
 }
