@@ -46,7 +46,7 @@ impl ShardTopology {
         self.shard_id == METADATA_SHARD
     }
 
-    /// Returns the mesh endpoint of the control plane, which exists only in cluster mode.
+    /// Returns the mesh endpoint of the control plane.
     #[inline]
     pub fn control_id(self) -> ShardId {
         ShardId(self.shard_count as u16)

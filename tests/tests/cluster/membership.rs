@@ -12,7 +12,7 @@ use corelog_tests::harness::wait_until;
 use crate::values;
 
 #[test]
-fn standalone_node_grows_into_a_cluster() {
+fn single_node_grows_into_a_cluster() {
     let mut cluster = Cluster::new(1, Cluster::small().set("offsets.topic.num.partitions", "2"));
     cluster.spawn(1, Cluster::small().set("offsets.topic.num.partitions", "2"));
     cluster.wait_ready();
