@@ -161,7 +161,7 @@ fn accepts_kafka_server_properties() {
         ("process.roles", "broker,controller"),
         ("node.id", "1"),
         ("controller.quorum.voters", "1@localhost:9093"),
-        ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
+        ("listeners", "PLAINTEXT://:9092,CONTROLLER://:0"),
         ("inter.broker.listener.name", "PLAINTEXT"),
         ("advertised.listeners", "PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093"),
         ("controller.listener.names", "CONTROLLER"),

@@ -225,7 +225,11 @@ fn call<'a, R: Request<'a>>(to: SocketAddr, security: &Security, version: i16, r
 }
 
 /// Returns the error code, the active controller and the listed nodes.
-fn describe_cluster(to: SocketAddr, security: &Security, endpoint_type: i8) -> (ErrorCode, i32, Vec<String>) {
+pub(crate) fn describe_cluster(
+    to: SocketAddr,
+    security: &Security,
+    endpoint_type: i8,
+) -> (ErrorCode, i32, Vec<String>) {
     let frame = call(to, security, 1, &DescribeClusterRequest { endpoint_type, ..Default::default() }).unwrap();
     let (_, response) = decode::<DescribeClusterRequest>(&frame, 1).unwrap();
     let nodes = response.brokers.iter().map(|it| format!("{}@{}:{}", it.broker_id, it.host, it.port));

@@ -15,6 +15,7 @@ mod repair;
 mod replication;
 mod rewind;
 mod roles;
+mod single_node;
 mod tiering;
 mod upgrade;
 

@@ -200,7 +200,7 @@ fn start_as_testcontainers(variables: &[(&str, &str)], shell: &str, steps: &str,
         .stderr(log)
         .process_group(0);
     if variables.iter().any(|(name, _)| *name == "KAFKA_PROCESS_ROLES") {
-        command.env("KAFKA_LISTENERS", format!("PLAINTEXT://{address},BROKER://127.0.0.1:0,CONTROLLER://:9094"));
+        command.env("KAFKA_LISTENERS", format!("PLAINTEXT://{address},BROKER://127.0.0.1:0,CONTROLLER://:0"));
     }
     let mut container = Container(command.spawn().unwrap());
 

@@ -22,7 +22,7 @@ fn serves_each_listener(backend: &str) {
         .argument("--memory=128M")
         .environment("CORELOG_IO_BACKEND", backend)
         .set("corelog.journal.file.bytes", "8388608")
-        .set("listeners", "INTERNAL://127.0.0.1:0,CONTROLLER://:9093,EXTERNAL://127.0.0.1:0")
+        .set("listeners", "INTERNAL://127.0.0.1:0,CONTROLLER://127.0.0.1:0,EXTERNAL://127.0.0.1:0")
         .set("advertised.listeners", "EXTERNAL://localhost:0,INTERNAL://127.0.0.1:0")
         .set("listener.security.protocol.map", "INTERNAL:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT")
         .set("controller.listener.names", "CONTROLLER")

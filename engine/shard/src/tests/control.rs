@@ -1,6 +1,7 @@
 //! Membership, fencing and refusals. All times are simulated.
 
 mod metrics;
+mod sole_member;
 
 use alloc::format;
 use alloc::vec::Vec;

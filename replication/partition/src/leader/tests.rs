@@ -366,6 +366,23 @@ fn follower_that_returns_after_a_burst_does_not_join_before_copying_it() {
     assert_ne!(model.follower(2).state, SyncState::OutOfSync);
 }
 
+/// Their producers wait only for the leader's journal, so the high watermark does not protect them.
+#[test]
+fn first_follower_joins_only_with_the_writes_of_the_sole_replica() {
+    let mut model = Model::new(1);
+    for target in [vec![LEADER], vec![LEADER, id(0)]] {
+        model.run(Step::Append);
+        model.commit(MetadataRecord::Reassign { topic_id: TOPIC, partition: PARTITION, target: Some(target) });
+        model.run(Step::Learn);
+    }
+
+    model.run(Step::Subscribe(0));
+    model.run(Step::Copy(0, 1));
+    assert_eq!(model.follower(0).state, SyncState::OutOfSync);
+    model.run(Step::Copy(0, 1));
+    assert_eq!(model.follower(0).state, SyncState::Proposed);
+}
+
 #[test]
 fn follower_below_the_compacted_end_starts_over() {
     let mut model = Model::with_absent_follower();
