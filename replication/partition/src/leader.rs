@@ -28,9 +28,6 @@ pub(crate) struct Leader {
     pub(crate) since: LeaderEpoch,
     /// The log end offset at that time. An earlier leader may have committed everything below it.
     pub(crate) start_offset: Offset,
-    /// The log end when the partition last had no other replica. Writes below it are acknowledged as soon as they are
-    /// durable here, so a follower needs them before it joins the ISR.
-    unreplicated_end: Offset,
     /// The current leader epoch.
     epoch: LeaderEpoch,
     /// The version of the assignment that was last adopted, or -1.
@@ -122,7 +119,6 @@ impl Leader {
         Self {
             since: log.leader_epoch(),
             start_offset: log.log_end(),
-            unreplicated_end: Offset::NONE,
             epoch: log.leader_epoch(),
             partition_epoch: PartitionEpoch(-1),
             has_min_isr: false,
@@ -170,9 +166,6 @@ impl Leader {
         // The controller ignores a proposal that is based on an earlier partition epoch.
         self.proposal = None;
 
-        if !is_first_update && self.followers.is_empty() {
-            self.unreplicated_end = log.log_end();
-        }
         self.update_followers(now, log, assignment);
         self.assert_isr();
 
@@ -278,8 +271,7 @@ impl Leader {
     pub(crate) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, low_disk_brokers: &[BrokerId]) {
         for follower in &mut self.followers {
             if matches!(follower.state, SyncState::OutOfSync | SyncState::Joining) {
-                let is_close = follower.is_close && follower.durable_end >= self.unreplicated_end;
-                let has_caught_up = is_close || follower.durable_end >= log.log_end();
+                let has_caught_up = follower.is_close || follower.durable_end >= log.log_end();
                 let is_wanted = !self.has_min_isr || !low_disk_brokers.contains(&follower.broker);
                 let may_join = has_caught_up && is_wanted && follower.eligible_epoch(image).is_some();
                 follower.state = if may_join { SyncState::Joining } else { SyncState::OutOfSync };
@@ -355,6 +347,7 @@ impl Follower {
             is_adding: false,
             durable_end: Offset::NONE,
             log_start: Offset::NONE,
+            // It joins the ISR only with these records. A sole replica acknowledges them without the high watermark.
             target: log_end,
             target_since: now,
             is_close: false,
