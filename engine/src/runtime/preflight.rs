@@ -44,7 +44,8 @@ pub fn check_system(data: &Path, backend: BackendChoice, shards: u32) -> Vec<Che
 
 fn io_backend(choice: BackendChoice, shards: u32) -> CheckResult {
     let name = "I/O backend";
-    match choice.resolve(shards) {
+    // The control plane has a ring too.
+    match choice.resolve(shards + 1) {
         Ok((backend, None)) => CheckResult::passed(name, backend.to_string()),
         Ok((backend, Some(reason))) => CheckResult::passed(name, format!("{backend}, because {reason}")),
         Err(Unavailable { cause, fix }) => CheckResult::failed(

@@ -453,6 +453,12 @@ impl Node {
         }
     }
 
+    /// Returns whether the shards still receive metadata. A sole member completes the changes of the requests that they drain,
+    /// because their clients have no other broker to turn to.
+    fn is_serving(&self, cx: &Context<'_>) -> bool {
+        self.phase.is_serving() || (self.phase == Phase::StoppingShards && cx.log.is_sole_member())
+    }
+
     /// Returns whether no timeout is running, so that only an event can cause work.
     fn may_sleep(&self, cx: &Context<'_>) -> bool {
         let is_alone = cx.log.is_sole_member() && cx.links.is_empty();
@@ -720,7 +726,7 @@ impl Node {
         self.log_progress.record(cx.now, busy_sequence);
         if cx.log.is_sole_member() {
             self.shards.assume_progress(cx.now);
-        } else if self.phase.is_serving() {
+        } else if self.is_serving(cx) {
             self.shards.probe(cx.now, cx.actions);
         }
         self.update_connectivity(cx);
@@ -819,7 +825,7 @@ impl Node {
             self.has_changed = true;
             match update {
                 Update::Entry(applied) => self.publish_entry(cx, applied),
-                Update::Image(image) if self.phase.is_serving() => {
+                Update::Image(image) if self.is_serving(cx) => {
                     self.has_access_changed = true;
                     cx.actions.push(Action::Mark(Mark::MetadataSnapshotLoaded));
                     cx.log(LogLevel::Info, format!("loaded a metadata snapshot at offset {}", image.offset()));
@@ -851,7 +857,7 @@ impl Node {
         self.report_changes(cx, applied.partitions);
 
         let entry = Arc::new(applied.entry);
-        if self.phase.is_serving() {
+        if self.is_serving(cx) {
             self.shards.broadcast(|| ControlMessage::Metadata(Arc::clone(&entry)), cx.actions);
         }
     }
@@ -873,6 +879,8 @@ impl Node {
 
     /// Advances everything but the log. Returns whether this node sent messages to itself.
     fn poll_components(&mut self, cx: &mut Context<'_>) -> bool {
+        self.poll_shutdown(cx);
+
         let leader = self.leader_route(cx);
         let applied = self.shards.applied();
         if core::mem::take(&mut self.has_changed) {
@@ -885,7 +893,6 @@ impl Node {
 
         self.poll_member(cx, leader, applied);
         self.poll_requests(cx, leader, applied);
-        self.poll_shutdown(cx);
         self.poll_loopback(cx)
     }
 
@@ -912,7 +919,7 @@ impl Node {
 
     /// Sends the metadata shard's requests to the controller, and the results back.
     fn poll_requests(&mut self, cx: &mut Context<'_>, leader: Option<Route>, applied: u64) {
-        if !self.phase.is_serving() {
+        if !self.is_serving(cx) {
             self.requests.abort(cx.now);
         } else if let Some(leader) = leader {
             self.requests.poll_send(cx, leader);
@@ -991,9 +998,8 @@ impl Node {
         if let Phase::Fencing { until } = self.phase {
             let image = cx.log.image();
             let is_fenced = cx.log.local().registration(image).is_none_or(|broker| broker.is_fenced);
-            // A sole member keeps its leaderships, and only completes the changes in flight.
-            let is_settled = if cx.log.is_sole_member() { self.requests.is_empty() } else { is_fenced };
-            let is_done = is_settled && self.shards.applied() == image.offset().0;
+            // A sole member keeps its leaderships.
+            let is_done = cx.log.is_sole_member() || (is_fenced && self.shards.applied() == image.offset().0);
 
             // Without a majority, no controller can commit the fencing.
             if is_done || !cx.config.replication.controlled_shutdown || cx.now >= until || !cx.reaches_majority() {

@@ -105,7 +105,7 @@ impl Replicas {
         replicas
     }
 
-    /// Returns whether the shard has had a partition with another replica, a peer connection or a failed truncation.
+    /// Returns whether the shard has had a partition with another replica, a peer connection, a drop or a failed truncation.
     /// Until then, [`Self::poll_appends`] and [`Self::poll`] have no work and no timer.
     #[inline]
     pub fn is_replicating(&self) -> bool {
@@ -661,6 +661,7 @@ impl Replicas {
         self.table.take_offline(cx.logs, id);
         if !cx.logs.partition(id).is_truncating() && !cx.logs.is_stopping() {
             self.offline.remove(&id);
+            self.start_polling();
             cx.logs.drop_replica(id, cx.actions).expect("no other change is in progress");
         }
     }

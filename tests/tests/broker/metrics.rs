@@ -107,7 +107,8 @@ fn metrics_match_workload() {
             assert_eq!(scraped.get(name), Some(&(expected as f64)), "{cores} cores: {name}");
         }
         for (family, expected) in [
-            ("corelog_shard_responding", cores as f64),
+            // The control plane has the last reactor.
+            ("corelog_shard_responding", cores as f64 + 1.0),
             ("kafka_server_socket_server_metrics_connection_count", 1.0),
             ("corelog_shard_partitions", PARTITIONS.into()),
             ("corelog_shard_tail_hits_total", 1.0),

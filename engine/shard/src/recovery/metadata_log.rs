@@ -76,6 +76,7 @@ impl Recovery<'_> {
         records.extend(metadata.image().offline_replica_facts(&broker, &config.offline_replicas));
         if let Some(partitions) = self.repair.lost_replicas()
             && !partitions.is_empty()
+            && config.has_peers()
         {
             records.push(MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
         }

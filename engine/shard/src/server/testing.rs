@@ -17,6 +17,7 @@ use corelog_base::types::{
     ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
 };
 use corelog_control::metadata::Metadata;
+use corelog_metadata::quorum::ProposalId;
 use corelog_metadata::{MetadataImage, MetadataRecord, controller};
 use corelog_storage::{LogStore, PartitionId};
 use corelog_test_disk::{Fault, FaultDisk, StepKind};
@@ -69,6 +70,8 @@ pub(crate) struct TestBroker {
     /// Submitted disk operations that have not run.
     pending_io: VecDeque<(OpId, Steps)>,
     correlation_id: i32,
+    /// The proposals of [`Self::overload_metadata`].
+    held_proposals: Vec<ProposalId>,
     stopped: BTreeSet<ShardId>,
     /// Connections that drain only on an explicit [`Self::drain`].
     pub(crate) slow: BTreeSet<ConnectionId>,
@@ -144,6 +147,7 @@ impl TestBroker {
             replies: BTreeMap::new(),
             pending_io: VecDeque::new(),
             correlation_id: 0,
+            held_proposals: Vec::new(),
             stopped: BTreeSet::new(),
             slow: BTreeSet::new(),
             spliced_bytes: 0,
@@ -302,9 +306,16 @@ impl TestBroker {
         let mut kept = VecDeque::new();
         while let Some((from, to, message)) = self.in_transit.pop_front() {
             let is_held = from == self.control_id() && self.delayed_shard == Some(to);
-            match is_held || self.stalled.contains(&to) {
-                true => kept.push_back((from, to, message)),
-                false => self.poll_shard(to, Event::Message { from, message }),
+            let has_successor = self.in_transit.front().is_some_and(|(_, next, _)| *next == to);
+            if is_held || self.stalled.contains(&to) {
+                kept.push_back((from, to, message));
+            } else if to == self.control_id() && has_successor {
+                // As in a reactor, proposals that arrive together share an iteration.
+                let mut actions = Vec::new();
+                self.machines[usize::from(to.0)].handle(self.now, Event::Message { from, message }, &mut actions);
+                self.execute_for(to, actions);
+            } else {
+                self.poll_shard(to, Event::Message { from, message });
             }
         }
         self.in_transit = kept;
@@ -502,6 +513,9 @@ impl TestBroker {
                 self.poll_shard(op.shard(), Event::Completed { op, result });
             }
         }
+        while let Some((from, _, message)) = self.in_transit.pop_front_if(|(_, to, _)| *to == METADATA_SHARD) {
+            self.machines[0].handle(self.now, Event::Message { from, message }, &mut actions);
+        }
         self.machines[0].poll(self.now, &mut actions);
         self.execute(actions);
         self.deliver();
@@ -608,6 +622,9 @@ impl TestBroker {
 
     /// Commits and applies all proposals. Returns the number of metadata log entries applied.
     pub(crate) fn apply_metadata(&mut self) -> u64 {
+        for id in core::mem::take(&mut self.held_proposals) {
+            self.metadata().handle_decided(id, None);
+        }
         let before = self.image().offset().0;
         self.commit();
         self.image().offset().0 - before
@@ -619,7 +636,7 @@ impl TestBroker {
         self.tick();
     }
 
-    /// Proposes records until the metadata log rejects more.
+    /// Proposes records until the shard rejects more. They stay in flight until [`Self::apply_metadata`] discards them.
     pub(crate) fn overload_metadata(&mut self) {
         let value = Some("x".repeat(30_000));
         let record = |index| MetadataRecord::BrokerConfig { key: alloc::format!("key{index}"), value: value.clone() };
@@ -627,6 +644,8 @@ impl TestBroker {
         while self.metadata().propose(&records).is_ok() {}
         let small = [MetadataRecord::BrokerConfig { key: "k".to_string(), value: None }];
         while self.metadata().propose(&small).is_ok() {}
+        let requests = self.metadata().take_requests();
+        self.held_proposals.extend(requests.into_iter().map(|(id, _)| id));
     }
 
     /// Creates a topic directly. Topic ids are `[1; 16]`, `[2; 16]` and so on.

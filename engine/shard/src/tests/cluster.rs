@@ -140,6 +140,12 @@ impl TestCluster {
         Ok(())
     }
 
+    /// Runs an iteration of the control plane without advancing the time, as a reactor does when it starts.
+    pub(crate) fn tick_control(&mut self, host: u16) {
+        self.events.push_back(((host, CONTROL), Event::Tick));
+        self.deliver();
+    }
+
     pub(crate) fn kill(&mut self, host: u16) {
         self.processes.remove(&host);
         self.events.retain(|(to, _)| to.0 != host);

@@ -55,7 +55,7 @@ impl Phase {
         matches!(self, Self::MarkingStale { .. } | Self::Done)
     }
 
-    /// Returns whether the shards still receive metadata.
+    /// Returns whether the shards have not been told to stop.
     pub(super) fn is_serving(self) -> bool {
         matches!(self, Self::Running | Self::Fencing { .. } | Self::HandingOver { .. })
     }

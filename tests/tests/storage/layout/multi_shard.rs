@@ -24,7 +24,8 @@ fn each_shard_owns_its_files() {
         for (file, path) in tracked.open {
             let (dir, name) = path.rsplit_once('/').unwrap();
             assert!(name.starts_with("journal-"), "{path} was left open");
-            let shard = dir.strip_prefix("shard-").map_or(0, |shard| shard.parse().unwrap());
+            // The control plane follows the shards, and owns the metadata journal.
+            let shard = dir.strip_prefix("shard-").map_or(3, |shard| shard.parse().unwrap());
             assert_eq!(file.shard().0, shard, "owner of {path}");
             *count.entry(dir.to_owned()).or_default() += 1;
         }

@@ -57,6 +57,8 @@ fn list(ids: Array<'_, i32>) -> Vec<i32> {
 impl Cluster {
     fn new() -> Self {
         let mut host = TestBroker::with_shards(2, |_| {});
+        host.config().set("corelog.peer.listener", "127.0.0.1:9093").unwrap();
+        host.config().derive_cluster("host1").unwrap();
         let connection = host.open(on_shard(1, 1));
         let mut cluster = Self { host, connection };
         for id in 2..=4 {
@@ -66,11 +68,11 @@ impl Cluster {
             cluster.apply(broker.registration(PreviousShutdown::Clean));
         }
         cluster.apply(MetadataRecord::RegisterNode(NodeImage {
-            id: BrokerId(1),
+            id: BrokerId(2),
             directory_id: DirectoryId([8; 16]),
-            peer_host: "host1".into(),
+            peer_host: "host2".into(),
             peer_port: 9093,
-            is_controller: true,
+            is_controller: false,
             is_voter_excluded: false,
             peer_version: 1,
         }));
@@ -204,7 +206,7 @@ fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
     cluster.create("t", &[[2, 3]]);
     cluster.fence(3);
     assert_eq!(set_level(&mut cluster, 0, SAFE_DOWNGRADE), ErrorCode::INVALID_UPDATE_VERSION);
-    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
     cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
     assert_eq!(set_level(&mut cluster, 0, UPGRADE), ErrorCode::INVALID_UPDATE_VERSION);
     assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
@@ -239,7 +241,7 @@ fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
     // Release 0.2.0 has the order by partition.
     assert_eq!(cluster.replace_configs(GROUP_RESOURCE, "t", &[("corelog.share.ordered", "true")]), 0);
 
-    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
     cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
     for (kind, config) in extensions {
         assert_eq!(cluster.replace_configs(kind, "t", &[config]), 0, "{config:?}");
@@ -247,7 +249,7 @@ fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
 
     let partitioner = [("corelog.key.partitioner", "crc32")];
     assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), ErrorCode::INVALID_CONFIG.0);
-    let node = cluster.host.image().nodes()[&BrokerId(1)].clone();
+    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
     cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 4, ..node }));
     assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), 0);
 }

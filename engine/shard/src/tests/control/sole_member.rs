@@ -15,7 +15,8 @@ fn sole_members() -> [TestCluster; 2] {
 
 fn start_at_once(cluster: &mut TestCluster) {
     cluster.start(1).unwrap();
-    assert_eq!(cluster.wait(|cluster| cluster.is_ready(1)), Micros(0));
+    cluster.tick_control(1);
+    assert!(cluster.is_ready(1));
 }
 
 fn leader_epoch(cluster: &TestCluster) -> i32 {
