@@ -272,6 +272,13 @@ impl Node {
         true
     }
 
+    /// Delivers messages until none is in flight, without advancing the disk.
+    pub fn deliver_messages(&mut self) {
+        while !self.shard_messages.is_empty() {
+            self.deliver();
+        }
+    }
+
     /// Delivers the oldest message of a pair of shards drawn at random.
     fn deliver(&mut self) {
         let at = self.random.below(self.shard_messages.len());

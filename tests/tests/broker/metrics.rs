@@ -128,10 +128,14 @@ fn metrics_match_workload() {
         assert!(scraped[p99] > 0.0 && scraped[p99] < 30_000.0);
         assert!(scraped["process_resident_memory_bytes"] > 1e6);
 
-        // Counters are monotonic.
+        // Counters are monotonic. The quorum's maximum latencies are gauges, although their names end in `_total`.
         client.fetch(TOPIC, 0, 0, 1 << 20).expect("response");
         let next = samples(&broker);
-        let is_counter = |name: &str| name.split('{').next().is_some_and(|family| family.ends_with("_total"));
+        let is_counter = |name: &str| {
+            name.split('{')
+                .next()
+                .is_some_and(|family| family.ends_with("_total") && !family.ends_with("_latency_max_total"))
+        };
         for (name, before) in scraped.iter().filter(|(name, _)| is_counter(name)) {
             assert!(next[name] >= *before, "{name} fell from {before} to {}", next[name]);
         }

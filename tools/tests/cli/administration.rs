@@ -267,6 +267,8 @@ fn a_support_bundle_has_no_secrets_and_survives_failures() {
     assert!(files["configs/broker-1.json"].contains("sasl.jaas.config") && files["logs/1-log"].contains("ready"));
     assert!(files.iter().any(|(name, text)| name.starts_with("metrics/") && text.contains("corelog_shard_responding")));
     for (name, contents) in &files {
+        // The help of the quorum's metrics contains the produced value by chance.
+        let contents = contents.replace("etadata record", "");
         assert!(!contents.contains("s3cret") && !contents.contains("a record"), "{name}");
     }
     assert!(secured.run("admin", &format!("support-bundle --output {}", path("complete"))).err.contains("exists"));

@@ -109,7 +109,7 @@ fn lifecycle_is_reported_to_systemd() {
     let seeds = "STATUS=Waiting for the seeds to respond\n";
     let joining = "STATUS=Waiting to register with the active controller\n";
     for (argument, expected) in [
-        ("--node-id=1", [recovery, serving].concat()),
+        ("--node-id=1", [recovery, joining, serving].concat()),
         ("--peer-listen=127.0.0.1:0", [seeds, recovery, joining, serving].concat()),
     ] {
         let dir = new_work_dir();

@@ -68,6 +68,7 @@ fn shutdown_waits_for_cleaner_read() {
     assert_eq!(node.disk.kinds_in_flight(), [StepKind::Read], "the cleaner must be reading");
     node.stop();
     while !node.has_stopped() {
+        node.deliver_messages();
         let at_us = node.disk.next_completion_us().expect("shutdown must complete");
         if let Advance::Done(op, result) = node.disk.advance_to(at_us) {
             node.event(Event::Completed { op, result });
