@@ -125,12 +125,14 @@ impl Node {
             secret: None,
             listeners: None,
         };
+        let mut broker_config = BrokerConfig::default();
+        broker_config.cluster = Some(cluster_config);
         let peers = PeerTransport::start(
             Some(listener),
             BrokerId(id),
-            Some(&cluster_config),
+            broker_config.cluster.as_ref(),
             Some((ClusterId([cluster; 16]), FoundingId(1))),
-            PeerSecurity::new(&BrokerConfig::default(), &Default::default(), &Default::default()).unwrap(),
+            PeerSecurity::new(&broker_config, &Default::default(), &Default::default()).unwrap(),
             std::time::Duration::from_secs(2),
         )
         .unwrap();
