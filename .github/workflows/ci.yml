@@ -36,6 +36,10 @@ jobs:
           persist-credentials: false
       # The simulator derives seeds from the commit hash, and the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Keeps the compiled dependencies.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -1,4 +1,4 @@
-//! The state machine of one shard: routes events to the server, coordinator, log store and metadata log.
+//! The state machine of one shard: routes events to the server, coordinator, log store and replicas.
 //!
 //! Invariants:
 //! - A metadata change is applied on every shard before its proposer gets a response.
@@ -12,27 +12,26 @@ mod stats;
 mod tiering;
 
 use alloc::format;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use apply_metadata::ip_rates;
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
 use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
-use corelog_base::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
+use corelog_base::types::{Instant, Micros, Now, Session, ShardId, ShardTopology};
 use corelog_control::message::ControlMessage;
-use corelog_control::metadata::{Applied, Metadata};
+use corelog_control::metadata::Metadata;
 pub use corelog_coordinator::group::stats::{CommittedOffset, GroupStats};
-use corelog_coordinator::runtime::Coordinator;
+use corelog_coordinator::interface::{Coordinator, Stage};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{ProposalId, ProposeError};
 use corelog_metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
+use corelog_partition::Partitions;
 use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
 use corelog_partition::rpc::PartitionRpc;
 use corelog_partition::transaction_writes::TransactionWrites;
-use corelog_partition::{Partitions, ReadOwner};
 pub use corelog_storage::recovery::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 use corelog_storage::{LogStore, Volume};
@@ -102,7 +101,7 @@ impl Shard {
 
         let node = BrokerId(config.node_id);
         let server = KafkaServer::new(&config);
-        let sync = ShardSync::new(topology, metadata.image().offset().0);
+        let sync = ShardSync::new(topology);
         let quotas = Quotas::new(metadata.image(), &config, topology.shard_count);
         for (resource, configs) in metadata.image().resource_configs() {
             if let ConfigResource::ClientMetrics(name) = resource {
@@ -169,10 +168,10 @@ impl Shard {
         self.services.coordinator.stats()
     }
 
-    /// Proposes metadata records directly, for tests and tools. They are written by the next [`Self::poll`].
+    /// Proposes metadata records directly, for tests and tools. The next [`Self::poll`] sends them to the control plane.
     ///
     /// # Errors
-    /// If the metadata log rejects the proposal, in which case no record is applied.
+    /// If the records cannot be encoded, or too many proposals are in flight.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         self.metadata.propose(records)
     }
@@ -189,7 +188,7 @@ impl Shard {
 
     /// Processes one event and appends the resulting actions. Does bounded work and never blocks.
     pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
-        let (server, shutdown, mut env) = self.split(now, actions);
+        let (server, _, mut env) = self.split(now, actions);
         match event {
             Event::Frame { connection, frame } => server.handle_frame(&mut env, connection, frame),
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
@@ -211,9 +210,8 @@ impl Shard {
                 env.services.close_share_sessions(&mut env.cx, connection);
             }
 
-            // A cluster node keeps serving until the control plane has moved its leaderships.
-            Event::Stop if env.cx.config.cluster.is_some() => {}
-            Event::Stop => shutdown.begin(&mut env, server),
+            // The shard keeps serving until the control plane has moved its leaderships.
+            Event::Stop => {}
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Stored { id, result } => self.replicas.tiering().handle_stored(id, *result),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
@@ -285,10 +283,6 @@ impl Shard {
         // One component's output may be another's input, so repeat until none has any.
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
-            self.metadata.poll(now, actions);
-            while let Some(applied) = self.metadata.poll_applied() {
-                self.apply(now, applied, actions);
-            }
             self.logs.advance_watermarks(now, actions);
             if self.replicas.partitioner_changes.next_deadline().is_some_and(|at| at <= now.monotonic) {
                 self.poll_partitioner_changes(now, actions);
@@ -299,7 +293,7 @@ impl Shard {
             }
             self.logs.poll(now, actions);
 
-            if !self.logs.has_events() && !self.calls.has_output() && !self.metadata.has_work() {
+            if !self.logs.has_events() && !self.calls.has_output() {
                 self.has_more = false;
                 break;
             }
@@ -362,8 +356,8 @@ impl Shard {
     /// Returns the progress of the group commit, by which the reactor schedules its iterations.
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
-        // A leader sends records to its followers while it syncs, so it must see them at once.
-        if self.replicas.is_clustered() { CommitPhase::Other } else { self.logs.commit_phase() }
+        // A leader sends records to its followers while it syncs, so it must see them and their acknowledgements at once.
+        if self.replicas.is_sending() { CommitPhase::Other } else { self.logs.commit_phase() }
     }
 
     /// Whether request quotas need the duration of each call to [`Self::handle`] and [`Self::poll`].
@@ -391,11 +385,7 @@ impl Shard {
             self.replicas.tiering_deadline(),
             self.replicas.partitioner_changes.next_deadline(),
             self.metadata.next_deadline(),
-            self.services.coordinator.next_deadline(),
-            self.services.transactions.next_deadline(),
-            self.services.share_coordinator.next_deadline(),
-            self.services.shares.next_deadline(),
-            self.services.schedules.next_deadline(),
+            self.services.next_deadline(),
             self.services.high_watermarks.next_deadline(),
             self.shutdown.next_deadline(),
         ];
@@ -440,40 +430,30 @@ impl Shard {
     /// Writers get log capacity in this order: followers, markers, coordinators, producers.
     fn poll_server(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (server, _, mut env) = self.split(now, actions);
-        let is_clustered = env.cx.partitions.is_clustered();
+        let is_replicating = env.cx.partitions.is_replicating();
         server.handle_timeouts(&mut env);
         if env.cx.partitions.has_events() {
             deliver_log_events(server, &mut env);
         }
 
-        if is_clustered {
+        if is_replicating {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
-        env.services.shares.poll(&mut env.cx.for_coordinator());
-        env.services.schedules.poll(&mut env.cx.for_coordinator());
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::BeforeCalls);
         calls::poll(server, &mut env);
 
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
-        let coordinator_cx = &mut env.cx.for_coordinator();
-        env.services.share_coordinator.poll(coordinator_cx);
-        env.services.coordinator.flush(coordinator_cx);
-        env.services.transactions.flush(coordinator_cx);
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::BeforeRequests);
         server.poll_requests(&mut env);
 
         // Run the work that those requests have caused, and complete the operations that waited for it.
-        env.services.coordinator.poll(&mut env.cx.for_coordinator());
-        if env.services.coordinator.poll_state_topic_request() {
-            env.services.create_share_state_topic(&mut env.cx);
-        }
-        env.services.poll_transactions(&mut env.cx);
-        env.services.shares.poll(&mut env.cx.for_coordinator());
-        while let Some(name) = env.services.shares.poll_missing_topic() {
-            env.services.create_dead_letter_topic(&mut env.cx, name);
-        }
+        env.services.poll_producer_ids(&mut env.cx);
+        env.services.poll(&mut env.cx.for_coordinator(), Stage::AfterRequests);
+        env.services.poll_missing_topics(&mut env.cx);
         server.poll_delayed(&mut env);
 
-        if is_clustered {
+        if is_replicating {
             poll_replication(server, &mut env);
         }
     }
@@ -491,17 +471,9 @@ impl Shard {
             ShardMessage::Control(message) => self.handle_control_message(now, from, message, actions),
             ShardMessage::Call(call) => self.calls.handle_shard_call(from, call),
             ShardMessage::RequestProducerIds => self.services.producer_ids.requesters.push(from),
-            ShardMessage::CreateStreamsTopics(topics) => {
+            ShardMessage::CreateTopics(topics) => {
                 let (_, _, mut env) = self.split(now, actions);
-                topics.create(env.services, &mut env.cx);
-            }
-            ShardMessage::CreateShareStateTopic => {
-                let (_, _, mut env) = self.split(now, actions);
-                env.services.create_share_state_topic(&mut env.cx);
-            }
-            ShardMessage::CreateDeadLetterTopic(name) => {
-                let (_, _, mut env) = self.split(now, actions);
-                env.services.create_dead_letter_topic(&mut env.cx, name);
+                env.services.create_topics(&mut env.cx, topics);
             }
             ShardMessage::ProducerIds(ids) => {
                 let (_, _, mut env) = self.split(now, actions);
@@ -527,13 +499,12 @@ impl Shard {
         match message {
             ControlMessage::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
-                self.follow(now, from, delta, actions);
+                self.follow(now, delta, actions);
             }
             ControlMessage::MetadataImage(image) => {
                 let delta = self.metadata.replace_image(&image);
-                self.follow(now, from, Ok(delta), actions);
+                self.follow(now, Ok(delta), actions);
             }
-            ControlMessage::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             ControlMessage::ProposalResult { id, result, status } => {
                 self.metadata.handle_decided(id, status);
                 self.handle_decision(now, id, &result, actions);
@@ -550,24 +521,24 @@ impl Shard {
                 shutdown.begin(&mut env, server);
             }
             ControlMessage::WrittenBack => self.shutdown.handle_written_back(),
-            ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(),
-            ControlMessage::Submit(records) => self.submit(&records),
-            ControlMessage::Operation(..) | ControlMessage::Progress(_) => {
+            ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(actions),
+            ControlMessage::MetadataApplied(_)
+            | ControlMessage::Submit(_)
+            | ControlMessage::Operation(..)
+            | ControlMessage::Progress(_) => {
                 unreachable!("addressed to the control plane")
             }
         }
     }
 
-    /// Applies a change that `owner` of the metadata log has sent. The owner reports any error to the proposer.
-    fn follow(
-        &mut self,
-        now: Now,
-        owner: ShardId,
-        delta: Result<MetadataDelta, ApplyError>,
-        actions: &mut Vec<Action>,
-    ) {
-        let _ = self.apply_metadata(now, delta, actions);
-        self.services.outbox.send(owner, ControlMessage::MetadataApplied(self.metadata.image().offset().0), actions);
+    /// Applies a change from the control plane, which reports any error to the proposer.
+    fn follow(&mut self, now: Now, delta: Result<MetadataDelta, ApplyError>, actions: &mut Vec<Action>) {
+        self.apply_metadata(now, delta, actions);
+        self.services.outbox.send(
+            self.topology.control_id(),
+            ControlMessage::MetadataApplied(self.metadata.image().offset().0),
+            actions,
+        );
 
         // Sub-requests may have been waiting for this change.
         for origin in self.topology.others() {
@@ -582,29 +553,6 @@ impl Shard {
             if shutdown.accepts_subrequests() {
                 server.handle_shard_request(&mut env, request);
             }
-        }
-    }
-
-    /// On the metadata shard, applies a committed entry and sends it to the other shards.
-    fn apply(&mut self, now: Now, Applied { delta, entry, .. }: Applied, actions: &mut Vec<Action>) {
-        let offset = entry.offset.0;
-        let result = self.apply_metadata(now, delta, actions);
-        if let Some(proposal) = entry.proposal {
-            self.sync.track_proposal(offset, proposal, result);
-        }
-
-        let entry = Arc::new(entry);
-        for to in self.topology.others() {
-            self.services.outbox.send(to, ControlMessage::Metadata(Arc::clone(&entry)), actions);
-        }
-        self.handle_applied(now, METADATA_SHARD, offset, actions);
-    }
-
-    /// Records that `shard` has applied metadata up to `offset`, and completes the proposals applied on all shards.
-    fn handle_applied(&mut self, now: Now, shard: ShardId, offset: u64, actions: &mut Vec<Action>) {
-        self.sync.set_applied(shard, offset);
-        while let Some((proposal, result)) = self.sync.poll_proposal() {
-            self.handle_decision(now, proposal, &result, actions);
         }
     }
 
@@ -629,7 +577,7 @@ impl Shard {
                     actions.push(Action::Fatal { message: format!("{error}") });
                 }
             }
-            OpOwner::Metadata => self.metadata.handle_completion(op, &result, actions),
+            OpOwner::Metadata => unreachable!("the control plane owns the metadata log"),
             OpOwner::Superblock => self.shutdown.handle_completion(op, result.err(), actions),
         }
     }
@@ -639,42 +587,17 @@ impl Shard {
 #[inline]
 fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
     let events = env.cx.partitions.take_events();
-    for id in &events.removed {
-        env.services.shares.unload_log(*id);
-    }
-    if env.cx.partitions.is_clustered() {
+    if env.cx.partitions.is_replicating() || !events.truncated.is_empty() {
         let (replicas, mut cx) = env.cx.replication();
         replicas.handle_log_events(&mut cx, &events);
         announce_role_changes(server, env);
     }
-
     if env.cx.partitions.has_tiering() {
-        let (replicas, mut cx) = env.cx.replication();
-        replicas.handle_tiering_events(&mut cx, &events);
-        announce_role_changes(server, env);
+        let (replicas, _) = env.cx.replication();
+        replicas.tiering().handle_log_events(&events);
     }
 
-    let cx = &mut env.cx.for_coordinator();
-    if events.acks {
-        // Apply durable coordinator writes before any client is told about them.
-        env.services.coordinator.apply_committed(cx);
-    }
-    for (read, result) in &events.reads {
-        match read.owner() {
-            ReadOwner::GroupCoordinator => env.services.coordinator.handle_read(cx, *read, result),
-            ReadOwner::TransactionCoordinator => env.services.transactions.handle_read(cx, *read, result),
-            ReadOwner::ShareCoordinator => env.services.share_coordinator.handle_read(cx, *read, result),
-            // These take their reads from `events`, together with the other events that concern them.
-            ReadOwner::Follower
-            | ReadOwner::SharePartition
-            | ReadOwner::Request
-            | ReadOwner::Tiering
-            | ReadOwner::Schedule => {}
-        }
-    }
-    env.services.shares.handle_log_events(cx, &events);
-    env.services.schedules.handle_log_events(cx, &events);
-
+    env.services.handle_log_events(&mut env.cx.for_coordinator(), &events);
     server.handle_log_events(env, &events);
     env.cx.partitions.recycle_events(events);
 }
@@ -694,14 +617,7 @@ fn poll_replication(server: &mut KafkaServer, env: &mut Env<'_>) {
 fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
     for (id, is_leadership_change) in env.cx.partitions.take_role_changes() {
         if is_leadership_change {
-            let cx = &mut env.cx.for_coordinator();
-            env.services.coordinator.handle_leadership_change(cx, id);
-            env.services.transactions.handle_leadership_change(cx, id);
-            env.services.share_coordinator.handle_leadership_change(cx, id);
-            env.services.shares.unload_log(id);
-            if cx.partitions.exists(id) {
-                env.services.schedules.handle_replica_change(cx.partitions.replica(id));
-            }
+            env.services.handle_leadership_change(&mut env.cx.for_coordinator(), id);
         }
         server.interrupt_watchers(env, id);
     }

@@ -347,6 +347,7 @@ impl Follower {
             is_adding: false,
             durable_end: Offset::NONE,
             log_start: Offset::NONE,
+            // It joins the ISR only with these records. A sole replica acknowledges them without the high watermark.
             target: log_end,
             target_since: now,
             is_close: false,

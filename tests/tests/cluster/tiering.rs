@@ -6,7 +6,7 @@ mod faults;
 mod history;
 mod replicas;
 mod restore;
-mod standalone;
+mod single_node;
 
 use std::fs;
 use std::ops::Range;

@@ -28,7 +28,7 @@ pub(super) enum Scope<'a> {
 #[derive(Default)]
 pub(super) struct RepairPolicy {
     pub(super) is_cluster: bool,
-    /// The partitions that exist only on this node. `None` until the metadata is recovered, and when standalone.
+    /// The partitions that exist only on this node. `None` until the metadata is recovered, and without peers.
     sole_replicas: Option<BTreeSet<(TopicId, i32)>>,
     /// The replicas known to have lost data.
     lost: BTreeSet<(TopicId, i32)>,

@@ -288,8 +288,8 @@ fn a_cluster_is_upgraded_node_by_node() {
     upgrade.verify();
 }
 
-/// Ends a standalone broker of the previous release with `stop`, and continues on its data directory with this build.
-fn upgrade_standalone(stop: impl FnOnce(&mut Broker)) {
+/// Ends a single node of the previous release with `stop`, and continues on its data directory with this build.
+fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     // The ports stay reserved on 127.0.0.1 while the broker is down.
     let reserved = Cluster::new(0, Options::new());
     let address = reserved.address(1);
@@ -320,12 +320,12 @@ fn upgrade_standalone(stop: impl FnOnce(&mut Broker)) {
 
 #[test]
 #[ignore = "long tier"]
-fn a_standalone_broker_is_upgraded_after_a_shutdown() {
-    upgrade_standalone(|broker| assert!(broker.stop().success()));
+fn a_single_node_is_upgraded_after_a_shutdown() {
+    upgrade_single_node(|broker| assert!(broker.stop().success()));
 }
 
 #[test]
 #[ignore = "long tier"]
-fn a_standalone_broker_is_upgraded_after_a_crash() {
-    upgrade_standalone(Broker::kill);
+fn a_single_node_is_upgraded_after_a_crash() {
+    upgrade_single_node(Broker::kill);
 }

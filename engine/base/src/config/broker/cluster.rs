@@ -39,7 +39,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The settings of a node in cluster mode.
+/// The settings of a node that admits other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// The address on which the node accepts connections from other nodes: its peer listener, or else its controller
@@ -95,8 +95,8 @@ pub(super) struct MembershipKeys {
 impl BrokerConfig {
     /// Sets [`Self::cluster`] from the membership keys. Call after the last [`Self::set`].
     ///
-    /// The node stays standalone if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
-    /// only this node is a cluster if other hosts can reach its controller listener, or if a secret is set.
+    /// The node admits no others if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
+    /// only this node admits others if their hosts can reach its controller listener, or if a secret is set.
     ///
     /// A node communicates through Kafka's controller and inter-broker listeners, unless a `corelog.peer.*` address or
     /// protocol is set or there is no controller listener. It then has a peer listener.
@@ -123,12 +123,15 @@ impl BrokerConfig {
         let has_peer_keys = has_peer_address || self.is_set(PEER_PROTOCOL);
         let controller = if has_peer_keys { None } else { self.complete_controller_listener() };
         let is_only_voter = !expects_others && self.is_only_voter(host_name);
-        // A single node needs no login, so one whose settings have none stays standalone.
+        // A single node needs no login, so one whose settings have none admits no others.
         let is_joinable = controller.is_some_and(|name| self.has_node_logins(name))
             && self.listeners.controller().is_some_and(|listener| !listener.endpoint.is_loopback())
             && !seeds.iter().all(Endpoint::is_loopback);
         let is_alone = seeds.is_empty() || (is_only_voter && keys.secret.is_none() && !is_joinable);
         if is_broker && is_controller && !has_peer_address && is_alone {
+            let is_served = controller.is_some_and(|name| self.can_serve_clients(name));
+            let listener = if is_served { self.listeners.controller() } else { None };
+            self.client_only_controller = listener.and_then(|it| loopback_part(&it.endpoint));
             self.cluster = None;
             return Ok(());
         }
@@ -170,6 +173,7 @@ impl BrokerConfig {
 
         let static_voters = keys.voters.iter().map(|(id, _)| *id).collect();
         let secret = keys.secret.clone();
+        self.client_only_controller = None;
         self.cluster = Some(ClusterConfig {
             peer_listen,
             peer_advertised,
@@ -188,6 +192,39 @@ impl BrokerConfig {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the node connects to other nodes and admits them.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    /// Returns whether `corelog.peer.secret` is set.
+    #[must_use]
+    pub fn has_peer_secret(&self) -> bool {
+        self.membership.secret.is_some()
+    }
+
+    /// Returns whether the node hosts partitions and serves clients.
+    #[must_use]
+    pub fn is_broker(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_broker)
+    }
+
+    /// Returns whether the node may vote in the metadata quorum.
+    #[must_use]
+    pub fn is_controller(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_controller)
+    }
+
+    /// Returns the advertised address of the node's control plane, unless neither nodes nor clients can connect to it.
+    #[must_use]
+    pub fn control_address(&self) -> Option<&Endpoint> {
+        match &self.cluster {
+            Some(cluster) => Some(&cluster.peer_advertised),
+            None => self.client_only_controller.as_ref(),
+        }
     }
 
     /// Returns the address to listen on for other nodes. `own_entry` is this node's in `controller.quorum.voters`.
@@ -498,6 +535,17 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     ),
 ];
 
+/// Returns the loopback address among those that `listener` stands for.
+///
+/// Kafka's sample file has a plaintext controller listener on all interfaces. A single node of 0.3.0 did not bind it, so binding it as
+/// configured would give the network a way around the security of the client listeners after an upgrade.
+fn loopback_part(listener: &Endpoint) -> Option<Endpoint> {
+    if listener.host.is_empty() || listener.is_wildcard() {
+        return Some(Endpoint { host: "localhost".into(), port: listener.port });
+    }
+    listener.is_loopback().then(|| listener.clone())
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::collections::BTreeMap;
@@ -511,28 +559,47 @@ mod tests {
     const BROKER: &str = "process.roles=broker controller.quorum.voters=2@a:1 controller.listener.names=CONTROLLER";
     const SASL: &str = "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT";
 
-    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `standalone`.
+    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `no peers`.
     fn derived(settings: &[&str]) -> Result<String, String> {
         let mut config = BrokerConfig::default();
         for (key, value) in settings.iter().flat_map(|text| text.split(' ')).filter_map(|pair| pair.split_once('=')) {
             config.set(key, value).map_err(|error| error.to_string())?;
         }
         config.validate().and_then(|()| config.derive_cluster("host")).map_err(|error| error.to_string())?;
-        let Some(cluster) = config.cluster else { return Ok("standalone".into()) };
+        let Some(cluster) = config.cluster else { return Ok("no peers".into()) };
         assert!(!format!("{cluster:?}").contains("0123"));
         Ok(format!("{} {} {}", cluster.peer_listen, cluster.peer_advertised, cluster.seeds.len()))
     }
 
     #[test]
+    fn node_without_peers_has_its_controller_listener_only_on_loopback() {
+        for (host, expected) in [
+            ("", Some("localhost:9093")),
+            ("0.0.0.0", Some("localhost:9093")),
+            ("127.0.0.2", Some("127.0.0.2:9093")),
+            ("kafka", None),
+        ] {
+            let mut config = BrokerConfig::default();
+            config.set("listeners", &format!("PLAINTEXT://:9092,CONTROLLER://{host}:9093")).unwrap();
+            config.set("controller.listener.names", "CONTROLLER").unwrap();
+            config.set("controller.quorum.voters", "0@localhost:9093").unwrap();
+            config.validate().and_then(|()| config.derive_cluster("host")).unwrap();
+
+            assert!(!config.has_peers());
+            assert_eq!(config.control_address().map(ToString::to_string).as_deref(), expected, "{host}");
+        }
+    }
+
+    #[test]
     fn addresses_are_derived() {
         for (settings, expected) in [
-            (&[SECRET][..], "standalone"),
+            (&[SECRET][..], "no peers"),
             (
                 &[KAFKA, "process.roles=broker,controller controller.quorum.bootstrap.servers=localhost:9093"],
-                "standalone",
+                "no peers",
             ),
-            (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "standalone"),
-            (&["controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.voters=1@127.0.0.1:9093"], "no peers"),
+            (&["controller.quorum.voters=1@kafka:9093"], "no peers"),
             (
                 &[
                     KAFKA,
