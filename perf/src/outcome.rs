@@ -3,7 +3,7 @@
 //! Histograms are stored in full, so any percentile can be computed later. A gigabyte is 10^9 bytes of keys and values.
 //! New fields need a default so that older files stay readable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,38 @@ pub struct Outcome {
     pub cost: Option<Cost>,
     /// Workload-specific metrics by name and unit, e.g. `KB per idle connection`.
     pub metrics: BTreeMap<String, f64>,
+    /// The trials of a search for the highest sustainable rate, in the order in which they ran.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Trial>,
+    /// Set if this is the result of one of several processes that ran a workload together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<Part>,
+}
+
+/// A measurement at one offered rate.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trial {
+    /// Scheduled records per second.
+    pub offered: u64,
+    /// Acknowledged records per second.
+    pub achieved: f64,
+    /// p50, p99, p99.9 and maximum by latency name, in nanoseconds.
+    pub latencies: BTreeMap<String, [u64; 4]>,
+    /// Whether producers and consumers kept up, within the latency limit if there is one.
+    pub is_sustained: bool,
+}
+
+/// Identifies one process of a distributed run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Part {
+    /// From 0 to `count - 1`.
+    pub index: u32,
+    /// The number of processes.
+    pub count: u32,
+    /// The common start time in Unix milliseconds, which also identifies the run.
+    pub start_ms: i64,
 }
 
 /// Hardware and kernel description.
@@ -102,6 +134,35 @@ pub struct Interval {
     pub records_out: u64,
     /// p50, p99, p99.9 and maximum by latency name, in nanoseconds.
     pub latencies: BTreeMap<String, [u64; 4]>,
+    /// Acknowledged records that the consumers had not received at the end of the interval, summed over the subscriptions.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub backlog: u64,
+    /// Disturbances that the clients noticed, such as `leader change to broker 2`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub events: BTreeSet<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+impl Interval {
+    /// Adds a concurrent or the following interval. Percentiles cannot be added, so each becomes the higher of the two, which is an
+    /// upper bound. So does the backlog.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.until = self.until.max(other.until);
+        self.records_in += other.records_in;
+        self.records_out += other.records_out;
+        self.backlog = self.backlog.max(other.backlog);
+        self.events.extend(other.events.iter().cloned());
+
+        for (name, percentiles) in &other.latencies {
+            let known = self.latencies.entry(name.clone()).or_default();
+            for (known, value) in known.iter_mut().zip(percentiles) {
+                *known = (*known).max(*value);
+            }
+        }
+    }
 }
 
 /// Broker resource usage during the measurement.

@@ -24,6 +24,7 @@ pub(crate) fn outcome(name: &str, slowness: f64) -> Outcome {
             records_in: records,
             records_out: records - 1_000,
             latencies: [("ack".to_owned(), metrics)].into(),
+            ..Interval::default()
         });
         all.add(&interval).expect("both have the same bounds");
     }

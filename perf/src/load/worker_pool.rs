@@ -303,6 +303,7 @@ impl Aggregator {
                 records_in: stats.input.records,
                 records_out: stats.output.records,
                 latencies: latencies.collect(),
+                ..Interval::default()
             },
         };
         progress(&update);
