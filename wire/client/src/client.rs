@@ -237,6 +237,21 @@ impl Client {
         self.producer.event_count() + self.consumer.event_count() + group + self.calls.event_count()
     }
 
+    /// Returns a number that grows whenever metadata arrives, or a connection becomes ready or fails.
+    pub fn change_count(&self) -> u64 {
+        self.cluster.changes
+    }
+
+    /// Returns the number of Produce requests sent, including retries.
+    pub fn produce_request_count(&self) -> u64 {
+        self.producer.request_count
+    }
+
+    /// Returns the number of Fetch requests sent.
+    pub fn fetch_request_count(&self) -> u64 {
+        self.consumer.fetch_count
+    }
+
     /// Returns the cached cluster metadata.
     pub fn metadata(&self) -> &Metadata {
         &self.cluster.metadata
@@ -280,6 +295,14 @@ impl Client {
         token: u64,
     ) -> Result<(), EnqueueError> {
         self.producer.accept(now, &mut self.cluster, topic, partition, record, token)
+    }
+
+    /// Returns the partitioner's choice for `record` if it is queued next.
+    ///
+    /// # Errors
+    /// If the topic's metadata is not yet known.
+    pub fn choose_partition(&mut self, topic: &str, record: &NewRecord<'_>) -> Result<i32, EnqueueError> {
+        self.producer.choose_partition(&mut self.cluster, topic, None, record)
     }
 
     /// Returns the next delivery report. There is one per batch.

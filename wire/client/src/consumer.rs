@@ -8,6 +8,7 @@
 
 mod fetched;
 mod request;
+mod session;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 pub use fetched::{Fetched, RecordsError};
+use session::FetchSession;
 
 use crate::cluster::Cluster;
 use crate::connection::SendError;
@@ -62,6 +64,8 @@ pub struct ConsumerConfig {
     pub read_committed: bool,
     /// Whether to verify batch CRCs (`check.crcs`).
     pub check_crcs: bool,
+    /// Whether to use incremental fetch sessions (KIP-227). A partition in which nothing has changed then yields no result.
+    pub uses_sessions: bool,
 }
 
 impl Default for ConsumerConfig {
@@ -73,6 +77,7 @@ impl Default for ConsumerConfig {
             partition_bytes_max: 4 << 20,
             read_committed: true,
             check_crcs: true,
+            uses_sessions: false,
         }
     }
 }
@@ -166,6 +171,10 @@ pub(crate) struct Consumer {
     next_assignment_id: u64,
     requests: BTreeMap<u64, InFlightRequest>,
     next_serial: u64,
+    /// By broker. Empty unless sessions are enabled.
+    sessions: BTreeMap<i32, FetchSession>,
+    /// The number of Fetch requests sent.
+    pub(crate) fetch_count: u64,
     /// Pending events by sequence number, at most one per partition.
     events: BTreeMap<u64, ReadEvent>,
     event_count: u64,
@@ -184,6 +193,8 @@ impl Consumer {
             next_assignment_id: 0,
             requests: BTreeMap::new(),
             next_serial: 0,
+            sessions: BTreeMap::new(),
+            fetch_count: 0,
             events: BTreeMap::new(),
             event_count: 0,
             is_dirty: false,
@@ -328,6 +339,13 @@ impl Consumer {
 impl Assignment {
     fn wants_request(&self) -> bool {
         matches!(self.state, FetchState::Unresolved(_) | FetchState::At(_))
+    }
+
+    fn fetch_offset(&self) -> i64 {
+        match self.state {
+            FetchState::At(offset) => offset,
+            _ => panic!("only resolved positions are fetched"),
+        }
     }
 
     /// Returns the epoch of the partition's leader, or -1.

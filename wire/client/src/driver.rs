@@ -79,6 +79,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod set;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io::{ErrorKind, IoSlice, Read, Write};
@@ -93,6 +95,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::socket::sockopt::SocketError;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, connect, getsockopt, socket};
+pub use set::DriverSet;
 
 use crate::address::Address;
 use crate::call::{Call, CallError};
@@ -129,6 +132,8 @@ struct Socket {
     /// The name that the broker's certificate must have.
     host: String,
     is_open: bool,
+    /// Whether a [`DriverSet`] has added it to its epoll instance.
+    is_registered: bool,
     /// Start of the connection attempt.
     since: Duration,
     /// Remaining resolved addresses of the host.
@@ -421,6 +426,7 @@ impl Driver {
                         stream,
                         host: host.to_owned(),
                         is_open: false,
+is_registered: false,
                         since: self.started.elapsed(),
                         fallbacks: addresses,
                         output: VecDeque::new(),

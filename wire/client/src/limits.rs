@@ -5,8 +5,8 @@ use std::time::Duration;
 /// Maximum response size, well above Kafka's default `fetch.max.bytes` of 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Minimum read buffer size, so that one read can return several small responses.
-pub const READ_BYTES_MIN: usize = 64 << 10;
+/// Minimum read buffer size, so that one read can return several small responses. A benchmark has thousands of these buffers.
+pub const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Maximum in-flight Produce requests per broker. Brokers deduplicate only a producer's last five batches.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 5;

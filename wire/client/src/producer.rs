@@ -2,6 +2,8 @@
 //!
 //! Invariants:
 //! - Every accepted record is reported in exactly one [`Delivery`].
+//! - As in the Java client, a batch takes records until it is full or sent. A request is due once one of a broker's batches is
+//!   full or has lingered, and then carries the next batch of each of that broker's partitions.
 //! - Batches get their sequence numbers when first sent and keep them on retry. A retry blocks later batches of its
 //!   partition.
 //! - An oversized batch is split in two, preserving its sequence numbers.
@@ -63,9 +65,9 @@ pub struct ProducerConfig {
     pub linger: Duration,
     /// Uncompressed size at which a batch is closed (`batch.size`).
     pub batch_bytes: usize,
-    /// Maximum batch bytes per request. A single batch may exceed it.
+    /// Maximum batch bytes per request, before compression. A single batch may exceed it.
     pub request_bytes_max: usize,
-    /// In-flight Produce requests per broker, at most [`REQUESTS_IN_FLIGHT_MAX`].
+    /// In-flight Produce requests per broker. With idempotence, at most [`REQUESTS_IN_FLIGHT_MAX`].
     pub requests_in_flight: usize,
     /// Maximum size of undelivered records (`buffer.memory`).
     pub buffer_bytes: usize,
@@ -166,12 +168,20 @@ struct InFlightProduce {
     batches: Vec<(usize, Batch)>,
 }
 
-/// An open batch that waits for more records. The entry stays if the batch closes earlier.
-#[derive(Clone, Copy, Debug)]
-struct Lingering {
-    until: Duration,
-    queue: usize,
-    serial: u64,
+/// The sendable queues of one leader.
+#[derive(Debug)]
+struct ReadyList {
+    queues: VecDeque<usize>,
+    /// The time from which one of their batches is full or has lingered.
+    due_at: Duration,
+    /// Whether a request was due at the last poll but had to wait. The event that ends the wait triggers another poll.
+    is_blocked: bool,
+}
+
+impl Default for ReadyList {
+    fn default() -> Self {
+        Self { queues: VecDeque::new(), due_at: Duration::MAX, is_blocked: false }
+    }
 }
 
 /// A topic's queue indexes by partition, and its current sticky partition.
@@ -189,11 +199,9 @@ pub(crate) struct Producer {
     /// One per partition that was produced to. Never removed, so other fields refer to them by index.
     queues: Vec<PartitionQueue>,
     /// Sendable queues by leader. Each queue appears at most once.
-    ready: BTreeMap<i32, VecDeque<usize>>,
+    ready: BTreeMap<i32, ReadyList>,
     /// Sendable queues whose leader is unknown.
     leaderless: Vec<usize>,
-    /// Earliest deadline first.
-    lingering: VecDeque<Lingering>,
     /// Queues in retry backoff, with its expiry.
     backing_off: VecDeque<(Duration, usize)>,
     /// The requests in flight, by serial.
@@ -215,11 +223,14 @@ pub(crate) struct Producer {
     tracks_writes: bool,
     deliveries: VecDeque<Delivery>,
     event_count: u64,
+    /// The number of Produce requests sent.
+    pub(crate) request_count: u64,
 }
 
 impl Producer {
     pub(crate) fn new(config: ProducerConfig) -> Self {
-        assert!((1..=REQUESTS_IN_FLIGHT_MAX).contains(&config.requests_in_flight), "requests_in_flight must be 1 to 5");
+        let in_flight_max = if config.idempotent { REQUESTS_IN_FLIGHT_MAX } else { usize::MAX };
+        assert!((1..=in_flight_max).contains(&config.requests_in_flight), "requests_in_flight is out of range");
         assert!(!config.idempotent || config.acks == Acks::All, "idempotence requires acks=all");
         let producer_id = if config.idempotent {
             ProducerIdState::Missing { not_before: Duration::ZERO }
@@ -233,7 +244,6 @@ impl Producer {
             queues: Vec::new(),
             ready: BTreeMap::new(),
             leaderless: Vec::new(),
-            lingering: VecDeque::new(),
             backing_off: VecDeque::new(),
             requests: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -247,11 +257,11 @@ impl Producer {
             tracks_writes: false,
             deliveries: VecDeque::new(),
             event_count: 0,
+            request_count: 0,
         }
     }
 
-    /// Appends a record to its partition's open batch. Keyless records stick to one partition until that batch closes
-    /// (KIP-480).
+    /// Appends a record to its partition's open batch.
     pub(crate) fn accept(
         &mut self,
         now: Duration,
@@ -266,18 +276,7 @@ impl Producer {
         if self.buffered_bytes > 0 && self.buffered_bytes + size > self.config.buffer_bytes {
             return Err(EnqueueError::Full);
         }
-        let Some(count) = cluster.metadata.partition_count(topic) else {
-            cluster.metadata.track(topic);
-            return Err(EnqueueError::MetadataUnavailable);
-        };
-
-        let exists = |partition: i32| usize::try_from(partition).is_ok_and(|index| index < count);
-        let partition = match (partition, record.key) {
-            (Some(partition), _) if exists(partition) => partition,
-            (Some(_), _) => return Err(EnqueueError::UnknownPartition),
-            (None, Some(key)) => partition_of(key, count),
-            (None, None) => self.sticky(cluster, topic, count),
-        };
+        let partition = self.choose_partition(cluster, topic, partition, record)?;
 
         let index = self.queue(cluster, topic, partition);
         if self.queues[index].would_overflow(size, self.config.batch_bytes) {
@@ -286,24 +285,52 @@ impl Producer {
 
         self.buffered_bytes += size;
         let queue = &mut self.queues[index];
-        if queue.append(now, &self.config, record, size, token, self.next_serial) {
-            self.lingering.push_back(Lingering {
-                until: now + self.config.linger,
-                queue: index,
-                serial: self.next_serial,
-            });
+        let is_new_batch = queue.append(now, &self.config, record, size, token, self.next_serial);
+        let is_full = queue.is_full(self.config.batch_bytes);
+        if is_new_batch {
             self.next_serial += 1;
+            self.enqueue(cluster, index);
         }
-        if queue.is_full(self.config.batch_bytes) {
+        if is_full {
             self.close(cluster, index);
         }
         Ok(())
     }
 
+    /// Returns the partition of the next record. Keyless records stick to one partition until its batch closes (KIP-480).
+    pub(crate) fn choose_partition(
+        &mut self,
+        cluster: &mut Cluster,
+        topic: &str,
+        requested: Option<i32>,
+        record: &NewRecord<'_>,
+    ) -> Result<i32, EnqueueError> {
+        let Some(count) = cluster.metadata.partition_count(topic) else {
+            cluster.metadata.track(topic);
+            return Err(EnqueueError::MetadataUnavailable);
+        };
+        if let Some(partition) = requested {
+            let exists = usize::try_from(partition).is_ok_and(|index| index < count);
+            return if exists { Ok(partition) } else { Err(EnqueueError::UnknownPartition) };
+        }
+        if let Some(key) = record.key {
+            return Ok(partition_of(key, count));
+        }
+
+        let partition = self.sticky(cluster, topic, count);
+        let index = self.queue(cluster, topic, partition);
+        if !self.queues[index].would_overflow(partition_queue::record_size(record), self.config.batch_bytes) {
+            return Ok(partition);
+        }
+
+        // In the old partition, the record would stay alone in its batch.
+        self.close(cluster, index);
+        Ok(self.sticky(cluster, topic, count))
+    }
+
     /// Returns the current sticky partition, skipping partitions without a leader.
     fn sticky(&mut self, cluster: &Cluster, topic: &str, count: usize) -> i32 {
-        let queues = self.topics.get_mut(topic);
-        if let Some(partition) = queues.as_ref().and_then(|queues| queues.sticky) {
+        if let Some(partition) = self.topics.get(topic).and_then(|queues| queues.sticky) {
             return partition;
         }
 
@@ -311,9 +338,7 @@ impl Producer {
         let mut rotation = (start..count).chain(0..start).map(|index| index as i32);
         let with_leader = rotation.find(|partition| cluster.metadata.leader(topic, *partition).is_some());
         let partition = with_leader.unwrap_or(start as i32);
-        if let Some(queues) = queues {
-            queues.sticky = Some(partition);
-        }
+        self.topics.entry(topic.into()).or_default().sticky = Some(partition);
         partition
     }
 
@@ -337,36 +362,52 @@ impl Producer {
 
     /// Closes a queue's open batch and schedules the queue for sending.
     fn close(&mut self, cluster: &Cluster, index: usize) {
+        self.close_open_batch(index);
+        self.enqueue(cluster, index);
+    }
+
+    fn close_open_batch(&mut self, index: usize) {
         let queue = &mut self.queues[index];
         if !queue.close() {
             return;
         }
 
-        let partition = queue.partition;
         let topic = self.topics.get_mut(&queue.topic).expect("a queue's topic is registered");
-        if topic.sticky == Some(partition) {
+        if topic.sticky == Some(queue.partition) {
             topic.sticky = None;
-            self.next_sticky = partition as usize + 1;
+            self.next_sticky = queue.partition as usize + 1;
         }
-        self.enqueue(cluster, index);
     }
 
-    /// Adds a sendable queue to its leader's ready list.
+    /// Adds a sendable queue to its leader's ready list, or updates the time at which that list is due.
     fn enqueue(&mut self, cluster: &Cluster, index: usize) {
         let queue = &mut self.queues[index];
-        if queue.is_queued || !queue.can_send(&self.config) {
+        if !queue.can_send(&self.config) {
             return;
         }
+        let is_new = !queue.is_queued;
         queue.is_queued = true;
+
         match cluster.metadata.leader(&queue.topic, queue.partition) {
-            Some((leader, _)) => self.ready.entry(leader).or_default().push_back(index),
-            None => self.leaderless.push(index),
+            Some((leader, _)) => {
+                let list = self.ready.entry(leader).or_default();
+                list.due_at = list.due_at.min(queue.due_at(&self.config));
+                if is_new {
+                    list.queues.push_back(index);
+                }
+            }
+            None if is_new => self.leaderless.push(index),
+            None => {}
         }
+    }
+
+    fn is_due(&self, now: Duration, broker: i32) -> bool {
+        let list = &self.ready[&broker];
+        !list.queues.is_empty() && (list.due_at <= now || self.is_flushing)
     }
 
     /// Handles timers and sends ready batches.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
-        self.close_lingering(now, cluster);
         while let Some(&(until, index)) = self.backing_off.front()
             && until <= now
         {
@@ -387,31 +428,20 @@ impl Producer {
             cluster.metadata.mark_stale();
         }
 
-        if self.ready.is_empty() || !self.ensure_producer_id(now, cluster) {
-            return;
-        }
         for broker in self.ready.keys().copied().collect::<Vec<_>>() {
-            self.send_to(now, cluster, broker);
+            if self.is_due(now, broker) && self.ensure_producer_id(now, cluster) {
+                self.send_to(now, cluster, broker);
+            }
         }
-        self.ready.retain(|_, queues| !queues.is_empty());
-    }
-
-    fn close_lingering(&mut self, now: Duration, cluster: &Cluster) {
-        while let Some(Lingering { until, queue: index, serial }) = self.lingering.front().copied() {
-            let is_open = self.queues[index].open_serial() == Some(serial);
-            if is_open && until > now && !self.is_flushing {
-                break;
-            }
-            self.lingering.pop_front();
-            if is_open {
-                self.close(cluster, index);
-            }
+        self.ready.retain(|_, list| !list.queues.is_empty());
+        for list in self.ready.values_mut() {
+            list.is_blocked = list.due_at <= now;
         }
     }
 
     /// Redistributes the sendable queues after their leaders may have changed.
     fn look_up_leaders(&mut self, cluster: &Cluster) {
-        let queued = std::mem::take(&mut self.ready).into_values().flatten();
+        let queued = std::mem::take(&mut self.ready).into_values().flat_map(|list| list.queues);
         for index in queued.chain(std::mem::take(&mut self.leaderless)).collect::<Vec<_>>() {
             self.queues[index].is_queued = false;
             self.enqueue(cluster, index);
@@ -574,7 +604,7 @@ impl Producer {
             return None;
         }
 
-        let lingering = self.lingering.front().map(|lingering| lingering.until);
+        let lingering = self.ready.values().filter(|list| !list.is_blocked).map(|list| list.due_at).min();
         let backing_off = self.backing_off.front().map(|(at, _)| *at);
         let producer_id = match self.producer_id {
             ProducerIdState::Missing { not_before } if self.requests.is_empty() => Some(not_before),

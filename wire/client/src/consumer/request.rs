@@ -12,6 +12,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::fetched::Fetched;
+use super::session::{FetchPosition, FetchSession, SessionRequest};
 use super::{Assignment, Consumer, FetchState, InFlightRequest, Position, ReadError, ReadEvent};
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{ConnectionError, Response, SendError};
@@ -43,10 +44,10 @@ impl Consumer {
                 continue;
             }
 
-            self.order_for_request(&mut partitions);
             if is_fetch {
                 self.fetch(now, cluster, broker, partitions);
             } else {
+                self.order_for_request(&mut partitions);
                 self.list_offsets(now, cluster, broker, partitions);
             }
         }
@@ -74,8 +75,12 @@ impl Consumer {
         by_leader
     }
 
-    /// Sorts the assignments of one request, of which there must be at least one.
+    /// Sorts the assignments of one request.
     fn order_for_request(&self, partitions: &mut [u64]) {
+        if partitions.is_empty() {
+            return;
+        }
+
         let name =
             |assignment_id: &u64| (&self.assignments[assignment_id].topic, self.assignments[assignment_id].partition);
         partitions.sort_by(|a, b| name(a).cmp(&name(b)));
@@ -145,14 +150,34 @@ impl Consumer {
         self.record_sent(broker, false, partitions, sent);
     }
 
+    /// Returns the session fields of a request for `partitions`, and those of them that it must list.
+    fn next_in_session(&mut self, cluster: &Cluster, broker: i32, partitions: &[u64]) -> SessionRequest {
+        if !self.config.uses_sessions {
+            return SessionRequest::without_session(partitions.to_vec());
+        }
+
+        let mut positions = Vec::with_capacity(partitions.len());
+        for &assignment_id in partitions {
+            let assignment = &self.assignments[&assignment_id];
+            positions.push(FetchPosition {
+                assignment_id,
+                topic_id: assignment.topic_id,
+                offset: assignment.fetch_offset(),
+                leader_epoch: assignment.leader_epoch(cluster),
+            });
+        }
+        self.sessions.entry(broker).or_default().next_request(positions)
+    }
+
     fn fetch(&mut self, now: Duration, cluster: &mut Cluster, broker: i32, partitions: Vec<u64>) {
-        let topics = self.by_topic(&partitions, |assignment| FetchPartition {
+        let mut session = self.next_in_session(cluster, broker, &partitions);
+        self.order_for_request(&mut session.listed);
+        self.fetch_count += 1;
+
+        let topics = self.by_topic(&session.listed, |assignment| FetchPartition {
             partition: assignment.partition,
             current_leader_epoch: assignment.leader_epoch(cluster),
-            fetch_offset: match assignment.state {
-                FetchState::At(offset) => offset,
-                _ => panic!("only resolved positions are fetched"),
-            },
+            fetch_offset: assignment.fetch_offset(),
             partition_max_bytes: self.config.partition_bytes_max,
             ..Default::default()
         });
@@ -166,13 +191,17 @@ impl Consumer {
             max_wait_ms: i32::try_from(self.config.wait_max.as_millis()).unwrap_or(i32::MAX),
             min_bytes: self.config.bytes_min,
             max_bytes: self.config.bytes_max,
+            session_id: session.id,
+            session_epoch: session.epoch,
             isolation_level: i8::from(self.config.read_committed),
             topics: (&topics).into(),
             ..Default::default()
         };
 
-        let version_max =
-            if topics.iter().all(|topic| !topic.topic_id.is_zero()) { i16::MAX } else { FETCH_TOPIC_ID_VERSION - 1 };
+        // The partitions that are not listed count too, since a session cannot change between names and ids.
+        let has_ids = topics.iter().all(|topic| !topic.topic_id.is_zero())
+            && self.sessions.get(&broker).is_none_or(FetchSession::has_topic_ids);
+        let version_max = if has_ids { i16::MAX } else { FETCH_TOPIC_ID_VERSION - 1 };
         let deadline = Some(cluster.request_deadline(now) + self.config.wait_max);
         let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, version_max, deadline, Tag::Fetch(self.next_serial));
@@ -265,6 +294,14 @@ impl Consumer {
             cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
         }
 
+        let mut omits_unchanged = false;
+        if let Some(session) = self.sessions.get_mut(&request.broker) {
+            omits_unchanged = session.is_incremental() && response.is_some();
+            session.handle_response(response.as_ref().map(|response| response.session_id));
+        }
+        let is_session_lost =
+            matches!(error, Some(ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH));
+
         // A response has either topic names or ids, in any order.
         let mut responses = Vec::with_capacity(request.partitions.len());
         for topic in response.iter().flat_map(|response| response.responses) {
@@ -291,6 +328,7 @@ impl Consumer {
                 Some(data) if !data.error_code.is_retriable() => {
                     self.fail(assignment_id, ReadError::Rejected(data.error_code))
                 }
+                None if omits_unchanged || is_session_lost => assignment.state = FetchState::At(offset),
                 data => {
                     cluster.metadata.mark_stale();
                     assignment.back_off(now, failure(result, data.map(|data| data.error_code).or(error)));

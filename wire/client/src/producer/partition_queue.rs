@@ -78,6 +78,14 @@ impl Batch {
         self.sequencing.is_some()
     }
 
+    /// Returns the size in bytes, which is that before compression until the batch is built.
+    pub(super) fn size(&self) -> usize {
+        match &self.content {
+            Content::Open(builder) => builder.uncompressed_size(),
+            Content::Built(bytes) => bytes.len(),
+        }
+    }
+
     /// Returns the encoded batch. Panics if it has not been built yet.
     pub(super) fn bytes(&self) -> &Bytes {
         match &self.content {
@@ -193,10 +201,7 @@ impl PartitionQueue {
     }
 
     fn open_bytes(&self) -> usize {
-        match self.open.as_ref().map(|batch| &batch.content) {
-            Some(Content::Open(builder)) => builder.uncompressed_size(),
-            _ => 0,
-        }
+        self.open.as_ref().map_or(0, Batch::size)
     }
 
     /// Returns whether a record of `size` bytes needs a new batch.
@@ -208,8 +213,17 @@ impl PartitionQueue {
         self.open_bytes() >= batch_bytes
     }
 
-    pub(super) fn open_serial(&self) -> Option<u64> {
-        self.open.as_ref().map(|batch| batch.serial)
+    /// Returns the batch to be sent next, which may still be open.
+    pub(super) fn next(&self) -> Option<&Batch> {
+        self.waiting.front().or(self.open.as_ref())
+    }
+
+    /// Returns the time from which the next batch should be sent.
+    pub(super) fn due_at(&self, config: &ProducerConfig) -> Duration {
+        match &self.open {
+            Some(open) if self.waiting.is_empty() => open.opened_at + config.linger,
+            _ => Duration::ZERO,
+        }
     }
 
     pub(super) fn open(&self) -> Option<&Batch> {
@@ -265,7 +279,7 @@ impl PartitionQueue {
     /// Retries are not pipelined. Nor is the first batch: the broker could reject it for an unknown topic and then
     /// accept the second, since a new producer may start at any sequence.
     pub(super) fn can_send(&self, config: &ProducerConfig) -> bool {
-        let Some(next) = self.waiting.front() else { return false };
+        let Some(next) = self.next() else { return false };
         let no_pipelining = next.attempts > 0 || !self.has_ack;
         let in_flight_max = if no_pipelining { 1 } else { config.requests_in_flight };
         !self.is_backing_off && self.in_flight < in_flight_max
@@ -325,13 +339,6 @@ impl PartitionQueue {
         let base_sequence = self.next_sequence;
         self.next_sequence = advance_sequence(base_sequence, batch.record_count());
         base_sequence
-    }
-
-    /// Reverses [`Self::take_next`]. The batch keeps its sequence.
-    pub(super) fn undo_take(&mut self, mut batch: Batch) {
-        batch.attempts -= 1;
-        self.in_flight -= 1;
-        self.waiting.push_front(batch);
     }
 
     /// Reinserts a batch for retry, in serial order.

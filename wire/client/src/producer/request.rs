@@ -34,10 +34,9 @@ struct PartitionEntry<'a> {
 impl Producer {
     /// Sends ready batches to a broker, up to the in-flight limit.
     pub(super) fn send_to(&mut self, now: Duration, cluster: &mut Cluster, broker: i32) {
-        loop {
+        while self.is_due(now, broker) {
             let in_flight = self.in_flight.get(&broker).copied().unwrap_or(0);
-            let queues = self.ready.get(&broker).map_or(0, |queues| queues.len());
-            if in_flight >= self.config.requests_in_flight || queues == 0 || cluster.broker(now, broker).is_none() {
+            if in_flight >= self.config.requests_in_flight || cluster.broker(now, broker).is_none() {
                 return;
             }
             let batches = self.take_batches(cluster, broker);
@@ -49,44 +48,48 @@ impl Producer {
 
     /// Takes one batch per ready queue, up to the request size limit.
     fn take_batches(&mut self, cluster: &Cluster, broker: i32) -> Vec<(usize, Batch)> {
-        let queue = self.ready.get_mut(&broker).expect("the broker has a ready list");
+        let mut list = self.ready.remove(&broker).expect("the broker has a ready list");
         let mut taken = Vec::new();
         let mut bytes = 0;
-        for _ in 0..queue.len() {
-            let index = *queue.front().expect("the loop is bounded by the queue length");
+        while let Some(&index) = list.queues.front() {
             // A broker recognizes only a producer's last five batches as duplicates, so later batches must not run
             // ahead of one that the previous leader still holds.
             let has_moved = self.queues[index].in_flight > 0 && self.queues[index].sent_to != broker;
             if !self.queues[index].can_send(&self.config) || (has_moved && self.config.idempotent) {
                 // It becomes ready again with its next batch or response, or when its back-off ends.
-                queue.pop_front();
+                list.queues.pop_front();
                 self.queues[index].is_queued = false;
                 continue;
             }
 
-            let progress = self.queues[index].last_progress(cluster, &self.acked_at);
-            let batch = self.queues[index].take_next(self.producer_id, progress).expect("a sendable queue has a batch");
-            if bytes > 0 && bytes + batch.bytes().len() > self.config.request_bytes_max {
-                self.queues[index].undo_take(batch);
+            let size = self.queues[index].next().expect("a sendable queue has a batch").size();
+            if bytes > 0 && bytes + size > self.config.request_bytes_max {
                 break;
             }
+            if self.queues[index].waiting.is_empty() {
+                self.close_open_batch(index);
+            }
 
-            queue.pop_front();
+            let progress = self.queues[index].last_progress(cluster, &self.acked_at);
+            let batch = self.queues[index].take_next(self.producer_id, progress).expect("the batch is closed");
+            list.queues.pop_front();
             self.queues[index].is_queued = false;
             self.queues[index].sent_to = broker;
-            bytes += batch.bytes().len();
+            bytes += size;
             taken.push((index, batch));
         }
 
+        let due_times = list.queues.iter().map(|index| self.queues[*index].due_at(&self.config));
+        list.due_at = due_times.min().unwrap_or(Duration::MAX);
+        self.ready.insert(broker, list);
         for (index, _) in &taken {
             self.enqueue(cluster, *index);
         }
 
-        // Group by topic.
-        taken.sort_by(|(a, _), (b, _)| {
-            let key = |index: usize| (&self.queues[index].topic, self.queues[index].partition);
-            key(*a).cmp(&key(*b))
-        });
+        // The partitions of a topic must be adjacent.
+        if self.topics.len() > 1 {
+            taken.sort_by_key(|(index, _)| &self.queues[*index].topic);
+        }
         taken
     }
 
@@ -132,6 +135,7 @@ impl Producer {
             connection.send(&request, version_max, None, tag)
         };
         self.next_serial += 1;
+        self.request_count += 1;
 
         match sent {
             Ok(_) if expects_response || self.tracks_writes => {
@@ -191,25 +195,22 @@ impl Producer {
             cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
         }
 
-        // Brokers normally respond in request order. Search only if they do not.
-        let all = || {
-            response.iter().flat_map(|response| response.responses.iter()).flat_map(|topic| {
-                topic.partition_responses.iter().map(move |response| PartitionEntry {
-                    topic: topic.name,
-                    topic_id: topic.topic_id,
-                    response,
-                })
-            })
-        };
-        let mut responses = all();
+        // A broker may list the partitions in another order than the request.
+        let mut entries = Vec::with_capacity(request.batches.len());
+        for topic in response.iter().flat_map(|response| response.responses) {
+            for response in topic.partition_responses {
+                entries.push(PartitionEntry { topic: topic.name, topic_id: topic.topic_id, response });
+            }
+        }
+        entries.sort_unstable_by_key(|entry| entry.response.index);
+
         let mut queues = Vec::with_capacity(request.batches.len());
         for (index, mut batch) in request.batches {
             let queue = &self.queues[index];
             let id = cluster.metadata.topic_id(&queue.topic);
-            let is_match = |entry: &PartitionEntry<'_>| {
-                entry.response.index == queue.partition && (*entry.topic == *queue.topic || Some(entry.topic_id) == id)
-            };
-            let found = responses.next().filter(&is_match).or_else(|| all().find(&is_match));
+            let first = entries.partition_point(|entry| entry.response.index < queue.partition);
+            let mut candidates = entries[first..].iter().take_while(|entry| entry.response.index == queue.partition);
+            let found = candidates.find(|entry| Some(entry.topic_id) == id || *entry.topic == *queue.topic);
 
             if let Some(PartitionEntry { response: partition, .. }) = found {
                 if partition.error_code.is_none() {
@@ -217,7 +218,7 @@ impl Producer {
                 }
                 batch.may_be_written |= !is_definitely_unwritten(partition.error_code);
                 batch.was_disconnected = false;
-                self.handle_partition_response(now, cluster, request.broker, index, batch, &partition);
+                self.handle_partition_response(now, cluster, request.broker, index, batch, partition);
             } else {
                 let reason = match &response {
                     Ok(_) => "partition missing from the response".to_owned(),
