@@ -30,9 +30,6 @@ pub enum Error {
         /// Socket error.
         source: io::Error,
     },
-    /// The broker closed the connection.
-    #[error("{0}: the broker closed the connection")]
-    Closed(SocketAddr),
     /// A message is malformed or unexpected.
     #[error("protocol error: {0}")]
     Protocol(String),

@@ -1,29 +1,28 @@
-//! Load generator: minimal Kafka clients, cheap enough that the broker is the bottleneck.
+//! The load generator: applications that produce and consume through complete Kafka clients.
 //!
-//! Scheduling, latency matching, verification and parsing do no I/O and take the time as an argument. The event loop is
-//! in [`worker`]. `README.md` describes the method.
+//! ```text
+//! LoadSpec -> Generator -> a Worker per thread -> Producer and Consumer, each with a client of its own
+//!                               |
+//!                               +-> IntervalStats -> worker_pool -> Measurement
+//! ```
+//!
+//! Batching, retries and groups are the client's work. Producers and consumers do no I/O. `README.md` describes the method.
 
-pub mod batch_pool;
-pub mod batch_template;
-pub mod client_set;
 pub mod connect_latency;
-pub mod consumer;
+mod consumer;
 pub mod context;
 pub mod distribution;
-pub mod drain;
-pub mod e2e_latency;
 pub mod endpoint;
-mod epoll;
-pub mod fetch_parser;
+pub mod generator;
 pub mod interval_stats;
 pub mod pipeline;
-pub mod producer;
+mod producer;
+pub mod records;
 pub mod schedule;
-pub mod sink;
-pub mod size_estimate;
-pub mod socket;
+pub mod spec;
 pub mod storm;
 pub mod verify;
+mod watch;
 pub mod worker;
 pub mod worker_pool;
 

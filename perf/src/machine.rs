@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use procfs::{CpuInfo, Current, Meminfo};
 
 use crate::outcome::Machine;
@@ -14,6 +15,13 @@ pub const LOOP: &str = "loop";
 /// Returns the ids of the cores this process may run on.
 pub fn cores() -> Vec<usize> {
     core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
+}
+
+/// Raises this process's limit on open files as far as possible, and returns it.
+pub(crate) fn raise_open_files() -> nix::Result<u64> {
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
+    Ok(hard_limit)
 }
 
 /// Returns the time since the Unix epoch by this machine's clock.

@@ -26,6 +26,14 @@ pub fn progress(progress: &Progress) -> String {
         }
         line += " ms";
     }
+
+    // Some records are always on their way.
+    if interval.backlog > interval.records_out {
+        line += &format!("  backlog {}", number::show(interval.backlog as f64));
+    }
+    for event in &interval.events {
+        line += &format!("  [{event}]");
+    }
     line
 }
 

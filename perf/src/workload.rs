@@ -3,14 +3,13 @@
 //! A workload deletes the topics it created, even on failure. If it fails after measurement has started, it returns a
 //! partial [`Outcome`] marked as interrupted instead of an error.
 
-pub mod clients;
+mod clients;
 pub mod commits;
 pub mod connections;
 pub mod consume;
 pub mod failover;
 pub mod fill;
 pub mod gateway;
-pub mod generator;
 pub mod groups;
 pub mod options;
 pub mod partitions;
@@ -18,6 +17,7 @@ pub mod produce;
 pub mod queue;
 pub mod recovery;
 pub mod registry;
+pub mod run;
 pub mod schedule;
 pub mod topic;
 pub mod transactions;
@@ -32,9 +32,10 @@ use hdrhistogram::Histogram;
 
 use crate::cost::{CostMeter, io_backend};
 use crate::histogram;
-use crate::load::interval_stats;
-use crate::load::worker::OVERDUE;
-use crate::load::worker_pool::{self, Measurement, Progress, RunConfig, WorkerSpec};
+use crate::load::generator::Generator;
+use crate::load::interval_stats::{self, OVERDUE};
+use crate::load::spec::LoadSpec;
+use crate::load::worker_pool::{Measurement, Progress, RunConfig};
 use crate::machine::unix_time;
 use crate::outcome::{Interval, Latency, Machine, NEVER, Outcome};
 use crate::{Error, Result};
@@ -44,7 +45,7 @@ use topic::Topic;
 /// Metric name for the load generator's CPU utilization. Near 100, the generator is the bottleneck.
 pub const GENERATOR_CPU_PERCENT: &str = "load generator CPU %";
 
-/// Metric name for the longest time between two acknowledgements on one producer connection or partition.
+/// Metric name for the longest time between two acknowledgements of one producer or partition.
 pub const LONGEST_GAP_MS: &str = "longest gap between acks, ms";
 
 /// Metric name for CPU steal time, which causes stalls unrelated to the broker.
@@ -68,9 +69,24 @@ impl Bench<'_> {
         ClientConfig { security: self.driver.security().clone(), ..ClientConfig::new(self.bootstrap.clone()) }
     }
 
-    /// Runs the workers; see [`worker_pool::run`].
-    pub fn measure(&mut self, workers: Vec<WorkerSpec>, timing: &RunConfig) -> Result<Measurement> {
-        worker_pool::run(workers, timing, self.stop, self.progress)
+    /// Like [`Self::client_config`], but bootstraps from the advertised addresses. That saves each client an idle connection.
+    fn load_client_config(&self) -> ClientConfig {
+        let mut config = self.client_config();
+        let advertised = self.driver.client().metadata().brokers().map(|(_, address)| address.clone());
+        config.bootstrap.splice(..0, advertised);
+        config
+    }
+
+    /// Connects the clients of `load`, with a worker for each core of `timing`.
+    fn connect(&self, load: &LoadSpec, timing: &RunConfig) -> Result<Generator> {
+        let mut generator = Generator::new(load, timing.cores.len(), self.stop)?;
+        generator.await_ready(None, self.stop)?;
+        Ok(generator)
+    }
+
+    /// Connects the clients of `load` for one [measurement](Generator::measure).
+    fn measure(&mut self, load: &LoadSpec, rate: Option<u64>, timing: &RunConfig) -> Result<Measurement> {
+        self.connect(load, timing)?.measure(rate, timing, self.stop, self.progress)
     }
 
     fn is_stopped(&self) -> bool {
@@ -159,8 +175,13 @@ fn with_topic(
         Ok(outcome)
     });
 
-    let Err(reason) = topic.clean_up(&mut bench.driver, options) else { return result };
-    let not_deleted = format!("topic {} was not deleted ({reason})", topic.name);
+    let cleanup = topic.clean_up(&mut bench.driver, options);
+    after_cleanup(result, cleanup.map_err(|reason| format!("topic {} was not deleted ({reason})", topic.name)))
+}
+
+/// Adds the failure to delete a run's topics to its result.
+fn after_cleanup(result: Result<Outcome>, cleanup: Result<(), String>) -> Result<Outcome> {
+    let Err(not_deleted) = cleanup else { return result };
 
     // Report the run's error first.
     let mut outcome = result.map_err(|error| Error::Aborted(format!("{error}; {not_deleted}")))?;
@@ -202,6 +223,9 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
     if measured.steal > 0.0 {
         let available = measured.seconds * f64::from(outcome.machine.cores.max(1));
         outcome.set_metric(STEAL_PERCENT, measured.steal / available * 100.0);
+    }
+    if measured.verified > 0 {
+        outcome.set_metric("records verified", measured.verified as f64);
     }
     let overdue = measured.stats.counter(OVERDUE);
     if overdue > 0 {

@@ -1,369 +1,251 @@
-//! Load-generating consumer.
-//!
-//! Positions advance by whole batches. Unless verification is on, record bodies are skipped, and only a sample of
-//! batches is decoded to estimate payload sizes.
+//! A consuming application, which decodes every record.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
 
-use corelog_client::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use corelog_client::wire::error_code::ErrorCode;
-use corelog_client::wire::record_batch::{BatchSpan, RecordBatch};
+use corelog_client::client::Client;
+use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent};
+use corelog_client::group_member::GroupEvent;
 
-use super::context::Context;
-use super::fetch_parser::{FETCH_VERSION, FetchParser, Parsed, Step};
-use super::pipeline::frame;
-use super::size_estimate::SizeEstimator;
-use super::socket::{ReadProgress, Socket};
+use super::context::{Context, END_TO_END};
+use super::producer::Producer;
+use super::records;
+use super::spec::{ConsumerSpec, LoadSpec, Reading, TopicSpec};
 use super::verify::Verifier;
+use crate::outcome::Traffic;
 use crate::{Error, Result};
 
-/// Counter of records read by background catch-up consumers.
-pub const CATCH_UP_RECORDS: &str = "catch-up records";
-/// Counter of bytes read by background catch-up consumers.
-pub const CATCH_UP_BYTES: &str = "catch-up bytes";
-
-/// Sampling: decode the first `SAMPLE_FIRST` batches, then one in `SAMPLE_EVERY`.
-const SAMPLE_FIRST: u64 = 64;
-const SAMPLE_EVERY: u64 = 256;
-
-/// Maximum decompressed batch size.
-const BATCH_BYTES_MAX: usize = 1 << 30;
-
-/// Settings common to all consumers.
-#[derive(Clone, Debug)]
-pub struct ConsumerConfig {
-    /// Topic name.
-    pub topic: Arc<str>,
-    /// `fetch.max.bytes`.
-    pub bytes_max: i32,
-    /// `max.partition.fetch.bytes`.
-    pub partition_bytes_max: i32,
-    /// `fetch.max.wait.ms`.
-    pub wait_ms: i32,
-    /// Whether record bodies are copied out of the socket instead of being discarded in the kernel.
-    pub reads_bytes: bool,
-}
-
-/// Read pattern of a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadMode {
-    /// Follow the log end, measuring end-to-end latency.
-    Tail,
-    /// Read a fixed offset range repeatedly.
-    Repeat,
-    /// Read a fixed offset range once.
-    Once,
-}
-
-/// Fetch position and offset range of a partition.
-#[derive(Clone, Copy, Debug)]
-pub struct FetchCursor {
-    /// Partition index.
-    pub partition: i32,
-    /// The offset of the next record.
-    pub next: i64,
-    /// Start of the range.
-    pub from: i64,
-    /// Exclusive end of the range; ignored by [`ReadMode::Tail`].
-    pub end: i64,
-}
-
-/// Consumer with one connection and at most one Fetch in flight.
 #[derive(Debug)]
-pub struct Consumer {
-    socket: Socket,
-    config: Arc<ConsumerConfig>,
-    /// Index of the cursor listed first; rotates for fairness.
-    first_cursor: usize,
-    request: Vec<u8>,
-    /// Bytes of `request` that the socket has taken.
-    written: usize,
-    reader: ResponseReader,
-}
-
-/// The state that Fetch responses advance.
-#[derive(Debug)]
-struct ResponseReader {
-    mode: ReadMode,
-    is_verified: bool,
-    is_catch_up: bool,
-    /// Sorted by partition.
-    cursors: Vec<FetchCursor>,
-    /// Index of the cursor whose response data is being parsed.
-    current: usize,
-    /// Send time of the request whose response is incomplete.
-    sent_at: Option<u64>,
-    parser: FetchParser,
-    estimator: SizeEstimator,
-    batches: u64,
-    served: u64,
+pub(super) struct Consumer {
+    pub(super) spec: ConsumerSpec,
+    topic: TopicSpec,
+    /// The partitions whose range has records left in this pass.
+    unfinished: BTreeSet<i32>,
+    /// By partition. Empty unless it verifies.
+    verifiers: BTreeMap<i32, Verifier>,
+    /// The number of records received.
+    pub(super) served: u64,
+    /// The last known result of [`Self::backlog`].
+    backlog: u64,
+    stalled_since: Option<Duration>,
+    stall_timeout: Duration,
 }
 
 impl Consumer {
-    /// Creates a consumer. `socket` must be connected to the leader of all its partitions.
-    pub fn new(mut socket: Socket, config: Arc<ConsumerConfig>, mode: ReadMode, mut cursors: Vec<FetchCursor>) -> Self {
-        assert!(!cursors.is_empty(), "consumer has no partitions");
-        cursors.sort_by_key(|cursor| cursor.partition);
-        if config.reads_bytes {
-            socket.copy_skipped();
-        }
-
-        let reader = ResponseReader {
-            mode,
-            is_verified: false,
-            is_catch_up: false,
-            cursors,
-            current: 0,
-            sent_at: None,
-            parser: FetchParser::default(),
-            estimator: SizeEstimator::default(),
-            batches: 0,
+    pub(super) fn new(load: &LoadSpec, spec: ConsumerSpec, client: &mut Client) -> Self {
+        let mut consumer = Self {
+            topic: load.topics[spec.topic].clone(),
+            spec,
+            unfinished: BTreeSet::new(),
+            verifiers: BTreeMap::new(),
             served: 0,
+            backlog: 0,
+            stalled_since: None,
+            stall_timeout: load.client.producer.delivery_timeout,
         };
-        Self { socket, config, first_cursor: 0, request: Vec::new(), written: 0, reader }
-    }
 
-    /// Enables verification. The context must hold a verifier for each partition.
-    #[must_use]
-    pub fn with_verification(mut self) -> Self {
-        self.reader.is_verified = true;
-        self
-    }
-
-    /// Counts records under [`CATCH_UP_RECORDS`] and [`CATCH_UP_BYTES`] instead of the run's output.
-    #[must_use]
-    pub fn catch_up(mut self) -> Self {
-        self.reader.is_catch_up = true;
-        self
-    }
-
-    /// Returns the connection.
-    pub fn socket(&self) -> &Socket {
-        &self.socket
-    }
-
-    /// Whether a request is waiting for the socket to become writable.
-    pub fn is_blocked(&self) -> bool {
-        self.written < self.request.len()
-    }
-
-    /// Whether a [`ReadMode::Once`] consumer has read its whole range.
-    pub fn is_done(&self) -> bool {
-        self.reader.mode == ReadMode::Once && self.reader.is_at_end()
-    }
-
-    /// Number of records received.
-    pub fn served(&self) -> u64 {
-        self.reader.served
-    }
-
-    /// Send time of the in-flight request.
-    pub fn oldest_request_at(&self) -> Option<u64> {
-        self.reader.sent_at
-    }
-
-    /// Starts a Fetch if none is in flight, and writes any unsent request bytes.
-    pub fn fetch(&mut self, context: &mut Context) -> Result<()> {
-        if self.reader.sent_at.is_none() {
-            self.start_request(context)?;
+        // Ranges are assigned when the measurement starts, so that their first fetch is a part of it.
+        if consumer.follows_log() {
+            consumer.subscribe(client);
         }
+        consumer
+    }
 
-        while self.written < self.request.len() {
-            match self.socket.write(&[std::io::IoSlice::new(&self.request[self.written..])])? {
-                0 => break,
-                count => self.written += count,
+    /// Starts a measurement.
+    pub(super) fn start(&mut self, client: &mut Client) {
+        if !self.follows_log() {
+            self.subscribe(client);
+        }
+    }
+
+    /// Whether it reads new records, and not fixed ranges.
+    pub(super) fn follows_log(&self) -> bool {
+        self.spec.reading.follows_log()
+    }
+
+    fn subscribe(&mut self, client: &mut Client) {
+        let mut assign = |partition: i32, offset: i64, verifier: Verifier| {
+            client.assign(&self.topic.name, partition, Position::Offset(offset));
+            if self.spec.is_verifying {
+                self.verifiers.insert(partition, verifier);
             }
-        }
-        Ok(())
-    }
+        };
 
-    /// Encodes a Fetch for the partitions that have records left, if there are any.
-    fn start_request(&mut self, context: &mut Context) -> Result<()> {
-        let reader = &mut self.reader;
-        if reader.mode == ReadMode::Repeat && reader.is_at_end() {
-            reader.rewind(context);
-        }
-
-        self.first_cursor = (self.first_cursor + 1) % reader.cursors.len();
-        let (last, first) = reader.cursors.split_at(self.first_cursor);
-        let mut partitions = Vec::new();
-        for cursor in first.iter().chain(last) {
-            if reader.mode == ReadMode::Tail || cursor.next < cursor.end {
-                partitions.push(FetchPartition {
-                    partition: cursor.partition,
-                    fetch_offset: cursor.next,
-                    partition_max_bytes: self.config.partition_bytes_max,
-                    ..Default::default()
-                });
+        match &self.spec.reading {
+            Reading::Group { config, .. } => {
+                assert!(!self.spec.is_verifying, "a member may receive records twice");
+                client.join_group((**config).clone());
             }
-        }
-        if partitions.is_empty() {
-            return Ok(());
-        }
-
-        self.socket.prepare(true)?;
-        self.request = request(&self.config, &partitions);
-        self.written = 0;
-        reader.sent_at = Some(context.clock.now());
-        Ok(())
-    }
-
-    /// Parses available response bytes, and fetches again once the response is complete.
-    ///
-    /// # Errors
-    /// On connection failure, an error response or failed verification.
-    pub fn receive(&mut self, context: &mut Context) -> Result<()> {
-        let mut scratch = std::mem::take(&mut context.scratch);
-        let result = self.socket.read(&mut scratch, |bytes| self.reader.handle_bytes(bytes, context));
-        context.scratch = scratch;
-        result?;
-        self.fetch(context)
-    }
-}
-
-impl ResponseReader {
-    fn is_at_end(&self) -> bool {
-        self.cursors.iter().all(|cursor| cursor.next >= cursor.end)
-    }
-
-    fn rewind(&mut self, context: &mut Context) {
-        for cursor in &mut self.cursors {
-            cursor.next = cursor.from;
-            if self.is_verified
-                && let Some(verifier) = context.verifiers.get_mut(&cursor.partition)
-            {
-                verifier.reset();
+            Reading::Tail(offsets) => {
+                for (partition, offset) in offsets {
+                    assign(*partition, *offset, Verifier::default());
+                }
             }
-        }
-    }
-
-    fn handle_bytes(&mut self, bytes: &[u8], context: &mut Context) -> Result<ReadProgress> {
-        let mut position = 0;
-        loop {
-            let is_sampled = self.batches < SAMPLE_FIRST || self.batches.is_multiple_of(SAMPLE_EVERY);
-            let is_whole = self.is_verified || is_sampled;
-
-            match self.parser.step(&bytes[position..], is_whole)? {
-                Step::Needs(needed) => return Ok(ReadProgress { consumed: position, skip: 0, needed }),
-                Step::Parsed { item, consumed, skip } => {
-                    match item {
-                        Some(Parsed::Partition(partition, error)) => self.handle_partition(partition, error)?,
-                        Some(Parsed::Batch(span, batch)) => self.handle_batch(&span, batch, is_whole, context)?,
-                        None => {}
-                    }
-                    if self.parser.is_at_start() {
-                        self.sent_at = None;
-                    }
-
-                    // The socket discards skipped bytes that have not arrived yet.
-                    position += consumed;
-                    if skip > bytes.len() - position {
-                        return Ok(ReadProgress { consumed: position, skip, needed: 1 });
-                    }
-                    position += skip;
+            Reading::Repeat(ranges) | Reading::Once(ranges) => {
+                for (partition, range) in ranges.iter().filter(|(_, range)| !range.is_empty()) {
+                    assign(*partition, range.start, Verifier::from_anywhere());
+                    self.unfinished.insert(*partition);
                 }
             }
         }
     }
 
-    fn handle_partition(&mut self, partition: i32, error: ErrorCode) -> Result<()> {
-        let Ok(index) = self.cursors.binary_search_by_key(&partition, |cursor| cursor.partition) else {
-            return Err(Error::protocol("unrequested partition in Fetch response"));
-        };
-        self.current = index;
-        check_error(&self.cursors[index], error)
+    /// Whether it would receive new records at once. A member must have the share of a complete group.
+    pub(super) fn is_ready(&self, client: &Client) -> bool {
+        let Reading::Group { members, .. } = self.spec.reading else { return true };
+        let even_share = self.topic.partitions / members..=self.topic.partitions.div_ceil(members);
+        client.is_group_stable()
+            && even_share.contains(&client.group_partitions().count())
+            && client.group_partitions().all(|(topic, partition)| client.position(topic, *partition).is_some())
     }
 
-    /// Counts a batch of the current partition. Unless it `is_whole`, `batch` is only the header.
-    fn handle_batch(&mut self, span: &BatchSpan, batch: &[u8], is_whole: bool, context: &mut Context) -> Result<()> {
-        let cursor = &mut self.cursors[self.current];
-        let batch_bytes = if is_whole {
-            let verifier = if self.is_verified { context.verifiers.get_mut(&cursor.partition) } else { None };
-            let end = if self.mode == ReadMode::Tail { i64::MAX } else { cursor.end };
-            let bytes = decode_batch(cursor, end, verifier, batch)?;
-            self.estimator.add_sample(batch, span, bytes);
-            bytes
-        } else {
-            self.estimator.estimate(batch, span)
+    /// Whether it will receive no more records.
+    pub(super) fn is_done(&self) -> bool {
+        !self.follows_log() && self.unfinished.is_empty()
+    }
+
+    /// Returns the number of records that it has yet to receive, up to the last that this process had acknowledged.
+    pub(super) fn backlog(&mut self, client: &Client, context: &Context) -> u64 {
+        let behind = |partition: i32| {
+            let end = context.control.acknowledged_end(self.spec.topic, partition);
+            Some((end - client.position(&self.topic.name, partition)?).max(0) as u64)
+        };
+        let backlog = match &self.spec.reading {
+            Reading::Group { .. } if !client.is_group_stable() => None,
+            Reading::Group { .. } => client.group_partitions().map(|(_, partition)| behind(*partition)).sum(),
+            Reading::Tail(offsets) => offsets.keys().map(|partition| behind(*partition)).sum(),
+            Reading::Repeat(_) | Reading::Once(_) => Some(0),
         };
 
-        // Exclude records before the fetch offset.
-        let records = advance(cursor, span);
-        let bytes = batch_bytes * records / u64::try_from(span.record_count).unwrap_or(0).max(1);
-        self.batches += 1;
-        self.served += records;
+        // During a rebalance, a member must not appear to have caught up.
+        self.backlog = backlog.unwrap_or(self.backlog.max(1));
+        self.backlog
+    }
 
-        if self.is_catch_up {
-            context.stats.count(CATCH_UP_RECORDS, records);
-            context.stats.count(CATCH_UP_BYTES, bytes);
-        } else {
-            context.stats.output.records += records;
-            context.stats.output.bytes += bytes;
+    /// Fails once it has been unable to read for as long as a producer would try to write.
+    pub(super) fn check_stall(&mut self, client: &Client, now: Duration) -> Result<()> {
+        let Some(reason) = client.read_stall_reason() else {
+            self.stalled_since = None;
+            return Ok(());
+        };
+        let since = *self.stalled_since.get_or_insert(now);
+        if now - since >= self.stall_timeout { Err(Error::Timeout(reason)) } else { Ok(()) }
+    }
+
+    /// Takes the client's records and group events.
+    pub(super) fn poll(&mut self, client: &mut Client, context: &mut Context) -> Result<()> {
+        // A paused consumer stays in its group. Its client stops fetching once it has buffered a result for each partition.
+        let is_paused = context.is_paused && self.spec.is_measured;
+        let now = context.clock.now();
+        while !is_paused && let Some(event) = client.take_read() {
+            match event {
+                ReadEvent::Fetched(fetched) if fetched.next == fetched.from => {}
+                ReadEvent::Fetched(fetched) => {
+                    self.handle_records(&fetched, context, now)?;
+                    self.advance(client, &fetched);
+                }
+                ReadEvent::Failed { partition, error, .. } => return Err(self.read_error(partition, &error)),
+            }
         }
-        if self.mode == ReadMode::Tail {
-            context.arrived(cursor.partition, span.base_offset);
+
+        while let Some(event) = client.take_group_event() {
+            match event {
+                GroupEvent::Assigned(_) | GroupEvent::Left => {}
+                GroupEvent::Revoked(_) | GroupEvent::Lost(_) => context.stats.mark("group rebalance"),
+                GroupEvent::CommitFailed(_) => context.stats.mark("offset commit failed"),
+                GroupEvent::OutOfRange(_, partition, offset) => {
+                    return Err(self.read_error(partition, &ReadError::OutOfRange(offset)));
+                }
+                GroupEvent::Failed(error) => return Err(Error::context("a group member failed", error)),
+            }
         }
         Ok(())
     }
-}
 
-fn request(config: &ConsumerConfig, partitions: &[FetchPartition]) -> Vec<u8> {
-    let topics = [FetchTopic { topic: &config.topic, partitions: partitions.into(), ..Default::default() }];
-    let request = FetchRequest {
-        max_wait_ms: config.wait_ms,
-        min_bytes: 1,
-        max_bytes: config.bytes_max,
-        topics: (&topics).into(),
-        ..Default::default()
-    };
-    frame(FETCH_VERSION, &request).expect("request is valid for FETCH_VERSION")
-}
-
-fn check_error(cursor: &FetchCursor, error: ErrorCode) -> Result<()> {
-    match error {
-        ErrorCode::NONE => Ok(()),
-        ErrorCode::OFFSET_OUT_OF_RANGE => Err(Error::Broker(format!(
-            "offset {} of partition {} is out of range: retention deleted unread records; \
-             increase retention.bytes or retention.ms",
-            cursor.next, cursor.partition
-        ))),
-        error => Err(Error::Rejected { request: format!("Fetch from partition {}", cursor.partition), code: error }),
-    }
-}
-
-/// Advances the cursor past a batch and returns the number of new records.
-fn advance(cursor: &mut FetchCursor, span: &BatchSpan) -> u64 {
-    let next = span.last_offset + 1;
-    // The first batch may start before the fetch offset.
-    let records = if span.base_offset >= cursor.next { i64::from(span.record_count) } else { next - cursor.next };
-    cursor.next = next.max(cursor.next);
-    records.max(0) as u64
-}
-
-/// Decodes a batch, verifies its records from the cursor to `end`, and returns the size of all keys and values.
-fn decode_batch(cursor: &FetchCursor, end: i64, mut verifier: Option<&mut Verifier>, batch: &[u8]) -> Result<u64> {
-    let invalid = |reason: String| {
-        Error::Verification(format!("partition {}, offset {}: {reason}", cursor.partition, cursor.next))
-    };
-    let (batch, _) = RecordBatch::split_from(batch).map_err(|error| invalid(error.to_string()))?;
-    if verifier.is_some() && !batch.has_valid_crc() {
-        return Err(invalid("corrupt batch: CRC mismatch".to_owned()));
+    fn read_error(&self, partition: i32, error: &ReadError) -> Error {
+        let hint = match error {
+            ReadError::OutOfRange(_) => ": retention deleted unread records, or the broker lost records",
+            ReadError::Rejected(_) | ReadError::Unsendable(_) => "",
+        };
+        Error::Broker(format!("cannot read partition {partition} of topic {}: {error}{hint}", self.topic.name))
     }
 
-    let payload = batch.decompressed_payload(BATCH_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
-    let mut bytes = 0;
-    for record in batch.records(&payload) {
-        let record = record.map_err(|error| invalid(error.to_string()))?;
-        let value = record.value.unwrap_or_default();
-        bytes += (record.key.map_or(0, <[u8]>::len) + value.len()) as u64;
-
-        if let Some(verifier) = verifier.as_mut()
-            && (cursor.next..end).contains(&record.offset)
-        {
-            verifier.verify(value).map_err(|error| {
-                Error::Verification(format!("partition {}, offset {}: {error}", cursor.partition, record.offset))
-            })?;
+    /// Returns the offset at which it stops reading a partition.
+    fn end_offset(&self, partition: i32) -> i64 {
+        match &self.spec.reading {
+            Reading::Group { .. } | Reading::Tail(_) => i64::MAX,
+            Reading::Repeat(ranges) | Reading::Once(ranges) => ranges[&partition].end,
         }
     }
-    Ok(bytes)
+
+    fn handle_records(&mut self, fetched: &Fetched, context: &mut Context, now: u64) -> Result<()> {
+        let end_offset = self.end_offset(fetched.partition);
+        let is_timed = self.follows_log() && self.spec.is_measured;
+        let mut verifier = self.verifiers.get_mut(&fetched.partition);
+        let mut traffic = Traffic::default();
+        let mut due_times = Vec::new();
+
+        let result = fetched.records(|record| {
+            let value = record.value.unwrap_or_default();
+            traffic.records += 1;
+            traffic.bytes += (record.key.map_or(0, <[u8]>::len) + value.len()) as u64;
+            if is_timed && let Some(stamp) = records::stamp(record) {
+                due_times.extend(context.due_time(stamp, now));
+            }
+
+            if let Some(verifier) = &mut verifier
+                && record.offset < end_offset
+                && let Err(error) = verifier.verify(records::body(value))
+            {
+                return ControlFlow::Break(format!("offset {}: {error}", record.offset));
+            }
+            ControlFlow::Continue(())
+        });
+        if let ControlFlow::Break(reason) = result.unwrap_or_else(|error| ControlFlow::Break(error.to_string())) {
+            return Err(Error::Verification(format!(
+                "topic {}, partition {}, {reason}",
+                fetched.topic, fetched.partition
+            )));
+        }
+
+        self.served += traffic.records;
+        context.last_arrival_at = now;
+        if self.spec.is_measured {
+            context.stats.output += traffic;
+            context.stats.time_each(&context.window, END_TO_END, &due_times, now);
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, client: &mut Client, fetched: &Fetched) {
+        if matches!(self.spec.reading, Reading::Group { .. }) {
+            client.mark_consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
+        }
+        if fetched.next < self.end_offset(fetched.partition) {
+            return;
+        }
+
+        client.unassign(&fetched.topic, fetched.partition);
+        self.unfinished.remove(&fetched.partition);
+        if self.unfinished.is_empty() && matches!(self.spec.reading, Reading::Repeat(_)) {
+            self.subscribe(client);
+        }
+    }
+
+    /// Returns the number of acknowledged records of `producer` that it has verified. Fails if one has not arrived.
+    pub(super) fn check_complete(&self, producer: &Producer) -> Result<u64> {
+        let mut verified = 0;
+        for (partition, verifier) in &self.verifiers {
+            let Some((tag, count)) = producer.acknowledged(*partition) else { continue };
+            if let Err(error) = verifier.check_complete(tag, count) {
+                return Err(Error::Verification(format!(
+                    "acknowledged records did not arrive from partition {partition} of topic {}: {error}",
+                    self.topic.name
+                )));
+            }
+            verified += count;
+        }
+        Ok(verified)
+    }
 }

@@ -1,15 +1,14 @@
-//! Per-thread load generator state: clock, statistics, read buffer and per-partition tracking.
+//! The state that the clients of a measurement have in common.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::time::{Duration, Instant};
 
-use super::e2e_latency::LatencyTracker;
 use super::interval_stats::{IntervalStats, Window};
 use super::schedule::Due;
-use super::socket::SCRATCH_BYTES;
-use super::verify::Verifier;
+use super::spec::{LoadSpec, Reading};
 use crate::machine::unix_time;
-use crate::{Error, Result};
 
 /// Latency from a record's scheduled send time to its acknowledgement.
 pub const ACK: &str = "ack";
@@ -42,129 +41,141 @@ impl Clock {
     }
 }
 
-/// State used by all clients of one worker.
-#[derive(Debug)]
-pub struct Context {
-    /// Time source.
-    pub clock: Clock,
-    /// Measurement window.
-    pub window: Window,
-    /// Statistics of the current interval.
-    pub stats: IntervalStats,
-    /// End-to-end latency trackers by partition.
-    pub trackers: BTreeMap<i32, LatencyTracker>,
-    /// Record verifiers by partition.
-    pub verifiers: BTreeMap<i32, Verifier>,
-    /// Time of the last acknowledgement or arrival.
-    pub last_progress_at: u64,
-    /// Socket read buffer.
-    pub scratch: Vec<u8>,
+/// The latest acknowledgement of a partition.
+#[derive(Debug, Default)]
+struct Acknowledged {
+    end_offset: AtomicI64,
+    /// The scheduled time of its last record.
+    due: AtomicU64,
 }
 
-/// Metadata of a produced batch.
-#[derive(Clone, Copy, Debug)]
-pub struct ProducedBatch {
-    /// Partition index.
-    pub partition: i32,
-    /// Offset of the first record; -1 until acknowledged.
-    pub base_offset: i64,
-    /// Scheduled send times.
-    pub due: Due,
-    /// Bytes of keys and values.
-    pub bytes: u64,
-    /// Producer tag used for verification.
-    pub producer: u32,
-    /// Sequence number after the last record, per producer and partition.
-    pub end: u64,
+/// The state that all workers share, through which a workload steers a running measurement. Times count from the start of the warm-up.
+#[derive(Debug)]
+pub struct Control {
+    /// By topic and partition.
+    acknowledged: Vec<Vec<Acknowledged>>,
+    /// An earlier end of the measurement, in nanoseconds.
+    pub(super) ends: AtomicU64,
+    pub(super) is_paused: AtomicBool,
+    /// The number of workers whose producers are not done.
+    pub(super) producing: AtomicUsize,
+    /// The number of workers that have not reached the requested record count.
+    pub(super) counting: AtomicUsize,
+    /// The mean number of measured consumers that receive each new record.
+    deliveries: f64,
+}
+
+impl Control {
+    pub(super) fn new(load: &LoadSpec) -> Self {
+        let mut acknowledged = Vec::new();
+        for topic in &load.topics {
+            acknowledged.push((0..topic.partitions).map(|_| Acknowledged::default()).collect());
+        }
+
+        let mut deliveries = 0.0;
+        for consumer in load.consumers.iter().filter(|consumer| consumer.is_measured) {
+            deliveries += match &consumer.reading {
+                Reading::Group { members, .. } => 1.0 / *members as f64,
+                Reading::Tail(offsets) => offsets.len() as f64 / load.topics[consumer.topic].partitions as f64,
+                Reading::Repeat(_) | Reading::Once(_) => 0.0,
+            };
+        }
+
+        Self {
+            acknowledged,
+            ends: AtomicU64::new(u64::MAX),
+            is_paused: AtomicBool::new(false),
+            producing: AtomicUsize::new(0),
+            counting: AtomicUsize::new(0),
+            deliveries: deliveries / load.topics.len() as f64,
+        }
+    }
+
+    /// Prepares a measurement by `workers` threads.
+    pub(super) fn start(&self, workers: usize) {
+        self.ends.store(u64::MAX, SeqCst);
+        self.producing.store(workers, SeqCst);
+        self.counting.store(workers, SeqCst);
+        for partition in self.acknowledged.iter().flatten() {
+            partition.due.store(0, Relaxed);
+        }
+    }
+
+    /// Ends the measurement at `time`, unless it ends earlier. The time must not precede the current interval.
+    pub fn end_at(&self, time: Duration) {
+        self.ends.fetch_min(time.as_nanos() as u64, SeqCst);
+    }
+
+    /// Pauses or resumes the measured consumers. They never pause during the warm-up.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, SeqCst);
+    }
+
+    /// Whether every partition has acknowledged a record that was scheduled at or after `time`.
+    pub fn have_all_acknowledged_since(&self, time: Duration) -> bool {
+        self.acknowledged.iter().flatten().all(|partition| u128::from(partition.due.load(Relaxed)) >= time.as_nanos())
+    }
+
+    /// Ignores a partition that was added during the run.
+    pub(super) fn record_acknowledgement(&self, topic: usize, partition: i32, end_offset: i64, due: u64) {
+        if let Some(partition) = self.acknowledged[topic].get(partition as usize) {
+            partition.end_offset.fetch_max(end_offset, Relaxed);
+            partition.due.store(due, Relaxed);
+        }
+    }
+
+    pub(super) fn acknowledged_end(&self, topic: usize, partition: i32) -> i64 {
+        self.acknowledged[topic].get(partition as usize).map_or(0, |partition| partition.end_offset.load(Relaxed))
+    }
+}
+
+/// The state of one worker during one measurement.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) clock: Clock,
+    pub(super) window: Window,
+    pub(super) control: Arc<Control>,
+    /// Statistics of the current interval.
+    pub(super) stats: IntervalStats,
+    pub(super) is_paused: bool,
+    /// The time at which a consumer last received records.
+    pub(super) last_arrival_at: u64,
+    stamp_key: u64,
 }
 
 impl Context {
-    /// Creates a context with empty statistics.
-    pub fn new(clock: Clock, window: Window) -> Self {
+    /// `stamp_key` is a random number that only the workers of this measurement have.
+    pub(super) fn new(clock: Clock, window: Window, control: Arc<Control>, stamp_key: u64) -> Self {
         Self {
             clock,
             window,
+            control,
             stats: IntervalStats::default(),
-            trackers: BTreeMap::new(),
-            verifiers: BTreeMap::new(),
-            last_progress_at: 0,
-            scratch: vec![0; SCRATCH_BYTES],
+            is_paused: false,
+            last_arrival_at: 0,
+            stamp_key,
         }
     }
 
-    /// Records the acknowledgement of a batch.
-    pub fn acknowledged(&mut self, batch: ProducedBatch) {
-        let now = self.clock.now();
-        self.last_progress_at = now;
-        self.record_input(ACK, &batch, now);
-
-        if let Some(tracker) = self.trackers.get_mut(&batch.partition) {
-            for at in tracker.acknowledged(batch.base_offset, batch.due) {
-                self.stats.time(&self.window, END_TO_END, batch.due, at);
-            }
-        }
-        if let Some(verifier) = self.verifiers.get_mut(&batch.partition) {
-            verifier.acknowledged(batch.producer, batch.end);
-        }
+    /// Returns the stamp of a record that is scheduled at `due`.
+    pub(super) fn stamp(&self, due: u64) -> u64 {
+        due ^ self.stamp_key
     }
 
-    /// Records a batch sent with `acks=0`.
-    pub fn sent(&mut self, batch: &ProducedBatch) {
-        self.record_input(SEND, batch, self.clock.now());
-    }
-
-    fn record_input(&mut self, name: &'static str, batch: &ProducedBatch, now: u64) {
-        self.stats.input.records += batch.due.count;
-        self.stats.input.bytes += batch.bytes;
-        self.stats.time(&self.window, name, batch.due, now);
-    }
-
-    /// Records the arrival of a batch at a consumer.
-    pub fn arrived(&mut self, partition: i32, base_offset: i64) {
-        let now = self.clock.now();
-        self.last_progress_at = now;
-        if let Some(tracker) = self.trackers.get_mut(&partition)
-            && let Some(due) = tracker.arrived(base_offset, now)
-        {
-            self.stats.time(&self.window, END_TO_END, due, now);
-        }
+    /// Returns the scheduled time of a record of this measurement.
+    ///
+    /// A stamp from another measurement or process was made with another key, and decodes to a time centuries ahead. No latency
+    /// therefore compares two clocks.
+    pub(super) fn due_time(&self, stamp: u64, now: u64) -> Option<u64> {
+        Some(stamp ^ self.stamp_key).filter(|due| *due <= now)
     }
 
     /// Records the time waited so far as the latency of unacknowledged records, both under `name` and end to end.
-    pub fn record_abandoned(&mut self, name: &'static str, partition: i32, due: Due, now: u64) {
+    pub(super) fn record_abandoned(&mut self, name: &'static str, due: Due, now: u64) {
         self.stats.time(&self.window, name, due, now);
-        for _ in 0..self.trackers.get(&partition).map_or(0, LatencyTracker::readers) {
-            self.stats.time(&self.window, END_TO_END, due, now);
+        let count = (due.count as f64 * self.control.deliveries).round() as u64;
+        if count > 0 {
+            self.stats.time(&self.window, END_TO_END, Due { count, ..due }, now);
         }
-    }
-
-    /// Records the time waited so far as the latency of acknowledged but undelivered records.
-    ///
-    /// # Errors
-    /// If verification finds that acknowledged records are missing.
-    pub fn abandon(&mut self) -> Result<()> {
-        let now = self.clock.now();
-        for due in self.trackers.values_mut().flat_map(LatencyTracker::abandon) {
-            self.stats.time(&self.window, END_TO_END, due, now);
-        }
-
-        for (partition, verifier) in &self.verifiers {
-            if let Err(error) = verifier.finish() {
-                return Err(Error::Verification(format!(
-                    "acknowledged records lost in partition {partition}: {error}"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether all acknowledged records have reached the tail consumers.
-    pub fn has_arrived(&self) -> bool {
-        self.trackers.values().all(LatencyTracker::have_arrived)
-    }
-
-    /// Whether all acknowledged records have been verified.
-    pub fn is_verified(&self) -> bool {
-        self.verifiers.values().all(|verifier| verifier.finish().is_ok())
     }
 }

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use crate::{Error, Result};
 
 /// Maximum value size.
-const SIZE_MAX: usize = 64 << 20;
+pub const SIZE_MAX: usize = 64 << 20;
 
 /// Distribution of value sizes, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,11 +22,6 @@ pub enum Sizes {
 }
 
 impl Sizes {
-    /// Draws a random size.
-    pub fn sample(&self, rng: &mut Rng) -> usize {
-        self.at_rank(rng.u64(..self.total_weight()))
-    }
-
     /// Returns a shuffled, stratified sample of at least `count` sizes. Independent draws would be too noisy when rare
     /// large records dominate the volume.
     pub fn stratified_sample(&self, count: usize, rng: &mut Rng) -> Vec<usize> {
@@ -138,6 +133,8 @@ impl fmt::Display for Sizes {
 pub enum Keys {
     /// Null keys.
     None,
+    /// This many keys in turn.
+    RoundRobin(u64),
     /// Uniform over this many keys.
     Uniform(u64),
     /// Zipf (exponent 1) over this many keys.
@@ -148,15 +145,31 @@ impl Keys {
     /// Default number of distinct keys.
     const COUNT: u64 = 1_000_000;
 
-    /// Draws a random key.
-    pub fn sample(self, rng: &mut Rng) -> Option<Vec<u8>> {
-        let rank = match self {
-            Self::None => return None,
-            Self::Uniform(count) => rng.u64(..count),
+    /// The most keys that fit in ten digits.
+    const COUNT_MAX: u64 = 10_000_000_000;
+
+    /// Returns the number of the key for a producer's record `index`.
+    pub fn rank(self, index: u64, rng: &mut Rng) -> Option<u64> {
+        match self {
+            Self::None => None,
+            Self::RoundRobin(count) => Some(index % count),
+            Self::Uniform(count) => Some(rng.u64(..count)),
             // Inverse CDF of the density 1/x.
-            Self::Zipf(count) => ((count as f64 + 1.0).powf(rng.f64()) as u64 - 1).min(count - 1),
-        };
-        Some(format!("key-{rank:012}").into_bytes())
+            Self::Zipf(count) => Some(((count as f64 + 1.0).powf(rng.f64()) as u64 - 1).min(count - 1)),
+        }
+    }
+}
+
+/// Fills `key` with `key-` and the zero-padded `rank`. A long number overwrites the prefix.
+pub(super) fn write_key(mut rank: u64, key: &mut [u8]) {
+    key.fill(b'0');
+    key[..4].copy_from_slice(b"key-");
+
+    let mut at = key.len();
+    while rank > 0 {
+        at -= 1;
+        key[at] = b'0' + (rank % 10) as u8;
+        rank /= 10;
     }
 }
 
@@ -165,13 +178,18 @@ impl FromStr for Keys {
 
     fn from_str(text: &str) -> Result<Self> {
         let (name, count) = text.split_once(':').unwrap_or((text, ""));
-        let count = if count.is_empty() { Some(Self::COUNT) } else { count.parse().ok().filter(|count| *count > 0) };
+        let count = if count.is_empty() {
+            Some(Self::COUNT)
+        } else {
+            count.parse().ok().filter(|count| (1..=Self::COUNT_MAX).contains(count))
+        };
         match (name, count) {
             ("none", Some(_)) => Ok(Self::None),
+            ("round-robin", Some(count)) => Ok(Self::RoundRobin(count)),
             ("uniform", Some(count)) => Ok(Self::Uniform(count)),
             ("zipf", Some(count)) => Ok(Self::Zipf(count)),
             _ => Err(Error::Options(format!(
-                "invalid key distribution \"{text}\"; expected none, uniform[:N] or zipf[:N]"
+                "invalid key distribution \"{text}\"; expected none, round-robin[:N], uniform[:N] or zipf[:N]"
             ))),
         }
     }
@@ -181,6 +199,7 @@ impl fmt::Display for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::None => f.write_str("none"),
+            Self::RoundRobin(count) => write!(f, "round-robin:{count}"),
             Self::Uniform(count) => write!(f, "uniform:{count}"),
             Self::Zipf(count) => write!(f, "zipf:{count}"),
         }
@@ -221,15 +240,13 @@ mod tests {
     #[test]
     fn parses_and_samples_sizes() {
         let mut rng = Rng::with_seed(1);
-        assert_eq!("200".parse::<Sizes>().unwrap().sample(&mut rng), 200);
+        assert_eq!("200".parse::<Sizes>().unwrap().stratified_sample(1, &mut rng), [200]);
         let between: Sizes = "5-7".parse().unwrap();
-        let mut seen: Vec<_> = (0..200).map(|_| between.sample(&mut rng)).collect();
+        let mut seen = between.stratified_sample(200, &mut rng);
         seen.sort_unstable();
         seen.dedup();
         assert_eq!(seen, [5, 6, 7]);
         let weighted: Sizes = "10:9,1000:1,7:0".parse().unwrap();
-        let large = (0..10_000).map(|_| weighted.sample(&mut rng)).filter(|size| *size == 1000).count();
-        assert!((800..1200).contains(&large), "{large}");
         assert_eq!(weighted.to_string(), "10:9,1000:1,7:0");
         assert_eq!((weighted.min(), weighted.mean(), between.mean()), (7, 109, 6));
         for invalid in ["", "x", "9-3", "1:0", "1:2,3", "99999999999"] {
@@ -253,15 +270,15 @@ mod tests {
     fn keys_follow_distribution() {
         let mut rng = Rng::with_seed(2);
         let keys: Keys = "zipf:1000".parse().unwrap();
-        let first = |wanted: &str| {
+        let first = |wanted: u64| {
             let mut rng = rng.clone();
-            (0..20_000).map(|_| usize::from(keys.sample(&mut rng).unwrap() == wanted.as_bytes())).sum::<usize>()
+            (0..20_000).map(|_| usize::from(keys.rank(0, &mut rng) == Some(wanted))).sum::<usize>()
         };
-        let one = first("key-000000000000");
-        let two = first("key-000000000001");
+        let one = first(0);
+        let two = first(1);
         assert!(one > 1_500 && two < one * 3 / 4, "{one} {two}");
-        assert_eq!("uniform:1".parse::<Keys>().unwrap().sample(&mut rng).unwrap(), b"key-000000000000");
-        assert_eq!("none".parse::<Keys>().unwrap().sample(&mut rng), None);
+        assert_eq!("uniform:1".parse::<Keys>().unwrap().rank(5, &mut rng), Some(0));
+        assert_eq!("none".parse::<Keys>().unwrap().rank(5, &mut rng), None);
         for invalid in ["", "some", "zipf:0", "zipf:x"] {
             assert!(invalid.parse::<Keys>().is_err(), "{invalid}");
         }

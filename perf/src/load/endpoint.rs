@@ -1,4 +1,4 @@
-//! A broker's address with the security settings for it. The load generator opens every connection through this.
+//! A broker's address with the security settings for it, for the workloads that open connections without a client.
 
 use std::cmp::Ordering;
 use std::io::{self, ErrorKind};
@@ -39,11 +39,6 @@ impl Endpoint {
             [first, ..] => addresses.into_iter().find(listens).unwrap_or(first),
         };
         Ok(Self { address, host: host.into(), security: security.clone() })
-    }
-
-    /// Returns an endpoint without encryption or authentication.
-    pub fn plaintext(address: SocketAddr) -> Self {
-        Self { address, host: address.ip().to_string().into(), security: Security::default() }
     }
 
     /// Resolves another broker of the same cluster, as named in a response.

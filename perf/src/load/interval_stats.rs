@@ -1,17 +1,30 @@
 //! Measurement window and per-interval statistics.
 //!
-//! A latency is included in the result exactly if its record was scheduled within the window, however late the response
+//! A latency is included in the result if its record was scheduled within the window, however late the response
 //! arrives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hdrhistogram::Histogram;
 
 use super::schedule::{Due, SECOND};
 use crate::outcome::Traffic;
 
-/// Larger latencies are clamped to this.
-const LATENCY_MAX: u64 = 3600 * SECOND;
+/// Counter of scheduled records still unacknowledged at the end of the run.
+pub const OVERDUE: &str = "overdue records";
+/// Counter of load generator CPU time, in nanoseconds.
+pub const GENERATOR_CPU: &str = "own CPU ns";
+/// Counter of acknowledged batches.
+pub const BATCHES: &str = "batches";
+/// Counter of Produce requests.
+pub const PRODUCE_REQUESTS: &str = "Produce requests";
+/// Counter of the Fetch requests of measured consumers.
+pub const FETCH_REQUESTS: &str = "Fetch requests";
+/// The records that consumers have yet to receive at the end of an interval. Its sum over several intervals means nothing.
+pub const BACKLOG: &str = "backlog";
+
+/// Larger latencies are clamped to this. Records can wait in a backlog for hours.
+const LATENCY_MAX: u64 = 86_400 * SECOND;
 
 /// Creates a nanosecond latency histogram. All have the same bounds, so they can be merged.
 pub fn histogram() -> Histogram<u64> {
@@ -24,6 +37,10 @@ pub const LATE: i64 = i64::MAX;
 
 /// Time after the window during which the backlog is still sent, in nanoseconds.
 pub const GRACE_PERIOD: u64 = 10 * SECOND;
+
+/// A record of the warm-up that completes after it counts if it took longer than this, in nanoseconds. Otherwise, an overloaded
+/// broker that spends the window on the backlog of the warm-up would show no latency on the time line.
+const WARM_UP_LATENCY_MAX: u64 = 5 * SECOND;
 
 /// Measurement window, in nanoseconds on the load generator's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +71,11 @@ impl Window {
         end.clamp(0, i128::from(self.ends)) as u64
     }
 
+    /// Whether to record the latency of a record that was scheduled at `due` and completes at `now`.
+    fn includes_latency(&self, due: u64, now: u64) -> bool {
+        due < self.ends && (now < self.begins || due >= self.begins || now - due > WARM_UP_LATENCY_MAX)
+    }
+
     /// Whether `now` is within the window.
     pub fn contains(&self, now: u64) -> bool {
         (self.begins..self.ends).contains(&now)
@@ -73,18 +95,44 @@ pub struct IntervalStats {
     pub counts: BTreeMap<&'static str, u64>,
     /// Longest time between two acknowledgements that ended in this interval, in nanoseconds.
     pub longest_gap: u64,
+    /// Events for the time line.
+    pub events: BTreeSet<String>,
 }
 
 impl IntervalStats {
     /// Records the latencies of records that completed at `now`.
     pub fn time(&mut self, window: &Window, name: &'static str, due: Due, now: u64) {
-        let is_measured = now >= window.begins;
-        for (at, count) in due.points() {
-            if at >= window.ends || (is_measured && at < window.begins) {
-                continue;
-            }
+        for (at, count) in due.points().filter(|(at, _)| window.includes_latency(*at, now)) {
             self.times.entry(name).or_insert_with(histogram).saturating_record_n(now.saturating_sub(at).max(1), count);
         }
+    }
+
+    /// Like [`Self::time`], with the scheduled time of each record.
+    pub fn time_each(&mut self, window: &Window, name: &'static str, due_times: &[u64], now: u64) {
+        let mut included = due_times.iter().filter(|at| window.includes_latency(**at, now)).peekable();
+        if included.peek().is_none() {
+            return;
+        }
+
+        let times = self.times.entry(name).or_insert_with(histogram);
+        for at in included {
+            times.saturating_record(now.saturating_sub(*at).max(1));
+        }
+    }
+
+    /// Marks an event on the time line.
+    pub fn mark(&mut self, event: impl Into<String>) {
+        self.events.insert(event.into());
+    }
+
+    /// Returns p50, p99, p99.9 and the maximum by latency name, in nanoseconds.
+    pub fn percentiles(&self) -> BTreeMap<String, [u64; 4]> {
+        let mut percentiles = BTreeMap::new();
+        for (name, times) in &self.times {
+            let at = |quantile| times.value_at_quantile(quantile);
+            percentiles.insert((*name).to_owned(), [at(0.5), at(0.99), at(0.999), times.max()]);
+        }
+        percentiles
     }
 
     /// Adds to a named counter.
@@ -102,6 +150,7 @@ impl IntervalStats {
         self.input += other.input;
         self.output += other.output;
         self.longest_gap = self.longest_gap.max(other.longest_gap);
+        self.events.extend(other.events.iter().cloned());
 
         for (name, count) in &other.counts {
             self.count(name, *count);

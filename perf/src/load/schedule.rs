@@ -77,6 +77,12 @@ impl Due {
         Self { first: now, last: now, count }
     }
 
+    /// Returns the time of each record.
+    pub fn times(self) -> impl Iterator<Item = u64> {
+        let step = (self.last - self.first) as f64 / (self.count - 1).max(1) as f64;
+        (0..self.count).map(move |index| self.first + (index as f64 * step) as u64)
+    }
+
     /// Returns `(time, weight)` samples whose weights sum to `count`.
     pub fn points(self) -> impl Iterator<Item = (u64, u64)> {
         let points = if self.first == self.last { 1 } else { self.count.min(Self::POINTS_MAX) };

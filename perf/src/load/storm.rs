@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use corelog_client::security::Stream;
 use corelog_client::wire::api::api_versions::ApiVersionsRequest;
 use hdrhistogram::Histogram;
+use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 
 use super::endpoint::Endpoint;
-use super::epoll::wait_for_events;
 use super::interval_stats::histogram;
 use super::pipeline::frame;
 use crate::{Error, Result};
@@ -77,7 +77,10 @@ impl Wave {
                 return Err(Error::Timeout(format!("no response on {remaining} new connections")));
             }
 
-            let count = wait_for_events(&self.epoll, &mut events, POLL_INTERVAL_MS.into())?;
+            let count = match self.epoll.wait(&mut events, POLL_INTERVAL_MS) {
+                Err(Errno::EINTR) => 0,
+                result => result?,
+            };
             for event in &events[..count] {
                 let slot = &mut self.attempts[event.data() as usize];
                 let Some(attempt) = slot else { continue };

@@ -9,30 +9,19 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::Result;
-use crate::machine::unix_time;
 
 /// Smallest value that fits the tag and sequence number.
 pub const VERIFIABLE_BYTES_MIN: usize = 12;
 
-/// Picks a run's first producer tag. Two runs of 1000 producers collide with probability 1 in 2 million.
-pub fn first_producer() -> u32 {
-    let seed = unix_time().as_nanos() as u64 ^ u64::from(std::process::id()).rotate_left(32);
-    (SplitMix64::seed_from_u64(seed).next_u64() >> 32) as u32
-}
+/// Fills a value of at least [`VERIFIABLE_BYTES_MIN`] bytes.
+pub fn write(producer: u32, sequence: u64, value: &mut [u8]) {
+    value[..4].copy_from_slice(&producer.to_be_bytes());
+    value[4..VERIFIABLE_BYTES_MIN].copy_from_slice(&sequence.to_be_bytes());
 
-/// Builds a record value of `size` bytes.
-pub fn write(producer: u32, sequence: u64, size: usize) -> Vec<u8> {
-    assert!(size >= VERIFIABLE_BYTES_MIN, "record too small");
-    let mut value = Vec::with_capacity(size + 8);
-    value.extend_from_slice(&producer.to_be_bytes());
-    value.extend_from_slice(&sequence.to_be_bytes());
-
-    let mut padding = padding(producer, sequence, size);
-    while value.len() < size {
-        value.extend_from_slice(&padding.next_u64().to_le_bytes());
+    let mut padding = padding(producer, sequence, value.len());
+    for chunk in value[VERIFIABLE_BYTES_MIN..].chunks_mut(8) {
+        chunk.copy_from_slice(&padding.next_u64().to_le_bytes()[..chunk.len()]);
     }
-    value.truncate(size);
-    value
 }
 
 fn padding(producer: u32, sequence: u64, size: usize) -> SplitMix64 {
@@ -67,10 +56,6 @@ pub enum VerifyError {
 pub struct Verifier {
     /// Next expected sequence number by producer.
     next: BTreeMap<u32, u64>,
-    /// Acknowledged record count by producer.
-    acknowledged: BTreeMap<u32, u64>,
-    /// Number of intact records seen.
-    pub seen: u64,
     /// Accept any initial sequence number.
     from_anywhere: bool,
 }
@@ -94,7 +79,6 @@ impl Verifier {
                 return Err(VerifyError::Corrupt);
             }
         }
-        self.seen += 1;
 
         let first = if self.from_anywhere { sequence } else { 0 };
         let next = self.next.entry(producer).or_insert(first);
@@ -108,26 +92,10 @@ impl Verifier {
         Ok(())
     }
 
-    /// Resets the expected sequence numbers before a range is reread.
-    pub fn reset(&mut self) {
-        self.next.clear();
-    }
-
-    /// Records that the producer's sequence numbers below `end` are acknowledged.
-    pub fn acknowledged(&mut self, producer: u32, end: u64) {
-        let known = self.acknowledged.entry(producer).or_default();
-        *known = end.max(*known);
-    }
-
-    /// Fails if any acknowledged record has not been seen.
-    pub fn finish(&self) -> Result<(), VerifyError> {
-        for (producer, end) in &self.acknowledged {
-            let next = self.next.get(producer).copied().unwrap_or(0);
-            if next < *end {
-                return Err(VerifyError::Lost { sequence: next, count: end - next });
-            }
-        }
-        Ok(())
+    /// Fails unless the first `count` records of a producer have been seen.
+    pub fn check_complete(&self, producer: u32, count: u64) -> Result<(), VerifyError> {
+        let next = self.next.get(&producer).copied().unwrap_or(0);
+        if next < count { Err(VerifyError::Lost { sequence: next, count: count - next }) } else { Ok(()) }
     }
 }
 
@@ -135,21 +103,24 @@ impl Verifier {
 mod tests {
     use super::*;
 
+    fn value(producer: u32, sequence: u64, size: usize) -> Vec<u8> {
+        let mut value = vec![0; size];
+        write(producer, sequence, &mut value);
+        value
+    }
+
     fn check(records: &[(u32, u64)], size: usize) -> (Verifier, Result<(), VerifyError>) {
         let mut check = Verifier::default();
         let result =
-            records.iter().try_for_each(|(producer, sequence)| check.verify(&write(*producer, *sequence, size)));
+            records.iter().try_for_each(|(producer, sequence)| check.verify(&value(*producer, *sequence, size)));
         (check, result)
     }
 
     #[test]
     fn accepts_intact_ordered_records() {
         for size in [12, 13, 20, 200] {
-            let (mut check, result) = check(&[(1, 0), (2, 0), (1, 1), (1, 2), (2, 1)], size);
-            assert_eq!((result, check.seen), (Ok(()), 5));
-            check.acknowledged(1, 3);
-            check.acknowledged(2, 1);
-            assert_eq!(check.finish(), Ok(()));
+            let (check, result) = check(&[(1, 0), (2, 0), (1, 1), (1, 2), (2, 1)], size);
+            assert_eq!(result.and(check.check_complete(1, 3)).and(check.check_complete(2, 1)), Ok(()));
         }
     }
 
@@ -159,14 +130,13 @@ mod tests {
         assert_eq!(check(&[(1, 1)], 50).1, Err(VerifyError::Lost { sequence: 0, count: 1 }));
         assert_eq!(check(&[(1, 0), (1, 1), (1, 1)], 50).1, Err(VerifyError::Duplicate { sequence: 1 }));
         assert_eq!(check(&[(1, 0), (1, 1), (1, 0)], 50).1, Err(VerifyError::Duplicate { sequence: 0 }));
-        let (mut check, _) = check(&[(1, 0)], 50);
-        check.acknowledged(1, 2);
-        assert_eq!(check.finish(), Err(VerifyError::Lost { sequence: 1, count: 1 }), "loss at the log end");
+        let (check, _) = check(&[(1, 0)], 50);
+        assert_eq!(check.check_complete(1, 2), Err(VerifyError::Lost { sequence: 1, count: 1 }), "loss at the log end");
     }
 
     #[test]
     fn detects_bit_flips_and_truncation() {
-        let value = write(3, 0, 40);
+        let value = value(3, 0, 40);
         for at in 0..value.len() {
             let mut altered = value.clone();
             altered[at] ^= 1;

@@ -7,31 +7,21 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, SystemTime};
 
-use super::context::{Clock, Context};
-use super::e2e_latency::LatencyTracker;
-use super::interval_stats::{IntervalStats, LATE, Window};
+use super::context::Clock;
+use super::interval_stats::{BACKLOG, GENERATOR_CPU, IntervalStats, LATE, OVERDUE, Window};
 use super::schedule::SECOND;
-use super::verify::Verifier;
-use super::worker::{Client, ClientTotal, GENERATOR_CPU, IntervalReport, OVERDUE, Worker};
+use super::worker::{ClientTotal, IntervalReport};
 use crate::cost::{CostMeter, steal_seconds};
 use crate::histogram::IntervalLog;
 use crate::outcome::{Cost, Interval};
 use crate::{Error, Result};
 
-/// Clients and per-partition state assigned to one worker.
-#[derive(Debug, Default)]
-pub struct WorkerSpec {
-    /// Producers and consumers.
-    pub clients: Vec<Client>,
-    /// End-to-end latency trackers by partition.
-    pub trackers: BTreeMap<i32, LatencyTracker>,
-    /// Record verifiers by partition.
-    pub verifiers: BTreeMap<i32, Verifier>,
-}
+/// A longer time line is halved by joining neighbouring intervals.
+const TIMELINE_INTERVALS_MAX: usize = 2000;
 
 /// Timing, CPU affinity and instrumentation of a run.
 #[derive(Clone, Debug)]
@@ -40,7 +30,7 @@ pub struct RunConfig {
     pub warm_up: Duration,
     /// Maximum measured time.
     pub duration: Duration,
-    /// If set, a worker of [`run`] ends after the first interval by which each client has this many measured records.
+    /// If set, the load generator ends after the first interval by which each client has this many measured records.
     pub until_records: Option<u64>,
     /// Reporting interval.
     pub interval: Duration,
@@ -98,36 +88,19 @@ pub struct Measurement {
     pub steal: f64,
     /// Per-client totals, including warm-up.
     pub served: Vec<ClientTotal>,
+    /// The number of acknowledged records that were verified, including those of the warm-up.
+    pub verified: u64,
     /// Reason for ending early, if any.
     pub interrupted: Option<String>,
 }
 
-/// Runs the clients until they finish, time runs out or `stop` is set.
-///
-/// # Errors
-/// If the run fails before measurement starts. Later failures are reported in [`Measurement::interrupted`].
-pub fn run(
-    specs: Vec<WorkerSpec>,
-    timing: &RunConfig,
-    stop: &AtomicBool,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Measurement> {
-    run_threads(timing, stop, progress, |clock, window, reports| {
-        let worker = |spec: WorkerSpec| {
-            let mut context = Context::new(clock, window);
-            context.trackers = spec.trackers;
-            context.verifiers = spec.verifiers;
-            let worker = Worker::new(context, spec.clients, timing.until_records, reports.clone())?;
-            Ok(move |abort: &AtomicBool| worker.work(abort))
-        };
-        specs.into_iter().map(worker).collect()
-    })
-}
-
-/// Like [`run`], with custom workers created by `threads`.
+/// Runs the workers that `threads` creates, until they finish or `stop` is set.
 ///
 /// Each worker must send an [`IntervalReport`] per interval and on exit, and return when its flag is set or soon after
 /// the window ends.
+///
+/// # Errors
+/// If the run fails before measurement starts. Later failures are reported in [`Measurement::interrupted`].
 pub fn run_threads<Work>(
     timing: &RunConfig,
     stop: &AtomicBool,
@@ -137,6 +110,17 @@ pub fn run_threads<Work>(
 where
     Work: FnOnce(&AtomicBool) -> Result<()> + Send,
 {
+    run_threads_until(timing, &AtomicU64::new(u64::MAX), stop, progress, threads)
+}
+
+/// Like [`run_threads`], but the window ends at the time in `ends` if that is earlier.
+pub(super) fn run_threads_until<Work: FnOnce(&AtomicBool) -> Result<()> + Send>(
+    timing: &RunConfig,
+    ends: &AtomicU64,
+    stop: &AtomicBool,
+    progress: &mut dyn FnMut(&Progress),
+    threads: impl FnOnce(Clock, Window, &Sender<IntervalReport>) -> Result<Vec<Work>>,
+) -> Result<Measurement> {
     let window = timing.window();
     let (sender, reports) = channel();
     let clock = Clock::start();
@@ -145,7 +129,14 @@ where
     drop(sender);
 
     let measured = Measurement { threads: workers.len(), ..Measurement::default() };
-    let mut aggregator = Aggregator { window, open: BTreeMap::new(), measured, log: timing.create_log()? };
+    let mut aggregator = Aggregator {
+        window,
+        ends,
+        timeline: Timeline::default(),
+        open: BTreeMap::new(),
+        measured,
+        log: timing.create_log()?,
+    };
     let abort = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -171,7 +162,7 @@ where
         collected
     })?;
 
-    let measured = aggregator.measured;
+    let measured = Measurement { timeline: aggregator.timeline.intervals, ..aggregator.measured };
     if measured.seconds == 0.0
         && let Some(reason) = measured.interrupted
     {
@@ -198,16 +189,47 @@ struct StartUsage {
     steal: f64,
 }
 
+/// A time line of bounded size.
+#[derive(Default)]
+struct Timeline {
+    intervals: Vec<Interval>,
+    /// The number of reporting intervals so far.
+    count: usize,
+    /// Each entry covers 2 to this power of them.
+    halvings: u32,
+}
+
+impl Timeline {
+    fn push(&mut self, interval: Interval) {
+        if self.count >> self.halvings == TIMELINE_INTERVALS_MAX {
+            self.halvings += 1;
+            let mut old = std::mem::take(&mut self.intervals).into_iter();
+            while let (Some(mut first), Some(second)) = (old.next(), old.next()) {
+                first.add(&second);
+                self.intervals.push(first);
+            }
+        }
+
+        match self.intervals.get_mut(self.count >> self.halvings) {
+            Some(last) => last.add(&interval),
+            None => self.intervals.push(interval),
+        }
+        self.count += 1;
+    }
+}
+
 /// Merges the workers' interval reports.
-struct Aggregator {
+struct Aggregator<'a> {
     window: Window,
+    ends: &'a AtomicU64,
+    timeline: Timeline,
     /// Incomplete intervals: number of reports received, and their sum.
     open: BTreeMap<i64, (usize, IntervalStats)>,
     measured: Measurement,
     log: Option<IntervalLog<BufWriter<File>>>,
 }
 
-impl Aggregator {
+impl Aggregator<'_> {
     /// Receives reports until all workers have exited, and samples resource usage at both ends of the window.
     fn collect(
         &mut self,
@@ -222,6 +244,7 @@ impl Aggregator {
         let mut ended_at = None;
         loop {
             let now = clock.now();
+            self.window.ends = self.window.ends.min(self.ends.load(Ordering::SeqCst));
             if now >= self.window.begins && start_usage.is_none() {
                 start_usage = Some(StartUsage { meter: CostMeter::start(broker_pid)?, steal: steal_seconds() });
             }
@@ -235,7 +258,7 @@ impl Aggregator {
 
             let next = [self.window.begins, self.window.ends].into_iter().find(|at| *at > now).unwrap_or(u64::MAX);
             match reports.recv_timeout(Duration::from_nanos((next - now).min(SECOND / 10))) {
-                Ok(report) => self.add_report(report, progress),
+                Ok(report) => self.add_report(report, clock.now(), progress),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -261,16 +284,20 @@ impl Aggregator {
         self.measured.cost = start.meter.read().unwrap_or(None);
     }
 
-    fn add_report(&mut self, report: IntervalReport, progress: &mut dyn FnMut(&Progress)) {
-        let (count, stats) = self.open.entry(report.interval).or_default();
+    fn add_report(&mut self, report: IntervalReport, now: u64, progress: &mut dyn FnMut(&Progress)) {
+        // A worker may begin another interval before it learns of an earlier end.
+        self.window.ends = self.window.ends.min(self.ends.load(Ordering::SeqCst));
+        let is_late = self.window.end_of(report.interval - 1) >= self.window.ends;
+
+        let (count, stats) = self.open.entry(if is_late { LATE } else { report.interval }).or_default();
         *count += 1;
         stats.add(&report.stats);
         self.measured.served.extend(report.served);
 
-        if *count == self.measured.threads && report.interval != LATE {
+        if *count == self.measured.threads && !is_late {
             let stats = std::mem::take(stats);
             self.open.remove(&report.interval);
-            self.close(report.interval, &stats, self.window.end_of(report.interval), progress);
+            self.close(report.interval, &stats, self.window.end_of(report.interval).min(now), progress);
         }
     }
 
@@ -291,10 +318,6 @@ impl Aggregator {
         }
 
         let begin = if interval == i64::MIN { 0 } else { self.window.end_of(interval - 1) };
-        let latencies = stats.times.iter().map(|(name, times)| {
-            let at = |quantile| times.value_at_quantile(quantile);
-            ((*name).to_owned(), [at(0.5), at(0.99), at(0.999), times.max()])
-        });
         let update = Progress {
             is_measured: interval >= 0,
             seconds: seconds(end.saturating_sub(begin)),
@@ -302,8 +325,9 @@ impl Aggregator {
                 until: seconds(end) - seconds(self.window.begins),
                 records_in: stats.input.records,
                 records_out: stats.output.records,
-                latencies: latencies.collect(),
-                ..Interval::default()
+                latencies: stats.percentiles(),
+                backlog: stats.counter(BACKLOG),
+                events: stats.events.clone(),
             },
         };
         progress(&update);
@@ -311,7 +335,7 @@ impl Aggregator {
         if interval >= 0 {
             self.write_log(stats, begin, end);
             self.measured.stats.add(stats);
-            self.measured.timeline.push(update.interval);
+            self.timeline.push(update.interval);
         }
     }
 
@@ -341,6 +365,20 @@ impl Measurement {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_line_of_a_day_is_bounded_and_keeps_totals_and_spikes() {
+        let mut timeline = Timeline::default();
+        for second in 1..=86_400 {
+            let latencies = [("ack".to_owned(), [if second == 777 { 900 } else { 1 }; 4])].into();
+            timeline.push(Interval { until: f64::from(second), records_in: 10, latencies, ..Interval::default() });
+        }
+
+        let intervals = timeline.intervals;
+        assert_eq!(intervals.len(), 86_400 / 64);
+        assert!(intervals.iter().all(|interval| interval.records_in == 640));
+        assert_eq!((intervals[12].until, intervals[12].latencies["ack"]), (832.0, [900; 4]));
+    }
 
     #[test]
     fn utilization_counts_only_started_workers() {

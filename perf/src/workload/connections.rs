@@ -1,22 +1,19 @@
 //! Connection scaling workload: connect rate, memory per connection and fairness.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::wire::compression::Compression;
 
-use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
-use super::options::{
-    CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions,
-};
+use super::clients::{add_consumers, add_producers, new_load};
+use super::options::{CountOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
-use crate::load::connect_latency::SocketPool;
 use crate::load::distribution::{Keys, Sizes};
+use crate::load::spec::{LoadSpec, Reading};
 use crate::load::worker::ClientTotal;
-use crate::load::worker_pool::{Measurement, RunConfig, WorkerSpec};
+use crate::load::worker_pool::{Measurement, RunConfig};
 use crate::load::{connect_latency, storm};
 use crate::outcome::Outcome;
 use crate::{Error, Result};
@@ -30,7 +27,7 @@ pub struct Connections {
     /// Total number of connections
     #[arg(long, value_name = "N", default_value = "2000", value_parser = clap::value_parser!(u32).range(1..))]
     connections: u32,
-    /// Number of idle connections; of the rest, half produce and half consume
+    /// Number of idle connections; of the rest, half produce and half consume. In a cluster, these connect to each leader that they need
     #[arg(long, value_name = "N", default_value = "0")]
     idle: u32,
     /// Total records per second [default: closed loop, one record in flight per producer]
@@ -72,9 +69,10 @@ impl Connections {
             std::thread::sleep(SETTLE_DELAY);
             let idle = self.run.resident()?;
 
-            // The connections that no client takes stay open in `sockets`.
-            let workers = self.workers(bench, topic, &mut sockets, active)?;
-            let (mut measured, storm_rate) = self.measure(bench, topic, workers, &timing)?;
+            // Clients replace the active connections with their own.
+            sockets.truncate(self.idle as usize);
+            let load = self.load(bench, topic, active)?;
+            let (mut measured, storm_rate) = self.measure(bench, topic, &load, &timing)?;
             let under_load = measured.cost.map(|cost| cost.resident as f64);
             measured.stats.times.insert("connect", times);
             let served = std::mem::take(&mut measured.served);
@@ -102,46 +100,37 @@ impl Connections {
         })
     }
 
-    /// Turns `active` of the connections into producers and consumers.
-    fn workers(
-        &self,
-        bench: &mut Bench<'_>,
-        topic: &Topic,
-        sockets: &mut SocketPool,
-        active: u32,
-    ) -> Result<Vec<WorkerSpec>> {
-        let mut workers = worker_specs(topic, self.run.threads());
+    /// Describes `active` producers and consumers.
+    fn load(&self, bench: &mut Bench<'_>, topic: &Topic, active: u32) -> Result<LoadSpec> {
+        let mut load = new_load(bench, topic, &self.records())?;
         if active == 0 {
-            return Ok(workers);
+            return Ok(load);
         }
 
         let sending = SendOptions { clients: active / 2, rate: self.rate, in_flight: 1, ..SendOptions::default() };
-        let producer_config = sending.producer_config(&topic.name, &self.records())?;
-
+        add_producers(&mut load, &sending, None)?;
         let (_, end) = topic.range(&mut bench.driver)?;
-        let consumers = ConsumerSpec::tail((active - sending.clients) as usize, &end);
-        let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));
-
-        add_consumers(&mut workers, topic, sockets, &consumer_config, &consumers)?;
-        add_producers(&mut workers, &mut bench.driver, topic, sockets, &sending, &producer_config, None)?;
-        Ok(workers)
+        add_consumers(&mut load, active - sending.clients, &end, Reading::Tail);
+        Ok(load)
     }
 
-    /// Runs the workers. With `--storm`, also returns the storm's connections per second.
+    /// Runs the load. With `--storm`, also returns the storm's connections per second.
     fn measure(
         &self,
         bench: &mut Bench<'_>,
         topic: &Topic,
-        workers: Vec<WorkerSpec>,
+        load: &LoadSpec,
         timing: &RunConfig,
     ) -> Result<(Measurement, Option<f64>)> {
-        let Some(size) = self.storm else { return Ok((bench.measure(workers, timing)?, None)) };
+        let mut generator = bench.connect(load, timing)?;
+        let mut measure = || generator.measure(self.rate, timing, bench.stop, bench.progress);
+        let Some(size) = self.storm else { return Ok((measure()?, None)) };
 
         let is_done = AtomicBool::new(false);
         let start_time = Instant::now();
         std::thread::scope(|scope| {
             let storm = scope.spawn(|| storm::run(&topic.leaders, size as usize, &is_done));
-            let measured = bench.measure(workers, timing);
+            let measured = measure();
             is_done.store(true, Ordering::Relaxed);
 
             let mut measured = measured?;

@@ -1,16 +1,13 @@
 //! Consume workload: repeatedly reads a whole topic (catch-up) or its newest records (tail).
 
-use std::sync::Arc;
-
 use clap::Args;
 
-use super::clients::{ConsumerSpec, add_consumers, worker_specs};
+use super::clients::{add_consumers, new_load, ranges};
 use super::fill::FillOptions;
 use super::options::{CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
 use crate::Result;
-use crate::load::connect_latency::SocketPool;
-use crate::load::consumer::ReadMode;
+use crate::load::spec::Reading;
 use crate::outcome::Outcome;
 
 /// Options of `corelog bench consume`.
@@ -50,18 +47,10 @@ impl Consume {
                 }
             }
 
-            let mut workers = worker_specs(topic, self.run.threads());
-            let consumer_config = Arc::new(self.fetch.consumer_config(&topic.name));
-            let consumers = ConsumerSpec {
-                clients: self.consumers as usize,
-                mode: ReadMode::Repeat,
-                from: &begin,
-                end: &end,
-                is_verified: self.records.verify,
-                is_catch_up: false,
-            };
-            add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &consumers)?;
-            let measured = bench.measure(workers, &timing)?;
+            let mut load = new_load(bench, topic, &self.records)?;
+            load.client.consumer = self.fetch.consumer_config();
+            add_consumers(&mut load, self.consumers, &ranges(&begin, &end), Reading::Repeat);
+            let measured = bench.measure(&load, None, &timing)?;
 
             let recorded = RecordedOptions::default()
                 .with("consumers", self.consumers)

@@ -1,6 +1,5 @@
 //! Prefills a topic before a run and verifies it afterwards.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,13 +7,11 @@ use clap::Args;
 use corelog_client::offsets::Offsets;
 
 use super::Bench;
-use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
-use super::options::{FetchOptions, RecordOptions, SendOptions};
+use super::clients::{add_consumers, add_producers, new_load, ranges};
+use super::options::{RecordOptions, SendOptions};
 use super::topic::{Topic, wait_until};
-use crate::load::connect_latency::SocketPool;
-use crate::load::consumer::ReadMode;
-use crate::load::producer::ProducerConfig;
-use crate::load::worker_pool::{Progress, RunConfig, WorkerSpec};
+use crate::load::spec::{LoadSpec, Reading};
+use crate::load::worker_pool::{Progress, RunConfig};
 use crate::{Error, Result};
 
 /// Effectively no time limit.
@@ -40,45 +37,28 @@ impl FillOptions {
         let bytes = self.fill * records.record_size.mean() as u64;
         topic.check_disk_space(&mut bench.driver, bytes)?;
 
-        let sending = SendOptions::default();
-        let producer_config = sending.producer_config(&topic.name, records)?;
-        write(bench, topic, &sending, producer_config, self.fill)
+        let mut load = new_load(bench, topic, records)?;
+        // One producer fills the partitions in turn, and so evenly.
+        let sending = SendOptions { clients: 1, in_flight: 20, ..SendOptions::default() };
+        add_producers(&mut load, &sending, Some(self.fill))?;
+        work_until_done(bench, &load).map_err(|error| Error::context("cannot fill the topic", error))
     }
 }
 
-/// Produces `records` records without measuring.
-pub fn write(
+/// Verifies the records from `begin` to `end` and returns their count. Fails if any is missing or corrupt.
+pub fn read_back(
     bench: &mut Bench<'_>,
     topic: &Topic,
-    sending: &SendOptions,
-    producer_config: Arc<ProducerConfig>,
-    records: u64,
-) -> Result<()> {
-    let mut workers = worker_specs(topic, 1);
-    add_producers(
-        &mut workers,
-        &mut bench.driver,
-        topic,
-        &mut SocketPool::default(),
-        sending,
-        &producer_config,
-        Some(records),
-    )?;
-    work_until_done(bench, workers).map_err(|error| Error::context("cannot fill the topic", error))
-}
+    records: &RecordOptions,
+    begin: &Offsets,
+    end: &Offsets,
+) -> Result<u64> {
+    assert!(records.verify, "the records must be verifiable");
+    wait_for_end_offsets(bench, topic, end)?;
 
-/// Verifies the records from `begin` to `end` and returns their count. Fails if any is missing or corrupt.
-pub fn read_back(bench: &mut Bench<'_>, topic: &Topic, begin: &Offsets, end: &Offsets) -> Result<u64> {
-    let topic = topic.refresh_leaders(&mut bench.driver)?;
-    wait_for_end_offsets(bench, &topic, end)?;
-
-    let mut workers = worker_specs(&topic, 1);
-    let clients = topic.leaders.len();
-    let consumers =
-        ConsumerSpec { clients, mode: ReadMode::Once, from: begin, end, is_verified: true, is_catch_up: false };
-    let consumer_config = Arc::new(FetchOptions::default().consumer_config(&topic.name));
-    add_consumers(&mut workers, &topic, &mut SocketPool::default(), &consumer_config, &consumers)?;
-    work_until_done(bench, workers).map_err(|error| Error::context("read-back failed", error))?;
+    let mut load = new_load(bench, topic, records)?;
+    add_consumers(&mut load, 1, &ranges(begin, end), Reading::Once);
+    work_until_done(bench, &load).map_err(|error| Error::context("read-back failed", error))?;
 
     Ok(end.iter().map(|(partition, end)| (end - begin[partition]).max(0) as u64).sum())
 }
@@ -97,7 +77,7 @@ fn wait_for_end_offsets(bench: &mut Bench<'_>, topic: &Topic, end: &Offsets) -> 
 }
 
 /// Runs clients with a finite amount of work to completion.
-fn work_until_done(bench: &mut Bench<'_>, workers: Vec<WorkerSpec>) -> Result<()> {
+fn work_until_done(bench: &mut Bench<'_>, load: &LoadSpec) -> Result<()> {
     let timing = RunConfig {
         warm_up: Duration::ZERO,
         duration: FILL_TIMEOUT,
@@ -108,9 +88,10 @@ fn work_until_done(bench: &mut Bench<'_>, workers: Vec<WorkerSpec>) -> Result<()
         log: None,
     };
 
+    let mut generator = bench.connect(load, &timing)?;
     let progress = &mut *bench.progress;
     let mut not_measured = |update: &Progress| progress(&Progress { is_measured: false, ..update.clone() });
-    let measured = crate::load::worker_pool::run(workers, &timing, bench.stop, &mut not_measured)?;
+    let measured = generator.measure(None, &timing, bench.stop, &mut not_measured)?;
     match measured.interrupted {
         Some(reason) => Err(Error::Aborted(reason)),
         None => Ok(()),

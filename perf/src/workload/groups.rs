@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_client::client::Client;
+use corelog_client::driver::DriverSet;
 use corelog_client::group_member::{GroupConfig, GroupEvent, GroupProtocol};
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
 use crate::cost::CostMeter;
-use crate::load::client_set::{ClientIndex, ClientSet};
+use crate::machine::raise_open_files;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -62,8 +63,8 @@ struct GroupTopic {
 
 /// The consumer group under test.
 struct Group<'a> {
-    client_set: ClientSet,
-    members: Vec<ClientIndex>,
+    drivers: DriverSet,
+    members: Vec<usize>,
     topic: &'a Topic,
     id: String,
 }
@@ -73,12 +74,13 @@ impl Groups {
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         let pid = self.run.validate_untimed()?;
         self.run.pin_thread()?;
+        raise_open_files()?;
 
         let GroupTopic { topic, partitions, keep } = self.topic.clone();
         let options = TopicOptions { topic, partitions, keep, ..TopicOptions::default() };
         with_topic(bench, &options, |bench, topic| {
             let id = format!("{}-{}", topic.name, std::process::id());
-            let mut group = Group { client_set: ClientSet::new()?, members: Vec::new(), topic, id };
+            let mut group = Group { drivers: DriverSet::new()?, members: Vec::new(), topic, id };
 
             let meter = CostMeter::start(pid)?;
             let start_time = Instant::now();
@@ -114,8 +116,9 @@ impl Groups {
         let start_time = Instant::now();
         let count = self.replace.min(self.members) as usize;
         for index in group.members.drain(..count) {
-            let now = group.client_set.now();
-            group.client_set.client_mut(index).leave_group(now, LEAVE_TIMEOUT);
+            let (client, now) = group.drivers.client_mut(index);
+            client.leave_group(now, LEAVE_TIMEOUT);
+            group.drivers.flush(index, None)?;
         }
         for _ in 0..count {
             self.join(group, bench);
@@ -128,14 +131,14 @@ impl Groups {
     fn join(&self, group: &mut Group<'_>, bench: &Bench<'_>) {
         let mut config = bench.client_config();
         config.client_id = format!("{}-{}", crate::load::CLIENT_ID, group.members.len());
-        let index = group.client_set.add(config);
+        let index = group.drivers.add(config);
 
         let mut member = GroupConfig::new(&group.id, vec![group.topic.name.to_string()]);
         member.heartbeat_interval = Duration::from_millis(self.heartbeat);
         if self.protocol == "consumer" {
             member.protocol = GroupProtocol::Consumer { member_id: format!("{}-{index}", group.id) };
         }
-        group.client_set.client_mut(index).join_group(member);
+        group.drivers.client_mut(index).0.join_group(member);
         group.members.push(index);
     }
 }
@@ -143,17 +146,15 @@ impl Groups {
 impl Group<'_> {
     /// Waits until all members are stable and all partitions are assigned evenly.
     fn await_stable(&mut self, bench: &Bench<'_>) -> Result<()> {
-        let deadline = self.client_set.now() + REBALANCE_TIMEOUT;
-        let mut polled = Vec::new();
-        while self.client_set.now() < deadline {
+        let deadline = self.drivers.now() + REBALANCE_TIMEOUT;
+        while self.drivers.now() < deadline {
             if bench.is_stopped() {
                 return Err(Error::Interrupted);
             }
 
-            polled.clear();
-            self.client_set.poll(Duration::from_millis(5), &mut polled)?;
-            for index in &polled {
-                while let Some(event) = self.client_set.client_mut(*index).take_group_event() {
+            for index in self.drivers.wait(Duration::from_millis(5))? {
+                self.drivers.flush(index, None)?;
+                while let Some(event) = self.drivers.client_mut(index).0.take_group_event() {
                     if let GroupEvent::Failed(error) = event {
                         return Err(Error::Broker(format!("group member failed: {error}")));
                     }
@@ -168,7 +169,7 @@ impl Group<'_> {
     }
 
     fn is_stable(&self) -> bool {
-        let members = || self.members.iter().map(|index| self.client_set.client(*index));
+        let members = || self.members.iter().map(|index| self.drivers.client(*index));
         let partitions: usize = members().map(|member| member.group_partitions().count()).sum();
 
         // With the consumer protocol, a member is also stable while it waits for the partitions of others.

@@ -2,25 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use corelog_client::consumer::ConsumerConfig;
+use corelog_client::limits::REQUESTS_IN_FLIGHT_MAX;
+use corelog_client::producer::{Acks, ProducerConfig};
 use corelog_client::wire::compression::Compression;
 
 use crate::cost::Sample;
 use crate::file::check_writable;
-use crate::load::batch_pool::BatchPool;
-use crate::load::batch_template::BatchSpec;
-use crate::load::consumer::ConsumerConfig;
 use crate::load::distribution::{Keys, Sizes};
-use crate::load::producer::{ProducerConfig, Source};
-use crate::load::verify::{VERIFIABLE_BYTES_MIN, first_producer};
+use crate::load::records::{Payload, RecordSpec};
+use crate::load::verify::VERIFIABLE_BYTES_MIN;
 use crate::load::worker_pool::{RunConfig, pin};
 use crate::{Error, Result};
 
 /// Reporting interval.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The Java producer's `buffer.memory`.
+pub(super) const BUFFER_BYTES: usize = 32 << 20;
+
+const KEY_BYTES: usize = 16;
 
 /// Parses the options of a workload, so that the command-line defaults apply.
 pub(crate) fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
@@ -83,7 +87,7 @@ pub struct RecordOptions {
     /// Value size: fixed (200), a range (100-1000) or size:weight pairs (100:90,10000:10)
     #[arg(long, value_name = "BYTES", default_value = "200")]
     pub record_size: Sizes,
-    /// Key distribution: none, uniform[:N] or zipf[:N], for N distinct keys; keys do not affect partitioning
+    /// Key distribution: none, round-robin[:N], uniform[:N] or zipf[:N], for N distinct keys; a key chooses the partition
     #[arg(long, value_name = "KEYS", default_value = "none")]
     pub keys: Keys,
     /// Maximum batch size before compression
@@ -93,44 +97,40 @@ pub struct RecordOptions {
     /// Compression codec: none, gzip, snappy, lz4 or zstd
     #[arg(long, value_name = "CODEC", default_value = "none", value_parser = compression)]
     pub compression: Compression,
-    /// Consume all records and check for loss, duplication, reordering and corruption; uses several times more client
-    /// CPU
+    /// Consume all records and check for loss, duplication, reordering and corruption
     #[arg(long)]
     pub verify: bool,
 }
 
-fn compression(text: &str) -> Result<Compression> {
+pub(super) fn compression(text: &str) -> Result<Compression> {
     Compression::from_name(text).ok_or_else(|| Error::Options("expected none, gzip, snappy, lz4 or zstd".to_owned()))
 }
 
 impl RecordOptions {
     /// Validates the options and converts them for the load generator.
-    pub fn spec(&self) -> Result<BatchSpec> {
-        if self.verify && self.record_size.min() < VERIFIABLE_BYTES_MIN {
-            return Err(Error::Options(format!("--verify needs records of at least {VERIFIABLE_BYTES_MIN} bytes")));
-        }
-        Ok(BatchSpec {
-            sizes: self.record_size.clone(),
+    pub fn spec(&self) -> Result<RecordSpec> {
+        let sizes = self.record_size.clone();
+        validated(RecordSpec {
+            sizes,
+            payload: Payload::Text,
             keys: self.keys,
-            compression: self.compression,
-            batch_bytes: self.batch_bytes as usize,
+            key_bytes: KEY_BYTES,
+            is_verifiable: self.verify,
         })
     }
+}
 
-    /// Builds the record source. See [`BatchPool::new`] for `is_closed_loop`.
-    pub fn source(&self, is_closed_loop: bool) -> Result<Source> {
-        let spec = self.spec()?;
-        if self.verify {
-            return Ok(Source::Verifiable { spec: Arc::new(spec), first: first_producer() });
-        }
-        Ok(Source::BatchPool(BatchPool::new(&spec, is_closed_loop)))
+pub(super) fn validated(records: RecordSpec) -> Result<RecordSpec> {
+    if records.is_verifiable && records.sizes.min() < VERIFIABLE_BYTES_MIN {
+        return Err(Error::Options(format!("--verify needs records of at least {VERIFIABLE_BYTES_MIN} bytes")));
     }
+    Ok(records)
 }
 
 /// Producer options.
 #[derive(Clone, Debug, Args)]
 pub struct SendOptions {
-    /// Number of producers, each with its own connection
+    /// Number of producers, each with its own connections
     #[arg(long, value_name = "N", default_value = "4", value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
     /// Total records per second (open loop); latency is measured from each record's scheduled send time
@@ -140,24 +140,31 @@ pub struct SendOptions {
     #[arg(long)]
     pub max: bool,
     /// Maximum batching delay with --rate
-    #[arg(long, value_name = "MS", default_value = "0")]
+    #[arg(long, value_name = "MS", default_value = "0", value_parser = milliseconds)]
     pub linger: f64,
     /// Maximum in-flight requests per producer
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..))]
     pub in_flight: u16,
     /// Required acknowledgements: 0 (none), 1 (leader) or all (in-sync replicas)
     #[arg(long, value_name = "ACKS", default_value = "all", value_parser = acks)]
-    pub acks: i16,
+    pub acks: Acks,
     /// Use idempotent producers
     #[arg(long)]
     pub idempotent: bool,
+    /// End the run if clients cannot write or read for this long
+    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = clap::value_parser!(u32).range(1..))]
+    pub delivery_timeout: u32,
 }
 
-fn acks(text: &str) -> Result<i16> {
+pub(super) fn milliseconds(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|ms| (0.0..=60_000.0).contains(ms)).ok_or("expected 0 to 60000 milliseconds")
+}
+
+pub(super) fn acks(text: &str) -> Result<Acks> {
     match text {
-        "0" => Ok(0),
-        "1" => Ok(1),
-        "all" | "-1" => Ok(-1),
+        "0" => Ok(Acks::None),
+        "1" => Ok(Acks::Leader),
+        "all" | "-1" => Ok(Acks::All),
         _ => Err(Error::Options("expected 0, 1 or all".to_owned())),
     }
 }
@@ -165,25 +172,45 @@ fn acks(text: &str) -> Result<i16> {
 /// Matches the command-line defaults.
 impl Default for SendOptions {
     fn default() -> Self {
-        Self { clients: 4, rate: None, max: true, linger: 0.0, in_flight: 5, acks: -1, idempotent: false }
+        Self {
+            clients: 4,
+            rate: None,
+            max: true,
+            linger: 0.0,
+            in_flight: 5,
+            acks: Acks::All,
+            idempotent: false,
+            delivery_timeout: 120,
+        }
     }
 }
 
 impl SendOptions {
-    /// Validates the options and builds the producer settings.
-    pub fn producer_config(&self, topic: &Arc<str>, records: &RecordOptions) -> Result<Arc<ProducerConfig>> {
-        if self.idempotent && (self.acks != -1 || self.in_flight > 5) {
+    /// Whether the other options allow idempotence.
+    pub(super) fn allows_idempotence(&self) -> bool {
+        self.acks == Acks::All && usize::from(self.in_flight) <= REQUESTS_IN_FLIGHT_MAX
+    }
+
+    /// Validates the options and enters them in `config`.
+    pub(super) fn apply(&self, config: &mut ProducerConfig) -> Result<()> {
+        if self.idempotent && !self.allows_idempotence() {
             return Err(Error::Options("--idempotent needs --acks all and at most 5 requests in flight".to_owned()));
         }
 
-        let source = records.source(self.rate.is_none())?;
-        let in_flight_max = usize::from(self.in_flight);
-        Ok(Arc::new(ProducerConfig { topic: topic.clone(), acks: self.acks, in_flight_max, source }))
+        config.acks = self.acks;
+        config.idempotent = self.idempotent;
+        config.requests_in_flight = self.in_flight.into();
+        config.linger = Duration::from_secs_f64(self.linger / 1e3);
+        config.delivery_timeout = Duration::from_secs(self.delivery_timeout.into());
+        Ok(())
     }
 
-    /// Linger time in nanoseconds.
-    pub fn linger(&self) -> u64 {
-        (self.linger.max(0.0) * 1e6) as u64
+    /// Fails without acknowledgements, since their offsets tell how far consumers must read.
+    pub(super) fn check_for_consumers(&self) -> Result<()> {
+        if self.acks == Acks::None {
+            return Err(Error::Options("consumers need acknowledged offsets; use --acks 1 or all".to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -196,7 +223,7 @@ pub struct FetchOptions {
     /// Maximum bytes per partition in a Fetch response
     #[arg(long, value_name = "BYTES", default_value = "1048576", value_parser = clap::value_parser!(i32).range(1..))]
     pub partition_bytes: i32,
-    /// Copy all fetched bytes out of the socket instead of discarding record bodies in the kernel
+    /// Also compute the checksums of the fetched records, which are always copied from the socket and decoded
     #[arg(long)]
     pub read_bytes: bool,
 }
@@ -209,17 +236,13 @@ impl Default for FetchOptions {
 }
 
 impl FetchOptions {
-    /// `fetch.max.wait.ms`.
-    const WAIT_MS: i32 = 500;
-
-    /// Builds the consumer settings.
-    pub fn consumer_config(&self, topic: &Arc<str>) -> ConsumerConfig {
+    pub(super) fn consumer_config(&self) -> ConsumerConfig {
         ConsumerConfig {
-            topic: topic.clone(),
             bytes_max: self.fetch_bytes,
             partition_bytes_max: self.partition_bytes,
-            wait_ms: Self::WAIT_MS,
-            reads_bytes: self.read_bytes,
+            read_committed: false,
+            check_crcs: self.read_bytes,
+            ..ConsumerConfig::default()
         }
     }
 }
@@ -243,7 +266,7 @@ impl CountOptions {
 }
 
 /// Parses a number of seconds, or a duration with a unit such as `5m`.
-fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+pub(super) fn parse_seconds(text: &str) -> Result<f64, &'static str> {
     if let Ok(seconds) = text.parse() {
         return Ok(seconds);
     }
@@ -254,12 +277,12 @@ fn parse_seconds(text: &str) -> Result<f64, &'static str> {
 /// Measurement and reporting options.
 #[derive(Clone, Debug, Args)]
 pub struct RunOptions {
-    /// Unmeasured warm-up time for connections, caches and JIT compilers
-    #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = parse_seconds)]
-    pub warm_up: f64,
-    /// Measurement duration
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = parse_seconds)]
-    pub duration: f64,
+    /// Unmeasured warm-up time for connections, caches and JIT compilers [default: 5]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub warm_up: Option<f64>,
+    /// Measurement duration [default: 30]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub duration: Option<f64>,
     /// Cores to pin the load generator to, one thread each, e.g. 1,3 [default: one unpinned thread]
     #[arg(long, value_name = "CORES", value_delimiter = ',')]
     pub pin: Vec<usize>,
@@ -310,8 +333,8 @@ impl RunOptions {
         }
 
         Ok(RunConfig {
-            warm_up: seconds("warm-up", self.warm_up)?,
-            duration: seconds("duration", self.duration)?.max(Duration::from_millis(1)),
+            warm_up: seconds("warm-up", self.warm_up.unwrap_or(5.0))?,
+            duration: seconds("duration", self.duration.unwrap_or(30.0))?.max(Duration::from_millis(1)),
             until_records: None,
             interval: INTERVAL,
             cores: self.pin.clone(),
@@ -373,7 +396,7 @@ impl RecordedOptions {
     #[must_use]
     pub fn sending(self, sending: &SendOptions) -> Self {
         let rate = sending.rate.map_or("max".to_owned(), |rate| rate.to_string());
-        let acks = if sending.acks == -1 { "all".to_owned() } else { sending.acks.to_string() };
+        let acks = if sending.acks == Acks::All { "all".to_owned() } else { sending.acks.code().to_string() };
         self.with("clients", sending.clients)
             .with("rate", rate)
             .with("linger", sending.linger)

@@ -4,12 +4,10 @@ use std::time::Instant;
 
 use clap::Args;
 
-use super::clients::{add_producers, worker_specs};
-use super::fill::write;
+use super::clients::{add_producers, new_load};
+use super::fill::FillOptions;
 use super::options::{CountOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
-use crate::load::connect_latency::SocketPool;
-use crate::load::producer::Source;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -67,19 +65,15 @@ impl Partitions {
         let start_time = Instant::now();
         with_topic(bench, &options, |bench, topic| {
             let created = start_time.elapsed().as_secs_f64();
-            let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
-            let Source::BatchPool(pool) = &producer_config.source else { unreachable!("--verify was rejected") };
+            let mut load = new_load(bench, topic, &self.records)?;
+            add_producers(&mut load, &self.sending, None)?;
 
             // Write one batch per partition to exclude first-write costs.
-            let batch = pool.records_max();
-            let closed_loop = SendOptions { rate: None, ..self.sending.clone() };
-            write(bench, topic, &closed_loop, producer_config.clone(), batch * partitions as u64)?;
+            let fill = load.records.records_in(load.client.producer.batch_bytes) * partitions as u64;
+            FillOptions { fill }.append(bench, topic, &self.records)?;
             let filled = self.run.resident()?;
 
-            let mut workers = worker_specs(topic, self.run.threads());
-            let sockets = &mut SocketPool::default();
-            add_producers(&mut workers, &mut bench.driver, topic, sockets, &self.sending, &producer_config, None)?;
-            let measured = bench.measure(workers, &timing)?;
+            let measured = bench.measure(&load, self.sending.rate, &timing)?;
 
             let recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
             let mut outcome = outcome("partitions", &self.run, recorded.with("partitions", partitions), measured);

@@ -80,7 +80,7 @@ impl Recovery {
             if let Some((begin, end)) = written
                 && measured.interrupted.is_none()
             {
-                match read_back(bench, topic, &begin, &end) {
+                match read_back(bench, topic, &self.records, &begin, &end) {
                     Ok(records) => verified = Some(records),
                     Err(error) => measured.interrupted = Some(error.to_string()),
                 }

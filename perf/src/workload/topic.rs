@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{self, ClusterDescription, NewTopic, Resource, TopicDescription};
@@ -22,6 +23,8 @@ const PARTITIONS: i32 = 4;
 
 /// Kafka rejects requests that generate more than 10,000 metadata records.
 const PARTITIONS_PER_REQUEST: i32 = 5_000;
+
+const TOPICS_PER_REQUEST: usize = 500;
 
 /// Time limit for metadata changes to become visible.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,9 +78,13 @@ impl Topic {
         let is_new = match found.error {
             ErrorCode::NONE => false,
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION if options.existing => {
-                return Err(Error::Options(format!("topic {name} does not exist; omit --existing to create it")));
+                return Err(missing(name));
             }
-            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => create(driver, options)?,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
+                let mut created = Vec::new();
+                create(driver, std::slice::from_ref(&options.topic), options, &mut created)?;
+                !created.is_empty()
+            }
             error => return Err(Error::Rejected { request: format!("Metadata for topic {name}"), code: error }),
         };
 
@@ -121,15 +128,7 @@ impl Topic {
 
     /// Deletes the topic if this run created it, unless `--keep` is set.
     pub fn clean_up(&self, driver: &mut Driver, options: &TopicOptions) -> Result<()> {
-        if !self.is_new || options.keep {
-            return Ok(());
-        }
-
-        // The connection may be stale. Reconnect with a read-only request, since DeleteTopics is not retried.
-        let mut ping = admin::describe_topics(Some(Vec::new()));
-        ping.timeout = Some(CLEANUP_TIMEOUT);
-        call(driver, ping)?;
-        delete(driver, &self.name)
+        if self.is_new { clean_up(driver, &[self.name.to_string()], options) } else { Ok(()) }
     }
 
     /// Returns the label for the topic's `corelog.durability`, or `None` for other brokers.
@@ -180,30 +179,94 @@ impl Topic {
     }
 
     fn offsets(&self, driver: &mut Driver, position: Position) -> Result<Offsets> {
-        let partitions: Vec<i32> = (0..self.leaders.len() as i32).collect();
-        let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * partitions.len() as u32;
-        let found = offsets(driver, &self.name, &partitions, position, false, timeout);
-        found.map_err(|error| Error::context(format!("topic {}", self.name), error))
+        offsets_of(driver, &self.name, self.leaders.len(), position)
     }
 }
 
-/// Creates the topic. Returns false if it already exists, which stale metadata can hide.
-fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
-    let topic = NewTopic {
-        name: options.topic.clone(),
+/// Looks up `position` in each of a topic's partitions, waiting for their leaders.
+pub(super) fn offsets_of(driver: &mut Driver, name: &str, partitions: usize, position: Position) -> Result<Offsets> {
+    let partitions: Vec<i32> = (0..partitions as i32).collect();
+    let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * partitions.len() as u32;
+    let found = offsets(driver, name, &partitions, position, false, timeout);
+    found.map_err(|error| Error::context(format!("topic {name}"), error))
+}
+
+/// Returns the number of such topics that one request can create or delete.
+fn topics_per_request(options: &TopicOptions) -> usize {
+    let records = 1 + options.partitions.unwrap_or(PARTITIONS) as usize + options.configs.len();
+    (PARTITIONS_PER_REQUEST as usize / records).clamp(1, TOPICS_PER_REQUEST)
+}
+
+/// Creates topics in one request, and appends their names to `created`. Skips those that exist, which stale metadata can hide.
+fn create(driver: &mut Driver, names: &[String], options: &TopicOptions, created: &mut Vec<String>) -> Result<()> {
+    let topic = |name: &String| NewTopic {
+        name: name.clone(),
         partitions: Some(options.partitions.unwrap_or(PARTITIONS).min(PARTITIONS_PER_REQUEST)),
         replication_factor: options.replication_factor,
         configs: options.configs.clone(),
     };
 
-    let response = call(driver, admin::create_topics(vec![topic], false))?;
-    let created = admin::decode_create_topics(&response).map_err(Error::protocol)?;
-    match created.into_iter().next().map(|topic| topic.result) {
-        Some(Ok(())) => Ok(true),
-        Some(Err(rejected)) if rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
-        Some(Err(rejected)) => Err(Error::Broker(format!("cannot create topic {}: {rejected}", options.topic))),
-        None => Err(Error::protocol("topic missing from response")),
+    let response = call(driver, admin::create_topics(names.iter().map(topic).collect(), false))?;
+    let mut result = Ok(());
+    for topic in admin::decode_create_topics(&response).map_err(Error::protocol)? {
+        match topic.result {
+            Ok(()) => created.push(topic.name),
+            Err(rejected) if rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS => {}
+            Err(rejected) => result = Err(Error::Broker(format!("cannot create topic {}: {rejected}", topic.name))),
+        }
     }
+    result
+}
+
+/// Like [`Topic::prepare`] for many topics, but without waiting for their leaders. Appends the names of the new ones to `created`,
+/// also if it fails.
+pub(super) fn prepare_many(
+    driver: &mut Driver,
+    names: &[String],
+    options: &TopicOptions,
+    stop: &AtomicBool,
+    created: &mut Vec<String>,
+) -> Result<()> {
+    for names in names.chunks(topics_per_request(options)) {
+        if stop.load(Ordering::Relaxed) {
+            return Err(Error::Interrupted);
+        }
+        if options.existing {
+            let response = call(driver, admin::describe_topics(Some(names.to_vec())))?;
+            let topics = admin::decode_describe_topics(&response).map_err(Error::protocol)?;
+            if let Some(topic) = topics.iter().find(|topic| topic.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+                return Err(missing(&topic.name));
+            }
+            continue;
+        }
+        if options.replace {
+            delete_many(driver, names)?;
+        }
+
+        let first = created.len();
+        create(driver, names, options, created)?;
+        for name in &created[first..] {
+            grow(driver, name, options.partitions.unwrap_or(PARTITIONS))?;
+        }
+    }
+    Ok(())
+}
+
+fn missing(name: &str) -> Error {
+    Error::Options(format!("topic {name} does not exist; omit --existing to create it"))
+}
+
+/// Deletes the topics that a run has created.
+pub(super) fn clean_up(driver: &mut Driver, names: &[String], options: &TopicOptions) -> Result<()> {
+    if names.is_empty() || options.keep {
+        return Ok(());
+    }
+
+    // The connection may be stale. Reconnect with a read-only request, since DeleteTopics is not retried.
+    let mut ping = admin::describe_topics(Some(Vec::new()));
+    ping.timeout = Some(CLEANUP_TIMEOUT);
+    call(driver, ping)?;
+    names.chunks(topics_per_request(options)).try_for_each(|names| delete_many(driver, names))
 }
 
 /// Grows a new topic to `wanted` partitions, in steps that fit in one request.
@@ -228,12 +291,22 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
 }
 
 pub(crate) fn delete(driver: &mut Driver, name: &str) -> Result<()> {
-    let response = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
-    let deleted = admin::decode_delete_topics(&response).map_err(Error::protocol)?;
-    if let Some(Err(rejected)) = deleted.into_iter().next().map(|topic| topic.result) {
-        return Err(Error::Broker(format!("cannot delete topic {name}: {rejected}")));
+    delete_many(driver, &[name.to_owned()])
+}
+
+/// Deletes those of the topics that exist, in one request.
+fn delete_many(driver: &mut Driver, names: &[String]) -> Result<()> {
+    let response = call(driver, admin::delete_topics(names.to_vec()))?;
+    let mut deleted = None;
+    for topic in admin::decode_delete_topics(&response).map_err(Error::protocol)? {
+        match topic.result {
+            Ok(()) => deleted = Some(topic.name),
+            Err(rejected) if rejected.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {}
+            Err(rejected) => return Err(Error::Broker(format!("cannot delete topic {}: {rejected}", topic.name))),
+        }
     }
 
+    let Some(name) = &deleted else { return Ok(()) };
     let gone = wait_until(driver, |driver| {
         Ok((describe(driver, name)?.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(()))
     })?;

@@ -21,10 +21,13 @@ use corelog_perf::outcome::Outcome;
 use corelog_perf::run::Run;
 use corelog_perf::{terminal, workload};
 use std::fs::OpenOptions;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const DEVELOPMENT_BUILD_WARNING: &str =
     "warning: this is a development build, which is not for measuring; `cargo build --release` makes the right one";
@@ -32,6 +35,7 @@ const DEVELOPMENT_BUILD_WARNING: &str =
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  \
+       corelog bench run promise\n  \
        corelog bench produce --pin 1 --broker-pid $(pidof corelog)\n  \
        corelog bench produce --rate 100000 --linger 5 --duration 60\n  \
        corelog bench produce --verify --compression zstd --json\n\n\
@@ -67,14 +71,14 @@ enum BenchCommand {
 
 #[derive(Debug, Subcommand)]
 enum Workload {
+    /// Run a built-in workload, or a workload file of the OpenMessaging Benchmark
+    Run(workload::run::RunWorkload),
     /// Produce records at a fixed --rate or at maximum throughput
     Produce(workload::produce::Produce),
     /// Consume a whole topic repeatedly, or only its --tail
     Consume(workload::consume::Consume),
     /// Measure end-to-end latency from producer to consumer
     EndToEnd(workload::produce::EndToEnd),
-    /// Run producers, tailing consumers and catch-up consumers together
-    Mixed(workload::produce::Mixed),
     /// Measure connect latency, resource usage and fairness with thousands of connections
     Connections(workload::connections::Connections),
     /// Repeat one workload with increasing partition counts
@@ -97,8 +101,6 @@ enum Workload {
     Recovery(workload::recovery::Recovery),
     /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
     Failover(workload::failover::Failover),
-    /// Measure the load generator's own throughput, without a broker
-    Generator(workload::generator::Generator),
 }
 
 impl Bench {
@@ -116,9 +118,6 @@ impl Bench {
         match &self.verb {
             BenchCommand::Cluster(_) => self.connect.reject_command_config("bench cluster")?,
             BenchCommand::Machine(_) => self.connect.reject_command_config("bench machine")?,
-            BenchCommand::Load(workload) if matches!(**workload, Workload::Generator(_)) => {
-                self.connect.reject_command_config("bench generator")?;
-            }
             BenchCommand::Load(_) | BenchCommand::Compare(_) | BenchCommand::Report(_) => {}
         }
 
@@ -153,11 +152,17 @@ impl Bench {
     /// Runs a workload, appending to `outcomes`. Results collected before a failure are kept.
     fn load(&self, workload: &Workload, stop: &AtomicBool, outcomes: &mut Vec<Outcome>) -> Result<(), Failure> {
         let mut line = Progress::new(true);
-        let mut progress = |progress: &worker_pool::Progress| line.show(|_| terminal::progress(progress));
-        let driver = match workload {
-            Workload::Generator(_) => Driver::new(self.connect.config()),
-            _ => self.connect.connect()?,
+        // A long run that writes to a log, as under ssh or Kubernetes, shows its progress in lines.
+        let is_logged = matches!(workload, Workload::Run(_)) && !std::io::stderr().is_terminal();
+        let mut logged_at = Instant::now();
+        let mut progress = |progress: &worker_pool::Progress| {
+            if !progress.interval.events.is_empty() || (is_logged && logged_at.elapsed() >= LOG_INTERVAL) {
+                logged_at = Instant::now();
+                line.suspend(|| log(&terminal::progress(progress)));
+            }
+            line.show(|_| terminal::progress(progress));
         };
+        let driver = self.connect.connect()?;
 
         let bootstrap = self.connect.config().bootstrap;
         let mut bench = workload::Bench { driver, bootstrap, stop, progress: &mut progress };
@@ -172,7 +177,6 @@ impl Workload {
             Self::Produce(workload) => workload.run(bench),
             Self::Consume(workload) => workload.run(bench),
             Self::EndToEnd(workload) => workload.run(bench),
-            Self::Mixed(workload) => workload.run(bench),
             Self::Connections(workload) => workload.run(bench),
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
@@ -183,7 +187,7 @@ impl Workload {
             Self::Gateway(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
-            Self::Generator(workload) => workload.run(bench),
+            Self::Run(workload) => workload.run(bench),
             Self::Partitions(workload) => return workload.run(bench, outcomes),
         };
         outcomes.push(outcome?);

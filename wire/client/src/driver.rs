@@ -426,7 +426,7 @@ impl Driver {
                         stream,
                         host: host.to_owned(),
                         is_open: false,
-is_registered: false,
+                        is_registered: false,
                         since: self.started.elapsed(),
                         fallbacks: addresses,
                         output: VecDeque::new(),

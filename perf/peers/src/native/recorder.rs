@@ -6,9 +6,9 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use corelog_perf::load::context::{ACK, Clock, END_TO_END};
-use corelog_perf::load::interval_stats::{GRACE_PERIOD, IntervalStats, Window};
+use corelog_perf::load::interval_stats::{GENERATOR_CPU, GRACE_PERIOD, IntervalStats, OVERDUE, Window};
 use corelog_perf::load::schedule::{Due, SECOND};
-use corelog_perf::load::worker::{GENERATOR_CPU, IntervalReport, OVERDUE};
+use corelog_perf::load::worker::IntervalReport;
 use corelog_perf::{Error, Result};
 use nix::time::ClockId;
 use tokio::time::sleep;

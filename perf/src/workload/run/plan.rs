@@ -1,0 +1,305 @@
+//! A workload with its options applied, and the clients that this process runs for it.
+
+use std::time::Duration;
+
+use corelog_client::client::ClientConfig;
+use corelog_client::consumer::Position;
+use corelog_client::driver::random_id;
+use corelog_client::group_member::{GroupConfig, GroupProtocol};
+
+use super::definition::{Definition, KEY_BYTES, read_payload};
+use super::options::{Rate, RunWorkload};
+use crate::load::distribution::Sizes;
+use crate::load::records::{Payload, RecordSpec};
+use crate::load::spec::{ConsumerSpec, LoadSpec, ProducerSpec, Reading, TopicSpec};
+use crate::machine::unix_time;
+use crate::outcome::Part;
+use crate::workload::options::{BUFFER_BYTES, RecordedOptions, RunOptions, SendOptions, validated};
+use crate::{Error, Result};
+
+/// Limit on the buffers of all producers of a process.
+const BUFFERS_BYTES_MAX: u64 = 512 << 20;
+
+/// Limit on the Fetch responses from one broker to all consumers of a process.
+const FETCHES_BYTES_MAX: usize = 1 << 30;
+
+const GIB: f64 = (1 << 30) as f64;
+
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    pub(super) options: &'a RunWorkload,
+    pub(super) definition: Definition,
+    /// The options with the workload's name and durations as their defaults.
+    pub(super) run: RunOptions,
+    pub(super) topics: u32,
+    pub(super) partitions: i32,
+    pub(super) subscriptions: u32,
+    members: u32,
+    /// Its number of clients is that of each topic.
+    sending: SendOptions,
+    pub(super) records: RecordSpec,
+    pub(super) rate: Rate,
+    pub(super) backlog_bytes: u64,
+    /// A process that runs alone is part 0 of 1.
+    pub(super) part: Part,
+}
+
+impl<'a> Plan<'a> {
+    /// Reads the workload and its payload, and checks that they and the options agree.
+    pub(super) fn new(options: &'a RunWorkload) -> Result<Self> {
+        let definition = Definition::load(&options.workload)?;
+        let mut run = options.run.clone();
+        run.name.get_or_insert_with(|| definition.name());
+        run.warm_up.get_or_insert(definition.warmup_duration_minutes * 60.0);
+        run.duration.get_or_insert(definition.test_duration_minutes * 60.0);
+
+        let sizes = options.record_size.clone().unwrap_or(Sizes::Fixed(definition.message_size));
+        let payload = match &options.payload_file {
+            Some(file) => read_payload(file, &sizes)?,
+            None => definition.payload(&sizes)?,
+        };
+        let keys = options.keys.unwrap_or(definition.keys());
+
+        let mut sending = SendOptions {
+            clients: options.producers.unwrap_or(definition.producers_per_topic).get(),
+            linger: options.linger,
+            in_flight: options.in_flight,
+            acks: options.acks,
+            delivery_timeout: options.delivery_timeout,
+            ..SendOptions::default()
+        };
+        sending.idempotent = !options.no_idempotence && sending.allows_idempotence();
+
+        let (index, count) = options.part.unwrap_or((0, 1));
+        let plan = Self {
+            options,
+            run,
+            topics: options.topics.unwrap_or(definition.topics).get(),
+            partitions: options.topic.partitions.unwrap_or(definition.partitions_per_topic.get().cast_signed()),
+            subscriptions: options.subscriptions.unwrap_or(definition.subscriptions_per_topic),
+            members: options.consumers.unwrap_or(definition.consumer_per_subscription),
+            sending,
+            records: validated(RecordSpec {
+                sizes,
+                payload,
+                keys,
+                key_bytes: KEY_BYTES,
+                is_verifiable: options.verify,
+            })?,
+            rate: options.rate.unwrap_or(definition.producer_rate.into()),
+            backlog_bytes: options.backlog.map_or((definition.consumer_backlog_size_gb * GIB) as u64, |bytes| bytes.0),
+            part: Part { index, count, start_ms: options.start_at.unwrap_or_else(unix_time).as_millis() as i64 },
+            definition,
+        };
+        plan.validate()?;
+        Ok(plan)
+    }
+
+    fn validate(&self) -> Result<()> {
+        let is_search = self.rate == Rate::Search;
+        let has_backlog = self.backlog_bytes > 0;
+        for (is_invalid, message) in [
+            (self.subscriptions > 0 && self.members == 0, "consumerPerSubscription or --consumers must be at least 1"),
+            (has_backlog && self.subscriptions == 0, "consumerBacklogSizeGB or --backlog needs a subscription"),
+            (has_backlog && is_search, "consumerBacklogSizeGB or --backlog needs a rate other than 0"),
+            (!has_backlog && self.run.duration == Some(0.0), "testDurationMinutes or --duration must be above 0"),
+            (!is_search && self.options.p99_limit.is_some(), "--p99-limit needs --rate 0"),
+            (is_search && self.part.count > 1, "independent processes cannot search for a rate; give --part a --rate"),
+            (
+                u64::from(self.part.count) > self.total_producers(),
+                "there are more parts than producers; raise --producers",
+            ),
+        ] {
+            if is_invalid {
+                return Err(Error::Options(message.to_owned()));
+            }
+        }
+        if self.subscriptions > 0 || self.options.verify { self.sending.check_for_consumers() } else { Ok(()) }
+    }
+
+    pub(super) fn total_producers(&self) -> u64 {
+        u64::from(self.topics) * u64::from(self.sending.clients)
+    }
+
+    /// Returns about how many connections this process opens to a cluster of `brokers`.
+    pub(super) fn connections(&self, brokers: usize) -> f64 {
+        // Each client also keeps its first connection, and a member has one to its coordinator.
+        let per_client = brokers.min(self.partitions as usize + 1) as f64;
+        let members = f64::from(self.subscriptions) * f64::from(self.members);
+        let clients = f64::from(self.sending.clients) + members + f64::from(self.options.verify);
+        f64::from(self.topics) * (clients * per_client + members) / f64::from(self.part.count)
+    }
+
+    /// Returns the part that runs a topic's producer or consumer `number`. A consumer thus runs beside a producer of its topic, whose
+    /// records give it latencies on one clock.
+    fn part_of(&self, topic: u32, number: u64) -> u32 {
+        let producers = u64::from(self.sending.clients);
+        ((u64::from(topic) * producers + number % producers) % u64::from(self.part.count)) as u32
+    }
+
+    /// Returns the numbers and names of the topics in which this process has clients.
+    pub(super) fn own_topics(&self) -> Vec<(u32, String)> {
+        // No part can tell when the others are done with a topic, so each distributed run has new ones and leaves them.
+        let mut prefix = self.options.topic.topic.clone();
+        if self.options.part.is_some() {
+            prefix += &format!("-{}", self.part.start_ms / 1000);
+        }
+
+        let mut topics = Vec::new();
+        for topic in 0..self.topics {
+            if (0..self.sending.clients).any(|number| self.part_of(topic, number.into()) == self.part.index) {
+                topics.push((topic, if self.topics == 1 { prefix.clone() } else { format!("{prefix}-{topic}") }));
+            }
+        }
+        topics
+    }
+
+    /// Describes the producers and group members of this process. Its groups start at `reset`.
+    pub(super) fn load(&self, mut client: ClientConfig, reset: Position) -> Result<LoadSpec> {
+        self.sending.apply(&mut client.producer)?;
+        client.producer.batch_bytes = self.options.batch_bytes as usize;
+        client.producer.compression = self.options.compression;
+        client.consumer = self.options.fetch.consumer_config();
+        client.consumer.check_crcs = true;
+
+        let mut load = LoadSpec {
+            client,
+            topics: Vec::new(),
+            records: self.records.clone(),
+            producers: Vec::new(),
+            consumers: Vec::new(),
+            // The backlog of one trial must not slow down the next.
+            awaits_consumers: self.rate == Rate::Search,
+        };
+        for (topic, name) in self.own_topics() {
+            self.add_producers(&mut load, topic);
+            self.add_members(&mut load, topic, &name, reset);
+            load.topics.push(TopicSpec { name: name.into(), partitions: self.partitions as usize });
+        }
+
+        let fetch_bytes_max = (FETCHES_BYTES_MAX / load.consumers.len().max(1)) as i32;
+        load.client.consumer.bytes_max = load.client.consumer.bytes_max.min(fetch_bytes_max);
+        Ok(load)
+    }
+
+    fn add_producers(&self, load: &mut LoadSpec, topic: u32) {
+        let total = self.total_producers();
+        let buffer_bytes = BUFFER_BYTES.min((BUFFERS_BYTES_MAX / total.div_ceil(self.part.count.into())) as usize);
+        let producers = u64::from(self.sending.clients);
+        for number in (0..producers).filter(|number| self.part_of(topic, *number) == self.part.index) {
+            load.producers.push(ProducerSpec {
+                topic: load.topics.len(),
+                number: number * u64::from(self.topics) + u64::from(topic),
+                total,
+                outstanding_max: self.records.records_in(buffer_bytes),
+                records_max: u64::MAX,
+                probes_partitions: false,
+            });
+        }
+    }
+
+    fn add_members(&self, load: &mut LoadSpec, topic: u32, name: &str, reset: Position) {
+        let members = u64::from(self.members);
+        let numbers = 0..u64::from(self.subscriptions) * members;
+        for number in numbers.filter(|number| self.part_of(topic, *number) == self.part.index) {
+            let id = format!("{name}-{}-{}", self.part.start_ms, number / members);
+            let mut config = Box::new(GroupConfig::new(&id, vec![name.to_owned()]));
+            config.reset = reset;
+            config.commit_interval = Some(Duration::from_millis(self.options.commit_interval.into()));
+            if self.options.group_protocol == "consumer" {
+                config.protocol = GroupProtocol::Consumer { member_id: format!("{:x}", random_id()) };
+            }
+
+            let reading = Reading::Group { config, members: members as usize };
+            load.consumers.push(ConsumerSpec {
+                topic: load.topics.len(),
+                reading,
+                is_measured: true,
+                is_verifying: false,
+            });
+        }
+    }
+
+    /// Returns the settings of the whole run.
+    pub(super) fn recorded(&self) -> RecordedOptions {
+        let Self { options, definition, records, .. } = self;
+        let rate = match self.rate {
+            Rate::Fixed(rate) => Some(rate),
+            Rate::Search => Some(0),
+            Rate::Max => None,
+        };
+        let payload = match &records.payload {
+            Payload::Text => "text".to_owned(),
+            Payload::Constant(_) => "file".to_owned(),
+            Payload::Random { ratio, pool_size } => format!("{pool_size} values, {}% random", ratio * 100.0),
+        };
+
+        let mut recorded = RecordedOptions::default()
+            .sending(&SendOptions { rate, ..self.sending })
+            .with("topics", self.topics)
+            .with("partitions", self.partitions)
+            .with("producers", self.sending.clients)
+            .with("subscriptions", self.subscriptions)
+            .with("consumers", self.members)
+            .with("record-size", &records.sizes)
+            .with("payload", payload)
+            .with("keys", records.keys)
+            .with("backlog", self.backlog_bytes)
+            .with("batch-bytes", options.batch_bytes)
+            .with("compression", options.compression.name())
+            .with("group-protocol", &options.group_protocol)
+            .with("commit-interval", options.commit_interval)
+            .with("verify", options.verify);
+        recorded.0.remove("clients");
+
+        for (name, value) in [
+            ("required-in", definition.required_publish_rate.map(|rate| rate as f64)),
+            ("required-out", definition.required_consume_rate.map(|rate| rate as f64)),
+            ("p99-limit", options.p99_limit),
+            ("replication-factor", options.topic.replication_factor.map(f64::from)),
+        ] {
+            if let Some(value) = value {
+                recorded = recorded.with(name, value);
+            }
+        }
+        recorded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use corelog_client::address::Address;
+
+    use super::*;
+    use crate::workload::options::parse;
+
+    #[test]
+    fn parts_divide_all_clients_and_keep_consumers_beside_producers() {
+        for (topics, producers, parts) in [(1, 4, 3), (7, 1, 3), (2, 3, 6), (3, 2, 1)] {
+            let mut numbers = Vec::new();
+            let mut groups = BTreeMap::new();
+            for index in 0..parts {
+                let line = format!(
+                    "promise --topics {topics} --producers {producers} --consumers 5 --part {index}/{parts} --start-at 9"
+                );
+                let options = parse(line.split(' ')).unwrap();
+                let client = ClientConfig::new(vec![Address::new("broker", 1)]);
+                let load = Plan::new(&options).unwrap().load(client, Position::Beginning).unwrap();
+
+                assert!(!load.producers.is_empty());
+                numbers.extend(load.producers.iter().map(|producer| producer.number));
+                for consumer in &load.consumers {
+                    assert!(load.producers.iter().any(|producer| producer.topic == consumer.topic));
+                    let Reading::Group { config, .. } = &consumer.reading else { panic!("{consumer:?}") };
+                    *groups.entry(config.group_id.clone()).or_insert(0) += 1;
+                }
+            }
+
+            numbers.sort_unstable();
+            assert!(numbers.into_iter().eq(0..topics * producers));
+            assert_eq!(groups.into_values().collect::<Vec<_>>(), vec![5; 2 * topics as usize]);
+        }
+    }
+}
