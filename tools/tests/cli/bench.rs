@@ -83,8 +83,8 @@ fn prefills_compressed_records() {
     assert!(number(&outcome["output"]["records"]) >= 1001.0, "{outcome}");
     let outcome = cluster.bench_records(1, &[&["partitions", "--steps", "1"], &small[..], &["lz4"]].concat());
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");
-    let mixed = ["mixed", "--fill", "1001", "--rate", "500"];
-    assert!(number(&cluster.bench_records(1, &[&mixed, &small[..], &["gzip"]].concat())["output"]["records"]) > 0.0);
+    let tailing = ["end-to-end", "--rate", "500"];
+    assert!(number(&cluster.bench_records(1, &[&tailing, &small[..], &["gzip"]].concat())["output"]["records"]) > 0.0);
 }
 
 #[test]
@@ -138,12 +138,10 @@ fn every_workload_produces_a_result() {
         let outcome = run(100, &[&["consume", "--fill", "5000"], more].concat());
         let output = &outcome["output"];
         assert!(number(&output["records"]) > 100.0, "{outcome}");
-        assert_eq!(number(&output["bytes"]) / number(&output["records"]), 200.0, "sizes are known from a few records");
+        assert_eq!(number(&output["bytes"]) / number(&output["records"]), 200.0);
     }
-    let mixed = ["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"];
-    let outcome = run(10, &mixed);
+    let outcome = run(10, &["end-to-end", "--rate", "500", "--consumers", "6"]);
     assert!(number(&outcome["output"]["records"]) >= 60.0, "{outcome}");
-    assert!(number(&outcome["metrics"]["catch-up records/s"]) > 0.0, "{outcome}");
     let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
@@ -225,13 +223,6 @@ fn transactions_commit_whole_with_both_versions() {
         assert_eq!(written % 10, 0, "a transaction has 10 records");
         corelog_harness::wait_until("no transaction is left open", || count("read_committed") == written);
     }
-}
-
-#[test]
-fn generator_runs_without_broker() {
-    let outcome = corelog(&[&["bench", "generator", "--json"], SHORT].concat());
-    let outcome: Value = serde_json::from_str(&text(&outcome.stdout)).unwrap();
-    assert!(number(&outcome["metrics"]["records per generator CPU second"]) > 0.0, "{outcome}");
 }
 
 #[test]
@@ -331,7 +322,11 @@ fn broker_crash_yields_partial_result() {
     let (broker, dir) = cluster.broker.take().unwrap();
     let file = dir.path().join("results");
     let mut command = cluster.command(&["bench", "produce", "--rate", "1000", "--warm-up", "0", "--json"]);
-    let bench = command.args(["--duration", "600"]).stdout(File::create(&file).unwrap()).stderr(Stdio::piped()).spawn();
+    let bench = command
+        .args(["--duration", "600", "--delivery-timeout", "10"])
+        .stdout(File::create(&file).unwrap())
+        .stderr(Stdio::piped())
+        .spawn();
     let mut bench = bench.unwrap();
     corelog_harness::wait_until("the first record arrives", || {
         rows(&cluster.run(&["topic", "describe", "corelog-bench"]).out).iter().any(|cells| cells[7] != "0")
@@ -341,7 +336,7 @@ fn broker_crash_yields_partial_result() {
     let mut result = String::new();
     bench.stderr.take().unwrap().read_to_string(&mut result).unwrap();
     assert!(
-        result.contains("the run ended early: 127.0.0.1:") && result.contains("the results are partial"),
+        result.contains("the run ended early: cannot produce to") && result.contains("the results are partial"),
         "{result}"
     );
     let outcome: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();

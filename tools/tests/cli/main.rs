@@ -7,6 +7,7 @@
 mod acls;
 mod administration;
 mod bench;
+mod bench_run;
 mod broker;
 mod cluster;
 mod command_line;

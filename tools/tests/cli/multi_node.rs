@@ -211,5 +211,5 @@ fn bench_runs_across_brokers_and_through_a_kill() {
     let leaders = column(&await_status(&cli, |status| column(status, "state")[1] == "fenced"), "leaders");
     assert_eq!(leaders[1], 0);
     let written = consume_sorted(&cli, &["corelog-bench", "--exit", "--format", "%o\\n"]).len();
-    assert_eq!(failover["input"]["records"], written, "every record is written once");
+    assert_eq!(failover["metrics"]["records verified"], written as f64, "every record is written once");
 }
