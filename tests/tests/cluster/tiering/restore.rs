@@ -195,6 +195,8 @@ fn restored_topic_keeps_the_defaults_of_its_cluster() {
 fn existing_topic_with_other_records_is_refused() {
     let store = Store::new();
     lost_cluster(store.options(), "");
+    // It may have been killed before it deleted its last manifest but one.
+    let old_manifests = store.files(".manifest").len();
 
     let new = store.restore_options().start();
     let mut partition = Partition::create(&new, "t", "remote.storage.enable=true remote.log.copy.disable=true");
@@ -207,7 +209,7 @@ fn existing_topic_with_other_records_is_refused() {
     assert_fails(&new, &store.restore_command(), "several topics t with different records");
 
     run(&new, "topic delete t");
-    wait_until("its objects are deleted", || manifests(&store).all(|it| it.end() == 10));
+    wait_until("its objects are deleted", || store.files(".manifest").len() == old_manifests);
     run(&new, &store.restore_command());
     Partition::connect(&new, "t").assert_has(0..10);
 }

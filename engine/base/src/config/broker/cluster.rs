@@ -582,7 +582,7 @@ mod tests {
             let mut config = BrokerConfig::default();
             config.set("listeners", &format!("PLAINTEXT://:9092,CONTROLLER://{host}:9093")).unwrap();
             config.set("controller.listener.names", "CONTROLLER").unwrap();
-            config.set("controller.quorum.voters", "0@localhost:9093").unwrap();
+            config.set("controller.quorum.voters", "1@localhost:9093").unwrap();
             config.validate().and_then(|()| config.derive_cluster("host")).unwrap();
 
             assert!(!config.has_peers());
