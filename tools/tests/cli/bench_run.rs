@@ -245,11 +245,11 @@ fn detects_a_duplicate() {
 #[test]
 fn detects_a_broker_that_returns_with_old_data() {
     let (mut nodes, cli) = start_nodes_with(1, Nodes::small());
-    let run = LongRun::start(&cli, "--no-idempotence --subscriptions 0 --in-flight 1");
+    let run = LongRun::start(&cli, "--subscriptions 0");
     let broker = nodes.node_mut(1);
-    broker.signal(Signal::SIGSTOP);
+    broker.kill();
     let backup = broker.copy_data();
-    broker.signal(Signal::SIGCONT);
+    broker.restart();
     await_records(&cli);
     await_records(&cli);
 
@@ -258,8 +258,8 @@ fn detects_a_broker_that_returns_with_old_data() {
     corelog_harness::copy_dir(&backup.path().join("data"), &broker.data_dir()).unwrap();
     broker.restart();
 
-    // The producer or the consumer notices it first.
+    // The producer, the consumer or the broker notices it first.
     let outcome = run.partial_result();
     let reason = outcome["interrupted"].as_str().unwrap();
-    assert!(reason.contains("lost") || reason.contains("missing"), "{reason}");
+    assert!(["lost", "missing", "OUT_OF_ORDER_SEQUENCE"].iter().any(|word| reason.contains(word)), "{reason}");
 }
