@@ -87,9 +87,7 @@ impl Producer {
         }
 
         // The partitions of a topic must be adjacent.
-        if self.topics.len() > 1 {
-            taken.sort_by_key(|(index, _)| &self.queues[*index].topic);
-        }
+        taken.sort_by_cached_key(|(index, _)| (&self.queues[*index].topic, self.queues[*index].partition));
         taken
     }
 

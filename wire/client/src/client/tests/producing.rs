@@ -121,6 +121,29 @@ fn batch_lingers() {
 }
 
 #[test]
+fn due_request_takes_all_batches_of_its_broker_and_waiting_batches_grow() {
+    let mut mock = MockCluster::ready(&[1, 1], |config| {
+        non_idempotent(config);
+        config.producer.linger = Duration::from_millis(50);
+        config.producer.requests_in_flight = 1;
+    });
+    mock.produce(0, "1");
+    mock.advance(Duration::from_millis(49));
+    mock.produce(1, "2");
+    mock.advance(Duration::from_millis(1));
+    let first = mock.next_produce();
+    assert_eq!(batches_of(&first).len(), 2);
+
+    for value in ["3", "4"] {
+        mock.produce(0, value);
+        mock.advance(Duration::from_millis(60));
+    }
+    assert!(mock.client.deadline(mock.now) > Some(mock.now), "waiting for the response needs no polling");
+    mock.complete_produce(&first, ErrorCode::NONE, 0);
+    assert_eq!(batches_of(&mock.next_produce())[0].values, ["3", "4"]);
+}
+
+#[test]
 fn full_batch_and_flush_skip_linger() {
     let mut mock = MockCluster::ready(&[1], |config| {
         non_idempotent(config);
@@ -274,7 +297,7 @@ fn codecs_round_trip() {
 
 #[test]
 fn limits_in_flight_requests() {
-    let mut mock = MockCluster::ready(&[1], |_| {});
+    let mut mock = MockCluster::ready(&[1], |config| config.producer.batch_bytes = 1);
     for value in 0..8 {
         mock.produce(0, &value.to_string());
         mock.run();
@@ -619,6 +642,7 @@ fn oversized_record_fails_after_two_disconnects() {
 #[test]
 fn queued_batches_do_not_expire_during_progress() {
     let mut mock = MockCluster::ready(&[1, 1], |config| {
+        config.producer.batch_bytes = 1;
         config.producer.requests_in_flight = 1;
         config.producer.delivery_timeout = Duration::from_secs(5);
     });
