@@ -9,6 +9,7 @@ pub mod file;
 pub mod histogram;
 pub mod load;
 pub mod machine;
+pub mod merge;
 pub mod metrics;
 pub mod number;
 pub mod outcome;
@@ -19,6 +20,7 @@ pub mod server;
 pub mod terminal;
 #[cfg(test)]
 mod test_data;
+pub mod verdict;
 pub mod workload;
 
 pub use error::{Error, Result};

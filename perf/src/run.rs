@@ -1,6 +1,6 @@
 //! Loads and validates saved results.
 //!
-//! Run names must be unique. Unknown fields are rejected, because silently omitting a metric would mislead.
+//! Unknown fields are rejected, because silently omitting a metric would mislead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,6 +10,7 @@ use hdrhistogram::Histogram;
 use serde_json::Value;
 
 use crate::histogram;
+use crate::merge::merge;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -47,13 +48,36 @@ impl Run {
     }
 }
 
-/// Reads runs in order. A file may contain several concatenated JSON documents.
+/// Like [`read_all`], followed by [`with_unique_names`].
 pub fn read<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
+    with_unique_names(read_all(files)?)
+}
+
+/// Reads runs in order, and joins the parts of distributed runs. A file may contain several concatenated JSON documents.
+///
+/// # Errors
+/// If a file is unreadable, empty or contains anything but results, or if [`merge`] fails.
+pub fn read_all<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
     let mut runs = Vec::new();
     for file in files {
         let path = file.as_ref().display();
         let text = fs::read_to_string(file).map_err(|error| Error::context(format!("cannot read {path}"), error))?;
         runs.extend(parse(&text).map_err(|error| Error::context(&path, error))?);
+    }
+    merge(runs)
+}
+
+/// Renames runs of different brokers that have the same name to `NAME (BROKER)`.
+///
+/// # Errors
+/// If two runs still have the same name.
+pub fn with_unique_names(mut runs: Vec<Run>) -> Result<Vec<Run>> {
+    let labels: Vec<_> = runs.iter().map(|run| (run.outcome.name.clone(), run.outcome.broker.clone())).collect();
+    for Run { outcome, .. } in &mut runs {
+        let is_ambiguous = labels.iter().any(|(name, broker)| *name == outcome.name && *broker != outcome.broker);
+        if is_ambiguous && !outcome.broker.is_empty() {
+            outcome.name = format!("{} ({})", outcome.name, outcome.broker);
+        }
     }
 
     let mut names = BTreeSet::new();
@@ -164,5 +188,13 @@ mod tests {
         fs::write(&file, r#"{"name":"same"}"#).unwrap();
         assert_eq!(read(&[&file]).unwrap().len(), 1);
         assert!(read(&[&file, &file]).unwrap_err().to_string().contains("duplicate run name \"same\""));
+        assert_eq!(read_all(&[&file, &file]).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn broker_labels_distinguish_equal_names() {
+        let text = r#"{"name":"a","broker":"X"} {"name":"a","broker":"Y"} {"name":"a"} {"name":"b","broker":"X"}"#;
+        let runs = with_unique_names(parse(text).unwrap()).unwrap();
+        assert_eq!(runs.iter().map(|run| &run.outcome.name).collect::<Vec<_>>(), ["a (X)", "a (Y)", "a", "b"]);
     }
 }

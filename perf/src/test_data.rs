@@ -62,5 +62,6 @@ pub(crate) fn outcome(name: &str, slowness: f64) -> Outcome {
             io_calls: Some(80_000),
         }),
         metrics: [("restart s".to_owned(), 0.1 * slowness)].into(),
+        ..Outcome::default()
     }
 }
