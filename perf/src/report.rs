@@ -11,6 +11,7 @@ mod bars;
 mod chart;
 mod charts;
 mod curves;
+mod events;
 mod header;
 mod stroke;
 mod table;
@@ -18,9 +19,11 @@ mod table;
 use askama::Template;
 
 use crate::run::Run;
+use crate::verdict::{self, Verdict};
 use bars::BarChart;
 use chart::Chart;
 use curves::CurvesPage;
+use events::Mark;
 use header::{Header, RunLabel, Tile};
 
 #[derive(Template)]
@@ -28,10 +31,13 @@ use header::{Header, RunLabel, Tile};
 struct ReportPage {
     header: Header,
     runs: Vec<RunLabel>,
+    /// By run name.
+    verdicts: Vec<(String, Verdict)>,
     /// Empty if there are several runs, which get bar charts instead.
     tiles: Vec<Tile>,
     bar_charts: Vec<BarChart>,
     charts: Vec<Chart>,
+    marks: Vec<Mark>,
     table: Vec<table::Group>,
 }
 
@@ -49,9 +55,11 @@ pub fn html(runs: &[Run]) -> String {
     let page = ReportPage {
         header: Header::new(title, runs),
         runs: runs.iter().enumerate().map(|(index, run)| RunLabel::new(index, run)).collect(),
+        verdicts: runs.iter().filter_map(|run| Some((run.outcome.name.clone(), verdict::of(&run.outcome)?))).collect(),
         tiles: if let [run] = runs { header::tiles(run) } else { Vec::new() },
         bar_charts: bars::charts(runs),
         charts: charts::of(runs),
+        marks: events::marks(runs),
         table: table::groups(runs),
     };
     render(&page)
@@ -141,6 +149,66 @@ mod tests {
         assert!(join.contains("run1") && !join.contains("run0"));
         assert!(join.contains("interrupted"));
         assert!(page.contains("the broker went away"));
+    }
+
+    fn figure<'a>(page: &'a str, title: &str) -> &'a str {
+        page.split("</figure>").find(|figure| figure.contains(title)).unwrap()
+    }
+
+    #[test]
+    fn shows_verdicts() {
+        let mut runs = runs(&["fast", "slow", "unchecked"]);
+        runs[0].outcome.options.insert("required-in".to_owned(), "500000".to_owned());
+        runs[1].outcome.options.insert("required-in".to_owned(), "500000".to_owned());
+        let page = html(&runs);
+        assert!(page.contains("fast</strong> PASS: ") && page.contains("slow</strong> FAIL: "));
+        assert_eq!(page.matches("class=\"verdict").count(), 2);
+    }
+
+    #[test]
+    fn line_joins_only_sustained_trials() {
+        let trial = |achieved: f64, is_sustained| crate::outcome::Trial {
+            offered: 1_000,
+            achieved,
+            latencies: [("ack".to_owned(), [1, 2_000_000, 3_000_000, 4_000_000])].into(),
+            is_sustained,
+        };
+        let mut runs = runs(&["a", "never sustained"]);
+        assert!(!html(&runs).contains("by throughput"));
+        runs[0].outcome.trials = vec![trial(200.0, true), trial(400.0, false), trial(100.0, true)];
+        runs[1].outcome.trials = vec![trial(50.0, false)];
+
+        let chart = charts::of(&runs).remove(0);
+        assert_eq!(chart.lines[0].points, [(100.0, 2.0), (200.0, 2.0)]);
+        assert!(chart.x.high > 400.0);
+
+        let page = html(&runs);
+        elements(&page);
+        let figure = figure(&page, "Latency of ack by throughput");
+        let counts = ["<polyline", "end run0", "ring run0", "ring run1"].map(|text| figure.matches(text).count());
+        assert_eq!(counts, [1, 2, 1, 1]);
+    }
+
+    #[test]
+    fn marks_events_on_timelines() {
+        let mut runs = runs(&["a", "b"]);
+        assert!(!html(&runs).contains(">Events<"));
+        runs[1].outcome.timeline[4].events.insert("<leader> change".to_owned());
+        let page = html(&runs);
+        elements(&page);
+        assert!(page.contains("b, 4–5 s: <span>&#60;leader&#62; change"));
+        assert!(figure(&page, "Latency of ack over time").contains("period run1"));
+        assert!(figure(&page, "Received records over time").contains("period run1"));
+        assert!(!figure(&page, "by percentile").contains("period run"));
+    }
+
+    #[test]
+    fn plots_only_a_notable_backlog() {
+        let mut runs = runs(&["a"]);
+        runs[0].outcome.timeline[4].backlog = 10_000;
+        assert!(!html(&runs).contains("Backlog over time"));
+        runs[0].outcome.timeline[5].backlog = 1_000_000;
+        assert!(html(&runs).contains("Backlog over time"));
     }
 
     #[test]

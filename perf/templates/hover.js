@@ -26,7 +26,9 @@ for (const plot of document.querySelectorAll(".plot")) {
     const rows = [xLabels[plot.dataset.xKind](at)];
     for (const { name, points } of lines) {
       const next = points.findIndex(point => point[0] >= x);
-      if (next == -1) continue;
+      // A point of a timeline covers the interval before it. Other lines have no value before their first point.
+      const first = plot.dataset.xKind == "time" ? 0 : 1;
+      if (first > next) continue;
       const [bx, by] = points[next], [ax, ay] = points[Math.max(0, next - 1)];
       const y = bx > ax ? ay + (by - ay) * (x - ax) / (bx - ax) : by;
       const value = y0 + (bottom - y) / (bottom - top) * (y1 - y0);

@@ -53,9 +53,9 @@ impl Axis {
         Self { title: title.to_owned(), low: 0.0, high, scale: Scale::Linear }
     }
 
-    /// Time axis that ends at the largest value.
-    pub(super) fn time(title: &str, values: impl Iterator<Item = f64>) -> Self {
-        Self { title: title.to_owned(), low: 0.0, high: values.fold(1e-3, f64::max), scale: Scale::Linear }
+    /// Time axis that ends at `seconds`.
+    pub(super) fn time(seconds: f64) -> Self {
+        Self { title: "seconds".to_owned(), low: 0.0, high: seconds.max(1e-3), scale: Scale::Linear }
     }
 
     /// Linear axis, or logarithmic if the values span a wide range.
@@ -145,8 +145,8 @@ mod tests {
         let axis = Axis::linear("records/s", [0.0, 1_230_000.0].into_iter());
         assert_eq!(labels(&axis), ["0", "200k", "400k", "600k", "800k", "1M", "1.2M"]);
         assert_eq!(labels(&Axis::linear("ms", [].into_iter()))[..3], ["0", "0.2", "0.4"]);
-        assert_eq!(labels(&Axis::time("s", [59.0].into_iter())), ["0", "10", "20", "30", "40", "50"]);
-        assert_eq!(Axis::time("s", [60.0].into_iter()).map(&30.0, PIXELS), 450);
+        assert_eq!(labels(&Axis::time(59.0)), ["0", "10", "20", "30", "40", "50"]);
+        assert_eq!(Axis::time(60.0).map(&30.0, PIXELS), 450);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use plotters::drawing::DrawingAreaErrorKind;
 use plotters::prelude::{ChartBuilder, IntoDrawingArea, SVGBackend, TRANSPARENT};
 
 use super::axis::Axis;
+use super::events::Mark;
 use super::stroke::Stroke;
 
 /// Size of the view box.
@@ -25,14 +26,16 @@ pub(super) struct Line {
     pub(super) stroke: Stroke,
     pub(super) is_interrupted: bool,
     pub(super) points: Vec<(f64, f64)>,
+    /// Points that are drawn as rings, apart from the line.
+    pub(super) rings: Vec<(f64, f64)>,
 }
 
 pub(super) fn x_values(lines: &[Line]) -> impl Iterator<Item = f64> + Clone {
-    lines.iter().flat_map(|line| &line.points).map(|(x, _)| *x)
+    lines.iter().flat_map(|line| line.points.iter().chain(&line.rings)).map(|(x, _)| *x)
 }
 
 pub(super) fn y_values(lines: &[Line]) -> impl Iterator<Item = f64> + Clone {
-    lines.iter().flat_map(|line| &line.points).map(|(_, y)| *y)
+    lines.iter().flat_map(|line| line.points.iter().chain(&line.rings)).map(|(_, y)| *y)
 }
 
 /// Meaning of the x axis.
@@ -42,7 +45,7 @@ pub(super) enum XAxisKind {
     Percentile,
     /// Seconds.
     Time,
-    /// The value of an option: each point is a run.
+    /// The value of an option, or a rate: each point is a run or a trial.
     Setting,
 }
 
@@ -56,6 +59,8 @@ pub(super) struct Chart {
     pub(super) y: Axis,
     pub(super) x_kind: XAxisKind,
     pub(super) lines: Vec<Line>,
+    /// Empty unless the x axis is time.
+    pub(super) marks: Vec<Mark>,
 }
 
 impl HtmlSafe for Chart {}
@@ -71,6 +76,10 @@ struct Plot {
     rows: Range<i32>,
     /// The points of each line.
     pixels: Vec<Vec<(i32, i32)>>,
+    /// The rings of each line.
+    rings: Vec<Vec<(i32, i32)>>,
+    /// The columns of each period of each mark.
+    marks: Vec<Vec<Range<i32>>>,
 }
 
 impl Chart {
@@ -98,7 +107,7 @@ impl Chart {
         {
             let area = SVGBackend::with_string(&mut document, (WIDTH, self.height())).into_drawing_area();
             let mut chart = ChartBuilder::on(&area)
-                .margin_top(12)
+                .margin_top(if self.marks.is_empty() { 12 } else { 28 })
                 .margin_right(20)
                 .x_label_area_size(50)
                 .y_label_area_size(76)
@@ -119,6 +128,12 @@ impl Chart {
             (plot.columns, plot.rows) = chart.plotting_area().get_pixel_range();
             for line in &self.lines {
                 plot.pixels.push(line.points.iter().map(|point| chart.backend_coord(point)).collect());
+                plot.rings.push(line.rings.iter().map(|point| chart.backend_coord(point)).collect());
+            }
+
+            let column = |seconds: f64| chart.backend_coord(&(seconds, 0.0)).0;
+            for mark in &self.marks {
+                plot.marks.push(mark.periods.iter().map(|period| column(period.from)..column(period.until)).collect());
             }
         }
 

@@ -1,12 +1,15 @@
-//! Builds the latency percentile, latency timeline and throughput charts.
+//! Builds the charts of latency by throughput and by percentile, and the timelines.
+
+use std::collections::BTreeSet;
 
 use hdrhistogram::Histogram;
 
 use super::axis::Axis;
 use super::chart::{Chart, Line, XAxisKind, x_values, y_values};
+use super::events;
 use super::stroke::Stroke;
 use crate::metrics::PERCENTILES;
-use crate::outcome::{Interval, NEVER};
+use crate::outcome::{Interval, NEVER, Outcome};
 use crate::run::Run;
 
 /// Points per halving of the distance to 100%.
@@ -15,6 +18,8 @@ const POINTS_PER_HALVING: u32 = 8;
 const POINTS_MAX: usize = 450;
 /// Index of the 99th percentile in [`PERCENTILES`].
 const P99: usize = 1;
+/// A backlog is plotted if it ever exceeds this many seconds of traffic. Some records are always on their way to the consumers.
+const NOTABLE_BACKLOG_SECONDS: f64 = 0.5;
 
 /// All charts for which there are measurements.
 pub(super) fn of(runs: &[Run]) -> Vec<Chart> {
@@ -25,7 +30,12 @@ pub(super) fn of(runs: &[Run]) -> Vec<Chart> {
         }
     }
 
+    // An interrupted search may have trials, but no histograms.
+    let trials = runs.iter().flat_map(|run| &run.outcome.trials);
+    let trial_names: BTreeSet<_> = trials.flat_map(|trial| trial.latencies.keys()).collect();
+
     let mut charts = Vec::new();
+    charts.extend(trial_names.iter().map(|name| by_throughput(runs, name)));
     charts.extend(names.iter().map(|name| by_percentile(runs, name)));
     charts.extend(names.iter().filter_map(|name| over_time(runs, name)));
 
@@ -33,12 +43,52 @@ pub(super) fn of(runs: &[Run]) -> Vec<Chart> {
     let input = if are_acknowledged { "Acknowledged records over time" } else { "Sent records over time" };
     charts.extend(throughput(runs, input, |interval| interval.records_in));
     charts.extend(throughput(runs, "Received records over time", |interval| interval.records_out));
+    charts.extend(backlog(runs));
     charts
 }
 
 fn line(runs: &[Run], run: usize, points: Vec<(f64, f64)>) -> Line {
     let outcome = &runs[run].outcome;
-    Line { name: outcome.name.clone(), stroke: Stroke::new(run), is_interrupted: outcome.interrupted.is_some(), points }
+    Line {
+        name: outcome.name.clone(),
+        stroke: Stroke::new(run),
+        is_interrupted: outcome.interrupted.is_some(),
+        points,
+        rings: Vec::new(),
+    }
+}
+
+/// The p99 of each trial against its acknowledged rate.
+fn by_throughput(runs: &[Run], name: &str) -> Chart {
+    let mut lines = Vec::new();
+    for (index, run) in runs.iter().enumerate() {
+        let mut line = line(runs, index, Vec::new());
+        for trial in &run.outcome.trials {
+            let Some(nanoseconds) = trial.latencies.get(name) else { continue };
+            let point = (trial.achieved, nanoseconds[P99] as f64 / 1e6);
+            if trial.is_sustained {
+                line.points.push(point);
+            } else {
+                line.rings.push(point);
+            }
+        }
+
+        // A search tries rates in both directions.
+        line.points.sort_by(|one, other| one.0.total_cmp(&other.0));
+        if !line.points.is_empty() || !line.rings.is_empty() {
+            lines.push(line);
+        }
+    }
+
+    Chart {
+        title: format!("Latency of {name} by throughput"),
+        explanation: "The 99th percentile of each trial; lower and further right is better. Rings are trials that were not sustained.",
+        x: Axis::linear("achieved records/s", x_values(&lines)),
+        y: Axis::fitting("ms", y_values(&lines)),
+        x_kind: XAxisKind::Setting,
+        lines,
+        marks: Vec::new(),
+    }
 }
 
 fn by_percentile(runs: &[Run], name: &str) -> Chart {
@@ -56,6 +106,7 @@ fn by_percentile(runs: &[Run], name: &str) -> Chart {
         y: Axis::fitting("ms", y_values(&lines)),
         x_kind: XAxisKind::Percentile,
         lines,
+        marks: Vec::new(),
     }
 }
 
@@ -93,17 +144,24 @@ fn over_time(runs: &[Run], name: &str) -> Option<Chart> {
         return None;
     }
 
-    Some(Chart {
-        title: format!("Latency of {name} over time"),
-        explanation: match runs {
-            [_] => "Per interval; lower is better.",
-            _ => "The 99th percentile of each interval; lower is better.",
-        },
-        x: Axis::time("seconds", x_values(&lines)),
-        y: Axis::fitting("ms", y_values(&lines)),
+    let explanation = match runs {
+        [_] => "Per interval; lower is better.",
+        _ => "The 99th percentile of each interval; lower is better.",
+    };
+    let y = Axis::fitting("ms", y_values(&lines));
+    Some(timeline(runs, &format!("Latency of {name} over time"), explanation, y, lines))
+}
+
+fn timeline(runs: &[Run], title: &str, explanation: &'static str, y: Axis, lines: Vec<Line>) -> Chart {
+    Chart {
+        title: title.to_owned(),
+        explanation,
+        x: Axis::time(events::time_span(runs)),
+        y,
         x_kind: XAxisKind::Time,
         lines,
-    })
+        marks: events::marks(runs),
+    }
 }
 
 /// Returns `(seconds, milliseconds)` points for an index into [`PERCENTILES`].
@@ -142,14 +200,32 @@ fn throughput(runs: &[Run], title: &str, records: fn(&Interval) -> u64) -> Optio
         return None;
     }
 
-    Some(Chart {
-        title: title.to_owned(),
-        explanation: "Higher is better.",
-        x: Axis::time("seconds", x_values(&lines)),
-        y: Axis::linear("records/s", y_values(&lines)),
-        x_kind: XAxisKind::Time,
-        lines,
-    })
+    let y = Axis::linear("records/s", y_values(&lines));
+    Some(timeline(runs, title, "Higher is better.", y, lines))
+}
+
+fn backlog(runs: &[Run]) -> Option<Chart> {
+    if !runs.iter().any(|run| has_notable_backlog(&run.outcome)) {
+        return None;
+    }
+
+    let mut lines = Vec::new();
+    for (index, run) in runs.iter().enumerate() {
+        let intervals = &run.outcome.timeline;
+        if intervals.iter().any(|interval| interval.backlog > 0) {
+            let points = intervals.iter().map(|interval| (interval.until, interval.backlog as f64)).collect();
+            lines.push(line(runs, index, downsample(points, f64::max)));
+        }
+    }
+
+    let explanation = "Records that are acknowledged but not yet received, summed over the subscriptions.";
+    let y = Axis::linear("records", y_values(&lines));
+    Some(timeline(runs, "Backlog over time", explanation, y, lines))
+}
+
+fn has_notable_backlog(outcome: &Outcome) -> bool {
+    let rate = outcome.input.records.max(outcome.output.records) as f64 / outcome.seconds;
+    outcome.timeline.iter().any(|interval| interval.backlog as f64 > rate * NOTABLE_BACKLOG_SECONDS)
 }
 
 /// Downsamples to the worst point of each chunk, which preserves spikes.

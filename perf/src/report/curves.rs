@@ -83,6 +83,7 @@ impl Section {
             y: Axis::fitting("µs", y_values(&lines)),
             x_kind: XAxisKind::Setting,
             lines,
+            marks: Vec::new(),
         };
         Self { label, chart, columns, rows }
     }
@@ -198,6 +199,7 @@ impl Curve<'_> {
             stroke,
             is_interrupted: self.points.values().any(|point| point.outcome.interrupted.is_some()),
             points: self.points.iter().map(|(value, point)| (*value as f64, point.cost_us)).collect(),
+            rings: Vec::new(),
         }
     }
 

@@ -38,6 +38,7 @@ impl Header {
 }
 
 /// Identifies a run in lists and column headings.
+#[derive(Clone)]
 pub(super) struct RunLabel {
     pub(super) name: String,
     /// Workload, broker and durability.
