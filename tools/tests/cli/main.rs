@@ -27,6 +27,7 @@ mod multi_node;
 mod outages;
 mod proxy;
 mod registry;
+mod report;
 mod schedules;
 mod schemas;
 mod startup;

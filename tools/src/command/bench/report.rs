@@ -1,10 +1,11 @@
 //! `corelog bench report`: renders saved results as HTML and as HdrHistogram percentile files.
 
+use super::log;
 use crate::exit::Failure;
 use crate::output::show;
 use clap::Args;
 use corelog_perf::run::{self, Run};
-use corelog_perf::{histogram, report};
+use corelog_perf::{histogram, report, verdict};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,14 +22,18 @@ const NO_CURVE: &str = "--curves needs at least two runs of one broker, measured
        corelog bench produce --name before -o runs.json\n  \
        corelog bench produce --name after -o runs.json\n  \
        corelog bench report runs.json\n  \
-       corelog bench report corelog.json kafka.json machine.json -o compared.html")]
+       corelog bench report corelog.json kafka.json machine.json -o compared.html\n  \
+       corelog bench report part-*.json --merged whole.json")]
 pub(crate) struct Report {
-    /// Result files written by --output or --json; all runs are overlaid
+    /// Result files written by --output or --json; the parts of a distributed run are merged, and all runs are overlaid
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Report file, overwritten if it exists
     #[arg(long, short = 'o', value_name = "FILE", default_value = "report.html")]
     output: PathBuf,
+    /// Also write the runs to this file as JSON lines, with their parts merged; overwritten if it exists
+    #[arg(long, value_name = "FILE")]
+    merged: Option<PathBuf>,
     /// Also write latency percentiles as HdrHistogram .hgrm files to this directory, created if missing
     #[arg(long, value_name = "DIR")]
     hgrm: Option<PathBuf>,
@@ -39,13 +44,14 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn run(&self, is_json: bool) -> Result<(), Failure> {
-        let runs = run::read(&self.files).map_err(Failure::new)?;
-        if let Some(file) = self.files.iter().find(|file| is_same_file(file, &self.output)) {
-            let file = file.display();
-            return Err(Failure::new(format!(
-                "the report would overwrite the input file {file}; choose another --output"
-            )));
+        self.check_not_input(&self.output, "--output")?;
+        if let Some(file) = &self.merged {
+            self.check_not_input(file, "--merged")?;
         }
+
+        // The saved results keep their names, by which `bench compare` pairs them.
+        let merged = run::read_all(&self.files).map_err(Failure::new)?;
+        let runs = run::with_unique_names(merged.clone()).map_err(Failure::new)?;
 
         let page = if self.curves {
             report::curves_html(&runs).ok_or_else(|| Failure::new(NO_CURVE))?
@@ -53,6 +59,14 @@ impl Report {
             report::html(&runs)
         };
         let mut written = vec![write(self.output.clone(), &page)?];
+
+        if let Some(file) = &self.merged {
+            if is_same_file(file, &self.output) {
+                return Err(Failure::new("--merged and --output name the same file"));
+            }
+            let lines = merged.iter().map(|run| super::json(&run.outcome)).collect::<Result<Vec<_>, _>>()?;
+            written.push(write(file.clone(), &(lines.join("\n") + "\n"))?);
+        }
 
         if let Some(dir) = &self.hgrm {
             let failed = |error| Failure::new(format!("cannot create directory {}: {error}", dir.display()));
@@ -62,12 +76,25 @@ impl Report {
             }
         }
 
+        for Run { outcome, .. } in &runs {
+            if let Some(verdict) = verdict::of(outcome) {
+                log(&format!("{}: {}", outcome.name, verdict.text));
+            }
+        }
+
         show(|output| {
             if is_json {
                 return output.json(&json!({ "files": written }));
             }
             written.iter().try_for_each(|file| output.line(file.display()))
         })
+    }
+
+    /// Fails if `output`, the value of `option`, is one of the input files.
+    fn check_not_input(&self, output: &Path, option: &str) -> Result<(), Failure> {
+        let Some(file) = self.files.iter().find(|file| is_same_file(file, output)) else { return Ok(()) };
+        let file = file.display();
+        Err(Failure::new(format!("the report would overwrite the input file {file}; choose another {option}")))
     }
 }
 
