@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
@@ -43,6 +44,13 @@ impl Network {
     /// Makes a broker run in the namespace of `node`.
     pub fn place(&self, node: i32, options: Options) -> Options {
         options.after(&format!("exec nsenter --net={} \"$0\" \"$@\"", self.path(node)))
+    }
+
+    /// Returns a command that runs `program` in the namespace of `node`.
+    pub fn command(&self, node: i32, program: &Path) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.path(node))).arg(program);
+        command
     }
 
     /// Drops the packets from one node to another.

@@ -5,6 +5,7 @@
 mod deployments;
 mod dev;
 mod discovery;
+mod distributed_bench;
 mod followers;
 mod keys;
 mod limits;
