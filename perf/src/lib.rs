@@ -4,6 +4,7 @@ mod child;
 pub mod cluster;
 pub mod compare;
 pub mod cost;
+mod decoded;
 mod error;
 pub mod file;
 pub mod histogram;

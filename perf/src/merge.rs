@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hdrhistogram::Histogram;
 
+use crate::decoded::Run;
 use crate::outcome::{Interval, Latency, Outcome, Part};
-use crate::run::Run;
 use crate::{Error, Result, histogram, number};
 
 /// Metric name for the number of parts of a merged result.
