@@ -4,11 +4,13 @@ mod child;
 pub mod cluster;
 pub mod compare;
 pub mod cost;
+mod decoded;
 mod error;
 pub mod file;
 pub mod histogram;
 pub mod load;
 pub mod machine;
+pub mod merge;
 pub mod metrics;
 pub mod number;
 pub mod outcome;
@@ -19,6 +21,7 @@ pub mod server;
 pub mod terminal;
 #[cfg(test)]
 mod test_data;
+pub mod verdict;
 pub mod workload;
 
 pub use error::{Error, Result};

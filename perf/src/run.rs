@@ -1,59 +1,48 @@
 //! Loads and validates saved results.
 //!
-//! Run names must be unique. Unknown fields are rejected, because silently omitting a metric would mislead.
+//! Unknown fields are rejected, because silently omitting a metric would mislead.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use hdrhistogram::Histogram;
 use serde_json::Value;
 
-use crate::histogram;
+pub use crate::decoded::Run;
+use crate::merge::merge;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
-/// A validated result with decoded histograms.
-#[derive(Clone, Debug)]
-pub struct Run {
-    /// The stored result.
-    pub outcome: Outcome,
-    /// Non-empty latency histograms by name, in nanoseconds.
-    pub latencies: Vec<(String, Histogram<u64>)>,
-}
-
-impl Run {
-    /// Decodes a result. Fails if its name is blank or a histogram is invalid.
-    pub fn new(outcome: Outcome) -> Result<Self> {
-        if outcome.name.trim().is_empty() {
-            return Err(Error::Results("run has no name".to_owned()));
-        }
-
-        let mut latencies = Vec::new();
-        for latency in &outcome.latencies {
-            let histogram = histogram::decode(&latency.histogram).map_err(|error| {
-                Error::context(format!("latency \"{}\" of \"{}\"", latency.name, outcome.name), error)
-            })?;
-            if !histogram.is_empty() {
-                latencies.push((latency.name.clone(), histogram));
-            }
-        }
-        Ok(Self { outcome, latencies })
-    }
-
-    /// Returns the named latency histogram.
-    pub fn latency(&self, name: &str) -> Option<&Histogram<u64>> {
-        self.latencies.iter().find(|(known, _)| known == name).map(|(_, histogram)| histogram)
-    }
-}
-
-/// Reads runs in order. A file may contain several concatenated JSON documents.
+/// Like [`read_all`], followed by [`with_unique_names`].
 pub fn read<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
+    with_unique_names(read_all(files)?)
+}
+
+/// Reads runs in order, and joins the parts of distributed runs. A file may contain several concatenated JSON documents.
+///
+/// # Errors
+/// If a file is unreadable, empty or contains anything but results, or if [`merge`] fails.
+pub fn read_all<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
     let mut runs = Vec::new();
     for file in files {
         let path = file.as_ref().display();
         let text = fs::read_to_string(file).map_err(|error| Error::context(format!("cannot read {path}"), error))?;
         runs.extend(parse(&text).map_err(|error| Error::context(&path, error))?);
+    }
+    merge(runs)
+}
+
+/// Renames runs of different brokers that have the same name to `NAME (BROKER)`.
+///
+/// # Errors
+/// If two runs still have the same name.
+pub fn with_unique_names(mut runs: Vec<Run>) -> Result<Vec<Run>> {
+    let labels: Vec<_> = runs.iter().map(|run| (run.outcome.name.clone(), run.outcome.broker.clone())).collect();
+    for Run { outcome, .. } in &mut runs {
+        let is_ambiguous = labels.iter().any(|(name, broker)| *name == outcome.name && *broker != outcome.broker);
+        if is_ambiguous && !outcome.broker.is_empty() {
+            outcome.name = format!("{} ({})", outcome.name, outcome.broker);
+        }
     }
 
     let mut names = BTreeSet::new();
@@ -164,5 +153,13 @@ mod tests {
         fs::write(&file, r#"{"name":"same"}"#).unwrap();
         assert_eq!(read(&[&file]).unwrap().len(), 1);
         assert!(read(&[&file, &file]).unwrap_err().to_string().contains("duplicate run name \"same\""));
+        assert_eq!(read_all(&[&file, &file]).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn broker_labels_distinguish_equal_names() {
+        let text = r#"{"name":"a","broker":"X"} {"name":"a","broker":"Y"} {"name":"a"} {"name":"b","broker":"X"}"#;
+        let runs = with_unique_names(parse(text).unwrap()).unwrap();
+        assert_eq!(runs.iter().map(|run| &run.outcome.name).collect::<Vec<_>>(), ["a (X)", "a (Y)", "a", "b"]);
     }
 }

@@ -19,7 +19,7 @@ use corelog_perf::file::check_writable;
 use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
 use corelog_perf::run::Run;
-use corelog_perf::{terminal, workload};
+use corelog_perf::{terminal, verdict, workload};
 use std::fs::OpenOptions;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -141,12 +141,19 @@ impl Bench {
 
         let saved = save(output, &outcomes);
         let interrupted = outcomes.iter().find_map(|outcome| outcome.interrupted.clone());
+        let verdict = outcomes.iter().find_map(verdict::of);
         print(outcomes, self.json).and(saved)?;
         result?;
-        match interrupted {
-            None => Ok(()),
-            Some(reason) => Err(Failure::new(format!("the run ended early: {reason}; the results are partial"))),
+        if let Some(reason) = interrupted {
+            return Err(Failure::new(format!("the run ended early: {reason}; the results are partial")));
         }
+
+        match verdict {
+            Some(verdict) if verdict.is_passed => log(&verdict.text),
+            Some(verdict) => return Err(Failure::new(verdict.text)),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Runs a workload, appending to `outcomes`. Results collected before a failure are kept.
