@@ -13,7 +13,6 @@ use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
-use corelog_client::driver::Driver;
 use corelog_perf::cluster::{ClusterBench, Limits, Row};
 use corelog_perf::file::check_writable;
 use corelog_perf::load::worker_pool;

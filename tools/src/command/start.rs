@@ -278,8 +278,11 @@ fn print_ready_line(ready: &Ready, summary: &str) {
 
 /// Warns about listeners beyond loopback that admit anyone, or that receive credentials without encryption.
 fn warn_about_exposed_listeners(config: &BrokerConfig) {
-    let clients = config.listeners.iter().filter(|_| config.is_broker());
-    for NamedEndpoint { name, endpoint } in clients.filter(|it| !it.endpoint.is_loopback()) {
+    if !config.is_broker() {
+        return;
+    }
+
+    for NamedEndpoint { name, endpoint } in config.listeners.iter().filter(|it| !it.endpoint.is_loopback()) {
         let value = |key| config.listener_value(name, key).map(|value| value.to_string()).unwrap_or_default();
         let sends_secrets = ["PLAIN", "OAUTHBEARER"].iter().any(|it| value("sasl.enabled.mechanisms").contains(it));
         let problem = match config.listeners.protocol_of(name) {

@@ -8,7 +8,9 @@ use corelog_client::client::{Client, ClientConfig};
 use corelog_client::consumer::{Position, ReadEvent};
 use corelog_client::driver::Driver;
 use corelog_client::wire::record_batch::NewRecord;
-use corelog_harness::{Cluster as Nodes, WAIT_MAX, wait_until};
+use corelog_harness::broker::copy_dir;
+use corelog_harness::cluster::Cluster as Nodes;
+use corelog_harness::{WAIT_MAX, wait_until};
 use tempfile::TempDir;
 
 use super::multi_node::{run_noisy, start_nodes_with};
@@ -255,7 +257,7 @@ fn detects_a_broker_that_returns_with_old_data() {
 
     broker.kill();
     fs::remove_dir_all(broker.data_dir()).unwrap();
-    corelog_harness::copy_dir(&backup.path().join("data"), &broker.data_dir()).unwrap();
+    copy_dir(&backup.path().join("data"), &broker.data_dir()).unwrap();
     broker.restart();
 
     // The producer, the consumer or the broker notices it first.
