@@ -198,7 +198,7 @@ fn waits_through_a_restart_and_commits() {
 
     nodes.node_mut(1).kill();
     std::thread::sleep(OUTAGE);
-    nodes.node_mut(1).restart();
+    nodes.restart(1);
     await_records(&cli);
     wait_until("the group has committed", || {
         let groups = cli.run(&["group", "list"]).out;
@@ -249,16 +249,17 @@ fn detects_a_broker_that_returns_with_old_data() {
     let (mut nodes, cli) = start_nodes_with(1, Nodes::small());
     let run = LongRun::start(&cli, "--subscriptions 0");
     let broker = nodes.node_mut(1);
+    let address = broker.address();
     broker.kill();
     let backup = broker.copy_data();
-    broker.restart();
+    broker.restart_at(address);
     await_records(&cli);
     await_records(&cli);
 
     broker.kill();
     fs::remove_dir_all(broker.data_dir()).unwrap();
     copy_dir(&backup.path().join("data"), &broker.data_dir()).unwrap();
-    broker.restart();
+    broker.restart_at(address);
 
     // The producer, the consumer or the broker notices it first.
     let outcome = run.partial_result();

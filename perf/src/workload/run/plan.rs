@@ -255,6 +255,8 @@ impl<'a> Plan<'a> {
         for (name, value) in [
             ("required-in", definition.required_publish_rate.map(|rate| rate as f64)),
             ("required-out", definition.required_consume_rate.map(|rate| rate as f64)),
+            ("warm-up", self.run.warm_up),
+            ("duration", self.run.duration),
             ("p99-limit", options.p99_limit),
             ("replication-factor", options.topic.replication_factor.map(f64::from)),
         ] {
