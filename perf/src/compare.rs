@@ -1,178 +1,195 @@
-//! Paired A/B benchmark of two brokers on one machine.
+//! The regression gate: judges a list of new runs against a list of base runs, and against absolute limits.
 //!
-//! Machine performance drifts, so only ratios within a pair are used, and the order alternates between pairs. A change
-//! is reported if it exceeds [`verdict::RATIO_MIN`] and passes the [`significance`] test. Completed pairs are kept if a
-//! later one fails. No broker outlives [`Compare::run`].
+//! The runs come from result files or from [`brokers::alternate`]. [`Runs::by_workload`] matches them up, and
+//! [`judge`] returns a [`Summary`]. Missing or partial results never pass.
 
-pub mod round;
-pub mod side;
-pub mod significance;
-pub mod verdict;
-
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+pub mod brokers;
+mod metric;
+mod runs;
+mod statistics;
+pub mod summary;
+#[cfg(test)]
+mod tests;
 
 use clap::Args;
-use corelog_client::security::Security;
 
-use crate::file::check_writable;
-use crate::histogram;
-use crate::outcome::Latency;
-use crate::report;
+use crate::number;
 use crate::run::Run;
-use crate::workload::Bench;
-use crate::{Error, Result};
-use round::{Load, Round};
-use side::{Placement, Side};
-use significance::PAIRS_MAX;
-use verdict::Comparison;
+use metric::Kind;
+pub use runs::Runs;
+use statistics::{Ratio, median};
+use summary::{Check, Summary, Verdict};
 
-/// Options of `corelog bench compare`.
+/// Highest probability that noise alone makes any metric of any workload a regression.
+const FALSE_ALARM_RATE: f64 = 0.02;
+
+/// Highest probability that a metric passes although it is worse by its threshold. A comparison passes only if every
+/// metric does, so this rate needs no correction for their number.
+const FALSE_PASS_RATE: f64 = 0.05;
+
+/// The conditions for passing.
 #[derive(Clone, Debug, Args)]
-pub struct Compare {
-    /// Baseline broker: a corelog binary, or a command with {port} and {data} that execs any Kafka-compatible broker
-    #[arg(long, value_name = "BROKER")]
-    base: String,
-    /// Candidate broker, in the same form as --base
-    #[arg(long, value_name = "BROKER")]
-    new: String,
-    /// Number of paired runs; at least 6 are needed to detect a change
-    #[arg(long, value_name = "N", default_value = "8", value_parser = clap::value_parser!(u64).range(1..=PAIRS_MAX as u64))]
-    pairs: u64,
-    /// Duration of each phase (produce, consume, fixed rate)
-    #[arg(long, value_name = "SECONDS", default_value = "3")]
-    seconds: f64,
-    /// Records per second in the fixed-rate phase
-    #[arg(long, value_name = "RECORDS", default_value = "20000", value_parser = clap::value_parser!(u64).range(1..))]
-    rate: u64,
-    /// Directory for temporary broker data
-    #[arg(long, alias = "folder", value_name = "DIR", default_value = ".")]
-    dir: PathBuf,
-    /// Write a report with histograms to this file
-    #[arg(long, value_name = "FILE.html")]
-    report: Option<PathBuf>,
+pub struct Criteria {
+    /// Largest acceptable change for the worse
+    #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = percent)]
+    threshold: f64,
+    /// The same for latencies from p99 up, which vary more
+    #[arg(long, value_name = "PERCENT", default_value = "25", value_parser = percent)]
+    tail_threshold: f64,
+    /// Metrics to compare with the base [default: throughput, p50 and p99 latencies, CPU cost]
+    #[arg(long, value_name = "METRIC,...", value_delimiter = ',')]
+    metrics: Vec<String>,
+    /// Upper limit for every new run, such as ack-p99-ms=20; may be repeated
+    #[arg(long, value_name = "METRIC=VALUE", value_parser = limit)]
+    max: Vec<(String, f64)>,
+    /// Lower limit for every new run, such as in-records-per-s=250000; may be repeated
+    #[arg(long, value_name = "METRIC=VALUE", value_parser = limit)]
+    min: Vec<(String, f64)>,
 }
 
-/// Result of all paired runs.
-#[derive(Clone, Debug)]
-pub struct Pairs {
-    /// Per-metric comparison.
-    pub comparison: Comparison,
-    /// Merged fixed-rate runs: base, then new.
-    pub sides: [Run; 2],
-    /// Reason for ending early, if any.
-    pub interrupted: Option<String>,
+fn percent(text: &str) -> Result<f64, &'static str> {
+    match text.trim_end_matches('%').parse::<f64>() {
+        Ok(percent) if percent.is_finite() && percent > 0.0 => Ok(percent),
+        _ => Err("expected a positive percentage"),
+    }
 }
 
-impl Compare {
-    /// Runs all pairs, calling `on_start` before each run. Fails only if no pair completed.
-    pub fn run(&self, security: &Security, stop: &AtomicBool, on_start: &mut dyn FnMut(&str)) -> Result<Pairs> {
-        if let Some(file) = &self.report {
-            check_writable(file)?;
-        }
+fn limit(text: &str) -> Result<(String, f64), &'static str> {
+    let (name, value) = text.split_once('=').unwrap_or_default();
+    match value.parse::<f64>() {
+        Ok(value) if value.is_finite() => Ok((name.to_owned(), value)),
+        _ => Err("expected METRIC=NUMBER, such as ack-p99-ms=20"),
+    }
+}
 
-        let mut rounds = [Vec::new(), Vec::new()];
-        let result = self.measure(security, stop, on_start, &mut rounds);
-        let [mut base, mut new] = rounds;
+/// Checks that the runs of each workload are complete, no worse than its base runs if it has any, and within the limits.
+pub fn judge(workloads: &[Runs], criteria: &Criteria) -> Summary {
+    // Bonferroni's correction, which holds however the metrics are correlated.
+    let compared: usize = workloads.iter().map(|runs| criteria.compared_metrics(runs).len()).sum();
+    let false_alarm_rate = FALSE_ALARM_RATE / compared.max(1) as f64;
 
-        // A failure may have left half of a pair.
-        let pairs = base.len().min(new.len());
-        base.truncate(pairs);
-        new.truncate(pairs);
-        let interrupted = match result {
-            Ok(()) => None,
-            Err(error) if pairs == 0 => return Err(error),
-            Err(error) => Some(error.to_string()),
+    let mut checks = Vec::new();
+    for runs in workloads {
+        let mut add = |name: &str, result: Result<Check, String>| {
+            let check = result.unwrap_or_else(|reason| Check::new(Verdict::Failed, reason));
+            checks.push(Check { workload: runs.name.clone(), name: name.to_owned(), ..check });
         };
 
-        let values = |rounds: &[Round]| rounds.iter().map(|round| round.values).collect();
-        let comparison = Comparison::of(&[values(&base), values(&new)]);
-        let sides = [merge("base", &base, &comparison, 0)?, merge("new", &new, &comparison, 1)?];
-        Ok(Pairs { comparison, sides, interrupted })
+        if let Err(reason) = runs.require_complete() {
+            add(summary::RUNS, Err(reason));
+            continue;
+        }
+        let paired = if runs.is_paired() { ", paired" } else { "" };
+        let counts = format!("{} base, {} new{paired}", runs.base.len(), runs.new.len());
+        add(summary::RUNS, Ok(Check::new(Verdict::Passed, counts)));
+
+        for name in criteria.compared_metrics(runs) {
+            add(&name, criteria.check_change(runs, &name, false_alarm_rate));
+        }
+        for (name, max) in &criteria.max {
+            add(&format!("{name} <= {max}"), check_limit(&runs.new, name, |value| value <= *max));
+        }
+        for (name, min) in &criteria.min {
+            add(&format!("{name} >= {min}"), check_limit(&runs.new, name, |value| value >= *min));
+        }
+        if let Some(check) = check_required_rates(&runs.new) {
+            add("required rates", Ok(check));
+        }
     }
+    Summary { checks }
+}
 
-    /// Writes the HTML report, if one was requested.
-    pub fn report(&self, pairs: &Pairs) -> Result<()> {
-        let Some(file) = &self.report else { return Ok(()) };
-        let written = std::fs::write(file, report::html(&pairs.sides));
-        written.map_err(|error| Error::context(format!("cannot write to {}", file.display()), error))
-    }
-
-    fn measure(
-        &self,
-        security: &Security,
-        stop: &AtomicBool,
-        on_start: &mut dyn FnMut(&str),
-        rounds: &mut [Vec<Round>; 2],
-    ) -> Result<()> {
-        let sides =
-            [Side { name: "base", command: self.base.clone() }, Side { name: "new", command: self.new.clone() }];
-        let mut placement = Placement { dir: std::path::absolute(&self.dir).map_err(Error::other)?, core: None };
-        let mut load = Load { seconds: self.seconds, rate: self.rate, core: None };
-
-        // Separate cores keep the load generator from competing with the broker.
-        if let [first, second, ..] = crate::machine::cores()[..] {
-            placement.core = Some(first);
-            load.core = Some(second);
+impl Criteria {
+    fn compared_metrics(&self, runs: &Runs) -> Vec<String> {
+        if runs.base.is_empty() {
+            return Vec::new();
+        }
+        if !self.metrics.is_empty() {
+            return self.metrics.clone();
         }
 
-        for pair in 0..self.pairs as usize {
-            for side in [pair % 2, 1 - pair % 2] {
-                on_start(&format!("pair {} of {}: {}", pair + 1, self.pairs, sides[side].name));
-                let (broker, driver) = sides[side].start(&placement, security)?;
-                let bootstrap = vec![broker.address.clone()];
-                let mut bench = Bench { driver, bootstrap, stop, progress: &mut |_| {} };
-                rounds[side].push(load.run(&broker, &mut bench)?);
-                if stop.load(Ordering::Relaxed) {
-                    return Err(Error::Interrupted);
-                }
+        // A metric that any run has is required of all.
+        let mut names = Vec::new();
+        for metric in runs.base.iter().chain(&runs.new).flat_map(metric::all) {
+            if metric.is_default && !names.contains(&metric.name) {
+                names.push(metric.name);
             }
         }
-        Ok(())
-    }
-}
-
-/// Merges one side's fixed-rate runs and attaches the medians of the compared metrics.
-fn merge(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) -> Result<Run> {
-    let mut merged = Run::new(rounds[0].at_rate.clone())?;
-    for round in &rounds[1..] {
-        append(&mut merged, Run::new(round.at_rate.clone())?)?;
+        names
     }
 
-    let outcome = &mut merged.outcome;
-    outcome.name = name.to_owned();
-    outcome.workload = "compare".to_owned();
+    /// Compares a metric between the sides. An error is the reason why it cannot be compared.
+    fn check_change(&self, runs: &Runs, name: &str, false_alarm_rate: f64) -> Result<Check, String> {
+        let (base, _) = values("base", &runs.base, name)?;
+        let (new, kind) = values("new", &runs.new, name)?;
 
-    outcome.latencies.clear();
-    for (name, times) in &merged.latencies {
-        outcome.latencies.push(Latency { name: name.clone(), histogram: histogram::encode(times) });
-    }
+        // Multiplying a change by `sign` makes it positive if it is for the worse.
+        let (sign, threshold) = match kind {
+            Kind::Rate if new.contains(&0.0) => return Err("0 in a new run".to_owned()),
+            Kind::Rate => (-1.0, self.threshold),
+            Kind::Cost => (1.0, self.threshold),
+            Kind::TailLatency => (1.0, self.tail_threshold),
+            Kind::Other => return Err("this metric can only be limited, with --min or --max".to_owned()),
+        };
+        let check = |verdict, change_percent, detail: &str| Check {
+            base: Some(median(&base)),
+            new: Some(median(&new)),
+            change_percent,
+            ..Check::new(verdict, detail.to_owned())
+        };
 
-    outcome.metrics.clear();
-    for metric in &comparison.metrics {
-        outcome.set_metric(&format!("median {}", metric.name), metric.medians[side]);
-    }
-    Ok(merged)
-}
-
-/// Adds `next` as if it had directly followed `merged`. Of the histograms, only the decoded ones are updated.
-fn append(merged: &mut Run, next: Run) -> Result<()> {
-    for (name, times) in &mut merged.latencies {
-        if let Some(more) = next.latency(name) {
-            times.add(more).map_err(Error::other)?;
+        if base.iter().chain(&new).any(|value| *value <= 0.0) {
+            return Ok(check(Verdict::Inconclusive, None, "too small to measure in some runs"));
         }
-    }
+        if base.len() == 1 && new.len() == 1 {
+            let change = (new[0] / base[0] - 1.0) * 100.0;
+            return Ok(check(Verdict::Inconclusive, Some(change), "one run per side does not show the noise"));
+        }
 
-    let outcome = &mut merged.outcome;
-    for mut interval in next.outcome.timeline {
-        interval.until += outcome.seconds;
-        outcome.timeline.push(interval);
-    }
+        let ratio = if runs.is_paired() { Ratio::paired(&base, &new) } else { Ratio::independent(&base, &new) };
+        let change = ratio.percent(0.0);
+        let best = ratio.percent(-sign * ratio.margin(false_alarm_rate));
+        let worst = ratio.percent(sign * ratio.margin(FALSE_PASS_RATE));
 
-    outcome.seconds += next.outcome.seconds;
-    outcome.input += next.outcome.input;
-    if let (Some(cost), Some(more)) = (&mut outcome.cost, &next.outcome.cost) {
-        cost.add(more);
+        let verdict = if sign * worst <= threshold {
+            Verdict::Passed
+        } else if sign * change > threshold && sign * best > 0.0 {
+            Verdict::Regressed
+        } else {
+            Verdict::Inconclusive
+        };
+        let detail = format!("at best {best:+.1}%, at worst {worst:+.1}%; threshold {:+}%", sign * threshold);
+        Ok(check(verdict, Some(change), &detail))
     }
-    Ok(())
+}
+
+fn check_limit(new: &[Run], name: &str, is_within: impl Fn(f64) -> bool) -> Result<Check, String> {
+    let (values, _) = values("new", new, name)?;
+    let check = match values.iter().position(|value| !is_within(*value)) {
+        Some(index) => Check::new(Verdict::Failed, format!("{} in new run {}", number::show(values[index]), index + 1)),
+        None => Check::new(Verdict::Passed, "in every run".to_owned()),
+    };
+    Ok(Check { new: Some(median(&values)), ..check })
+}
+
+/// Checks the rates that the workload itself requires, if any. The first run that misses them is reported.
+fn check_required_rates(new: &[Run]) -> Option<Check> {
+    let worst = new.iter().filter_map(|run| crate::verdict::of(&run.outcome)).min_by_key(|result| result.is_passed)?;
+    Some(Check::new(if worst.is_passed { Verdict::Passed } else { Verdict::Failed }, worst.text))
+}
+
+/// Returns a metric's value in each run, and its kind. An error names the first run without it.
+fn values(side: &str, runs: &[Run], name: &str) -> Result<(Vec<f64>, Kind), String> {
+    let mut values = Vec::new();
+    let mut kind = Kind::Other;
+    for (index, run) in runs.iter().enumerate() {
+        let metrics = metric::all(run);
+        let Some(metric) = metrics.iter().find(|metric| metric.name == name) else {
+            let names: Vec<_> = metrics.iter().map(|metric| metric.name.as_str()).collect();
+            return Err(format!("missing from {side} run {}, which has {}", index + 1, names.join(", ")));
+        };
+        values.push(metric.value);
+        kind = metric.kind;
+    }
+    Ok((values, kind))
 }

@@ -4,6 +4,8 @@
 pub(crate) const FAILED: u8 = 1;
 /// Invalid arguments, as in clap.
 pub(crate) const USAGE: u8 = 2;
+/// `bench compare` could neither show nor rule out a regression.
+pub(crate) const INCONCLUSIVE: u8 = 3;
 /// Corruption found by `dump` or during recovery.
 pub(crate) const CORRUPT: u8 = 65;
 

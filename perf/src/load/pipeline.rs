@@ -179,8 +179,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stop = AtomicBool::new(false);
         let timeout = Duration::from_secs(3600);
-        let mut pipeline =
-            Pipeline::open(&Endpoint::resolve("127.0.0.1", listener.local_addr().unwrap().port(), &Default::default()).unwrap(), timeout, &stop).unwrap();
+        let mut pipeline = Pipeline::open(
+            &Endpoint::resolve("127.0.0.1", listener.local_addr().unwrap().port(), &Default::default()).unwrap(),
+            timeout,
+            &stop,
+        )
+        .unwrap();
         let (mut server, _) = listener.accept().unwrap();
         // Send seven two-byte responses, then stall.
         server.write_all(&[0, 0, 0, 2, 8, 9].repeat(7)).unwrap();

@@ -59,8 +59,8 @@ pub(crate) struct Bench {
 enum BenchCommand {
     #[command(flatten)]
     Load(Box<Workload>),
-    /// Compare two brokers and report statistically significant differences
-    Compare(compare::Compare),
+    /// Check saved results or two brokers for regressions, and against limits
+    Compare(Box<compare::Compare>),
     /// Start three Corelog nodes and three Kafka nodes, and compare fail-over, replication cost and idle CPU
     Cluster(Box<ClusterBench>),
     /// Measure the machine's raw network and disk performance, without a broker

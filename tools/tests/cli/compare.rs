@@ -1,8 +1,8 @@
-//! `corelog bench compare`: output and cleanup. Performance is not asserted.
+//! `corelog bench compare`: exit statuses, output and cleanup. Performance is not asserted.
 
 use super::*;
 
-/// Returns a broker command with memory durability, since a disk stall could outlast a round.
+/// Returns a broker command with memory durability, since a disk stall could outlast a run.
 fn in_memory() -> String {
     let corelog = env!("CARGO_BIN_EXE_corelog");
     let small = "--cores 1 --memory 1G --metrics off --set corelog.durability=memory";
@@ -13,29 +13,101 @@ fn in_memory() -> String {
 fn compare(dir: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
     let dir = dir.to_str().unwrap();
     let new = in_memory();
-    let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", dir];
-    corelog(&[&["bench", "compare", "--base", base, "--new", &new], &short[..], more].concat())
+    let brokers = ["bench", "compare", "--base", base, "--new", &new, "--pairs", "1", "--dir", dir];
+    let workload = ["--", "end-to-end", "--rate", "500", "--warm-up", "0", "--until-records", "1"];
+    corelog(&[&brokers, more, &workload].concat())
+}
+
+/// Saves an end-to-end run of one second for each count of consumed records, and returns the path.
+fn saved(dir: &std::path::Path, name: &str, partitions: &str, consumed: &[u64]) -> String {
+    let mut lines = String::new();
+    for records in consumed {
+        let run = serde_json::json!({
+            "name": "orders", "workload": "end-to-end", "options": { "partitions": partitions },
+            "seconds": 1.0, "input": { "records": 1000 }, "output": { "records": records },
+        });
+        lines += &format!("{run}\n");
+    }
+    let file = dir.join(name);
+    std::fs::write(&file, lines).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_exits(result: &std::process::Output, status: i32, message: &str) {
+    let error = text(&result.stderr);
+    assert!(result.status.code() == Some(status) && error.contains(message), "{}: {error}", result.status);
+}
+
+#[test]
+fn verdict_sets_status_and_summaries() {
+    let dir = tempfile::tempdir().unwrap();
+    let base = saved(dir.path(), "base", "4", &[1000, 1005, 995]);
+    let [markdown, junit] = ["md", "xml"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
+
+    for (consumed, status, verdict, counts) in [
+        ([1002, 990, 1001], 0, "passed", r#"tests="3" failures="0" errors="0" skipped="0""#),
+        ([700, 1000, 1400], 3, "inconclusive", r#"tests="3" failures="0" errors="0" skipped="1""#),
+        ([850, 855, 845], 1, "REGRESSED", r#"tests="3" failures="1" errors="0" skipped="0""#),
+        ([1000, 0, 1000], 1, "FAILED", r#"tests="1" failures="1" errors="0" skipped="0""#),
+    ] {
+        let new = saved(dir.path(), "new", "4", &consumed);
+        let result =
+            corelog(&["bench", "compare", "--base", &base, "--new", &new, "--markdown", &markdown, "--junit", &junit]);
+        assert_eq!(result.status.code(), Some(status), "{}", text(&result.stderr));
+        assert_eq!(rows(&text(&result.stdout)).last().unwrap()[5], verdict);
+        assert!(std::fs::read_to_string(&markdown).unwrap().starts_with(&format!("### Performance: {verdict}\n")));
+        assert!(std::fs::read_to_string(&junit).unwrap().contains(counts), "{verdict}");
+    }
+}
+
+#[test]
+fn limits_need_no_base() {
+    let dir = tempfile::tempdir().unwrap();
+    let new = saved(dir.path(), "new", "4", &[900]);
+    let check = |more: &[&str]| corelog(&[&["bench", "compare", "--new", &new], more].concat());
+    assert_exits(&check(&["--min", "out-records-per-s=900"]), 0, "");
+    assert_exits(&check(&["--min", "out-records-per-s=901"]), 1, "out-records-per-s >= 901 FAILED: 900 in new run 1");
+    assert_exits(&check(&[]), 2, "--base");
+}
+
+#[test]
+fn different_options_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let base = saved(dir.path(), "base", "4", &[1000]);
+    let new = saved(dir.path(), "new", "100", &[1000]);
+    let result = corelog(&["bench", "compare", "--base", &base, "--new", &new]);
+    assert_exits(&result, 2, "partitions is 4 in base run 1, but 100 in new run 1");
+}
+
+#[test]
+fn invalid_workload_fails_early() {
+    let result = corelog(&["bench", "compare", "--base", "a", "--new", "b", "--", "produce", "--misspelt"]);
+    assert_exits(&result, 2, "--misspelt");
 }
 
 #[test]
 fn compares_broker_with_itself() {
-    let dir = tempfile::tempdir().unwrap();
-    let report = dir.path().join("report.html");
-    let kept = dir.path().join("runs.json");
-    let options = ["--report", report.to_str().unwrap(), "--output", kept.to_str().unwrap()];
-    let result = compare(dir.path(), &in_memory(), &options);
-    assert!(result.status.success(), "{}", text(&result.stderr));
+    let data = tempfile::tempdir().unwrap();
+    let results = tempfile::tempdir().unwrap();
+    let path = |name: &str| results.path().join(name).to_str().unwrap().to_owned();
+    let options = ["--report", &path("report.html"), "--output", &path("joined.json"), "--save", &path("")];
+    let result = compare(data.path(), &in_memory(), &options);
+
+    // One pair proves nothing.
+    assert_exits(&result, 3, "inconclusive");
     let out = text(&result.stdout);
-    let table = rows(&out);
-    assert_eq!(table.len(), 6, "{table:?}");
-    assert!(table.iter().all(|cells| cells[5] == "same"), "one pair proves nothing: {table:?}");
-    assert!(std::fs::read_to_string(&report).unwrap().contains("Latency of ack"));
-    let runs = std::fs::read_to_string(&kept).unwrap();
+    assert!(out.contains("end-to-end-p99-ms") && out.contains("cpu-s-per-gb"), "{out}");
+    assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0, "broker data was not removed");
+
+    assert!(std::fs::read_to_string(path("report.html")).unwrap().contains("Latency of ack"));
+    let runs = std::fs::read_to_string(path("joined.json")).unwrap();
     let runs: Vec<Value> = runs.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(runs.iter().map(|run| &run["name"]).collect::<Vec<_>>(), ["base", "new"]);
-    std::fs::remove_file(report).unwrap();
-    std::fs::remove_file(kept).unwrap();
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "broker data was not removed");
+    assert_eq!(runs.iter().map(|run| &run["name"]).collect::<Vec<_>>(), ["end-to-end, base", "end-to-end, new"]);
+
+    let again = corelog(&["bench", "compare", "--base", &path("base.json"), "--new", &path("new.json")]);
+    assert_exits(&again, 3, "inconclusive");
+    assert_eq!(rows(&text(&again.stdout)).len(), rows(&out).len());
 }
 
 #[test]
@@ -48,7 +120,9 @@ fn unwritable_report_fails_early() {
 #[test]
 fn startup_failure_includes_broker_output() {
     let dir = tempfile::tempdir().unwrap();
-    let result = compare(dir.path(), "sh -c 'echo no room on {port}'", &[]);
+    let junit = dir.path().join("junit.xml");
+    let result = compare(dir.path(), "sh -c 'echo no room on {port}'", &["--junit", junit.to_str().unwrap()]);
+    assert!(std::fs::read_to_string(junit).unwrap().contains("<failure "));
     assert_eq!(result.status.code(), Some(1));
     let error = text(&result.stderr);
     assert!(error.contains("cannot start the base broker: broker exited (exit status: 0): no room on "), "{error}");

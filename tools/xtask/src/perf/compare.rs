@@ -4,27 +4,28 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::process;
 use crate::workspace::{Workspace, recreate_directory};
 
 pub(crate) const USAGE: &str = "\
-Benchmarks the working tree against COMMIT (default: the merge base with main), and fails on a regression.
+Benchmarks the working tree against COMMIT (default: the merge base with main), and fails unless that passes.
 
-usage: cargo xtask compare [COMMIT] [-- OPTION...]
+usage: cargo xtask compare [COMMIT] [OPTION...] [-- WORKLOAD...]
 
-The options are passed to `corelog bench compare`. The report is target/regression/report.html.";
+The options and the workload are passed to `corelog bench compare`. The default is `run partitions-100` at 100,000
+records/s. The runs and report.html are saved under target/regression.";
+
+const WORKLOAD: &str = "run partitions-100 --rate 100000 --warm-up 2 --duration 5";
 
 const BUILD: [&str; 5] = ["build", "--locked", "--release", "-p", "corelog"];
 
 pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
-    let mut parts = arguments.splitn(2, |argument| argument == "--");
-    let commit = match parts.next().unwrap_or_default() {
-        [] => merge_base(workspace)?,
-        [revision] => line_of(&mut git(workspace, &["rev-parse", "--verify", &format!("{revision}^{{commit}}")]))?,
-        _ => return Err(Error::Usage(USAGE)),
+    let (revision, options) = split_arguments(arguments, WORKLOAD);
+    let commit = match revision {
+        None => merge_base(workspace)?,
+        Some(revision) => line_of(&mut git(workspace, &["rev-parse", "--verify", &format!("{revision}^{{commit}}")]))?,
     };
-    let options = parts.next().unwrap_or_default();
 
     let base = build_base(workspace, &commit)?;
     process::run(workspace.command("cargo").args(BUILD))?;
@@ -36,8 +37,24 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
 
     let mut bench = workspace.command(&new);
     bench.args(["bench", "compare", "--base"]).arg(base).arg("--new").arg(&new);
-    bench.arg("--dir").arg(&output).arg("--report").arg(output.join("report.html"));
+    bench.arg("--dir").arg(&output).arg("--save").arg(&output).arg("--report").arg(output.join("report.html"));
     process::run(bench.args(options))
+}
+
+/// Splits `[OPERAND] [OPTION...] [-- WORKLOAD...]` into the operand and the arguments for `corelog bench compare`.
+pub(super) fn split_arguments<'a>(
+    arguments: &'a [String],
+    default_workload: &'a str,
+) -> (Option<&'a String>, Vec<&'a str>) {
+    let mut arguments = arguments.iter().peekable();
+    let operand = arguments.next_if(|argument| !argument.starts_with('-'));
+
+    let mut options: Vec<_> = arguments.map(String::as_str).collect();
+    if !options.contains(&"--") {
+        options.push("--");
+        options.extend(default_workload.split(' '));
+    }
+    (operand, options)
 }
 
 /// Prefers the remote's main branch, because the local one may be out of date.
