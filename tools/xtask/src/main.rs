@@ -20,6 +20,7 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
   versus     compare Corelog with Apache Kafka and an earlier build
   cluster    compare three nodes of Corelog and of Kafka
   compare    benchmark the working tree against another commit
+  gate       measure the error rates of `corelog bench compare`
   scale      measure costs with many shards and many partitions
   curves     plot the CPU cost per record of Corelog and Kafka
   migration  compare `corelog migrate` with MirrorMaker 2
@@ -45,6 +46,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "versus" => (perf::versus::run, perf::versus::USAGE),
         "cluster" => (perf::cluster::run, perf::cluster::USAGE),
         "compare" => (perf::compare::run, perf::compare::USAGE),
+        "gate" => (perf::gate::run, perf::gate::USAGE),
         "scale" => (perf::scale::run, perf::scale::USAGE),
         "curves" => (perf::curves::run, perf::curves::USAGE),
         "migration" => (perf::migration::run, perf::migration::USAGE),

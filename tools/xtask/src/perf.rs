@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod curves;
 mod device;
+pub(crate) mod gate;
 mod keyed;
 mod launcher;
 mod medians;
