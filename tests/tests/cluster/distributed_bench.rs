@@ -8,24 +8,23 @@ use corelog_perf::machine::unix_time;
 use corelog_perf::run::Run;
 use corelog_tests::harness::broker::binary;
 use corelog_tests::harness::cluster::Cluster;
-use corelog_tests::harness::network::{NETWORK, Network};
+use corelog_tests::harness::network::Network;
 use serde_json::Value;
 
 const BROKER: i32 = 1;
+const BOOTSTRAP: &str = "10.0.0.1:9092";
 const PARTS: i32 = 3;
 const RATE: u64 = 400;
 const SECONDS: u64 = 3;
-const SUBSCRIPTIONS: u64 = 2;
 
-/// Runs all parts `lead` seconds from now, and returns their results as JSON. Returns `None` if one was not ready by then.
-fn run_parts(network: &Network, bootstrap: &str, topic: &str, lead: u64) -> Option<Vec<Vec<u8>>> {
-    let start = unix_time().as_secs() + lead;
+/// Runs all parts from `start`, in Unix seconds, and returns their results as JSON. Returns `None` if one was not ready by then.
+fn run_parts(network: &Network, start: u64) -> Option<Vec<Vec<u8>>> {
     let mut children = Vec::new();
     for index in 0..PARTS {
         // Four producers give the parts unequal shares. Without a warm-up, every record of the topic is measured.
         let arguments = format!(
-            "bench run partitions-100 --bootstrap {bootstrap} --topic {topic} --partitions 6 --producers 4 \
-             --subscriptions {SUBSCRIPTIONS} --consumers 3 --rate {RATE} --warm-up 0 --duration {SECONDS} \
+            "bench run partitions-100 --bootstrap {BOOTSTRAP} --topic load --partitions 6 --producers 4 \
+             --subscriptions 2 --consumers 3 --rate {RATE} --warm-up 0 --duration {SECONDS} \
              --part {index}/{PARTS} --start-at {start} --verify --json"
         );
         let mut command = network.command(BROKER + 1 + index, &binary());
@@ -37,7 +36,7 @@ fn run_parts(network: &Network, bootstrap: &str, topic: &str, lead: u64) -> Opti
     for output in &outputs {
         let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() && stderr.contains("--start-at") {
-            eprintln!("with a lead of {lead} s: {stderr}");
+            eprintln!("a part was late: {stderr}");
             return None;
         }
     }
@@ -61,8 +60,8 @@ fn merge(results: &[Vec<u8>]) -> Run {
     parse(&fs::read(dir.path().join("whole.json")).unwrap())
 }
 
-fn records_in_topic(bootstrap: &str, topic: &str) -> u64 {
-    let arguments = ["topic", "describe", topic, "--json", "--bootstrap", bootstrap];
+fn records_in_topic(topic: &str) -> u64 {
+    let arguments = ["topic", "describe", topic, "--json", "--bootstrap", BOOTSTRAP];
     let json = stdout_of_success(Command::new(binary()).args(arguments).output().unwrap());
     let topics: Value = serde_json::from_slice(&json).unwrap();
     topics[0]["partitions"].as_array().unwrap().iter().map(|partition| partition["nextOffset"].as_u64().unwrap()).sum()
@@ -83,22 +82,22 @@ fn buckets(runs: &[Run]) -> BTreeMap<(&str, u64), u64> {
 #[ignore = "needs root"]
 fn merged_result_is_the_sum_of_the_parts() {
     let network = Network::enter(BROKER + PARTS);
-    let mut cluster = Cluster::new(1, Cluster::small()).in_network(NETWORK);
-    cluster.spawn(BROKER, network.place(BROKER, cluster.options(BROKER)));
-    cluster.wait_ready();
-    let bootstrap = cluster.bootstrap();
+    // With the default delay, a new group of several members takes 6 s to form.
+    let options = Cluster::small().set("group.initial.rebalance.delay.ms", "500");
+    let mut broker = network.place(BROKER, options).spawn(BOOTSTRAP.parse().unwrap());
+    broker.wait_ready();
 
     // On a busy machine, the processes need longer to connect and to form their groups.
-    let attempt = |lead| {
-        let topic = format!("lead-{lead}");
-        run_parts(&network, &bootstrap, &topic, lead).map(|results| (topic, results))
+    let attempt = |lead: u64| {
+        let start = unix_time().as_secs() + lead;
+        run_parts(&network, start).map(|results| (format!("load-{start}"), results))
     };
     let (topic, results) = [6, 20, 60].into_iter().find_map(attempt).expect("the parts are ready within a minute");
     let parts: Vec<_> = results.iter().map(|json| parse(json)).collect();
     let whole = merge(&results);
 
     // Latencies include the responses after the end of the run, so their number does not depend on timing.
-    let records = records_in_topic(&bootstrap, &topic);
+    let records = records_in_topic(&topic);
     let acks = |run: &Run| run.latency("ack").unwrap().len();
     assert_eq!(records, RATE * SECONDS);
     assert_eq!(acks(&whole), records);
