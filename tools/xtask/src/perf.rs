@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod compare;
+mod counters;
 pub(crate) mod curves;
 mod device;
 mod keyed;

@@ -1,9 +1,8 @@
 //! Measures how Corelog's costs grow with the number of shards and of partitions.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
+use super::counters::{scrape, sum};
 use super::keyed::{KEYS, KeyedProducer};
 use super::launcher::{ANY_PORT, Launcher, Server, free_ports};
 use super::medians::format_number;
@@ -161,28 +160,4 @@ fn control_callgrind(launcher: &Launcher<'_>, broker: &Server, request: &str) ->
     let mut vgdb = launcher.workspace.command("vgdb");
     vgdb.arg(vgdb_prefix(launcher)).arg(format!("--pid={}", broker.id())).args(request.split(' '));
     launcher.spawn("vgdb", &mut vgdb)?.wait_for_success()
-}
-
-/// Returns the metrics of all shards. On a busy machine, some may miss the deadline of a scrape.
-fn scrape(port: u16) -> Result<String> {
-    for _ in 0..20 {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-
-        if values(&response, "corelog_shard_responding").reduce(f64::min) == Some(1.0) {
-            return Ok(response);
-        }
-    }
-    Err(Error::Message("not all shards report their metrics".to_owned()))
-}
-
-/// Returns the numbers that end the lines with `prefix`.
-fn values(text: &str, prefix: &str) -> impl Iterator<Item = f64> {
-    text.lines().filter_map(move |line| line.strip_prefix(prefix)?.rsplit(' ').next()?.parse().ok())
-}
-
-fn sum(text: &str, prefix: &str) -> Result<f64> {
-    values(text, prefix).reduce(|sum, value| sum + value).ok_or_else(|| Error::Message(format!("{prefix} is missing")))
 }
