@@ -27,7 +27,7 @@ const TRAINING_LOADS: &[&str] = &[
     "produce --warm-up 0 --duration 2 --idempotent --keys uniform --compression lz4",
     "consume --warm-up 0 --duration 3 --fill 3000000",
     "end-to-end --warm-up 0 --duration 3 --rate 20000",
-    "mixed --warm-up 0 --duration 3 --rate 20000",
+    "run backlog --warm-up 0 --duration 3 --rate 50000 --backlog 50MB",
     "connections --warm-up 0 --duration 3 --rate 2000 --connections 200 --partitions 20",
     "partitions --warm-up 0 --duration 3 --steps 100,1000 --batch-bytes 2400",
     "groups --members 20 --partitions 20",
