@@ -5,6 +5,7 @@ pub(crate) mod compare;
 mod counters;
 pub(crate) mod curves;
 mod device;
+mod jit;
 mod keyed;
 mod launcher;
 mod medians;

@@ -258,11 +258,16 @@ pub(crate) struct CpuTime {
 
 impl CpuTime {
     pub(crate) fn of(process: Pid) -> Result<Self> {
-        let path = format!("/proc/{process}/stat");
+        Self::read(Path::new(&format!("/proc/{process}/stat")))
+    }
+
+    /// Reads the `stat` file of a process or of a single thread.
+    pub(crate) fn read(path: &Path) -> Result<Self> {
         let ticks_per_second = sysconf(SysconfVar::CLK_TCK)?.unwrap_or(100);
         let tick = Duration::from_secs(1) / ticks_per_second as u32;
 
-        Self::parse(&fs::read_to_string(&path)?, tick).ok_or_else(|| Error::Message(format!("cannot parse {path}")))
+        Self::parse(&fs::read_to_string(path)?, tick)
+            .ok_or_else(|| Error::Message(format!("cannot parse {}", path.display())))
     }
 
     fn parse(stat: &str, tick: Duration) -> Option<Self> {

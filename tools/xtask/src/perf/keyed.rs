@@ -1,4 +1,4 @@
-//! Producers of the standard client libraries. Unlike `corelog bench`, they partition by key.
+//! Producers of the standard client libraries, which partition by key.
 
 use std::fs;
 use std::process::Command;
@@ -26,7 +26,7 @@ impl KeyedProducer {
     }
 
     /// Returns a command that sends `records`, a multiple of [`KEYS`], with the library's default settings. Key and
-    /// value have 200 bytes together.
+    /// value have `record_bytes` together.
     pub(super) fn command(
         self,
         launcher: &Launcher<'_>,
@@ -34,15 +34,19 @@ impl KeyedProducer {
         address: &str,
         topic: &str,
         records: u64,
+        record_bytes: usize,
     ) -> Result<Command> {
         assert!(records.is_multiple_of(KEYS), "the input file is sent whole");
-        let input = launcher.work().join(format!("{}.txt", self.name()));
+        let input = launcher.work().join(format!("{}-{record_bytes}.txt", self.name()));
 
         match self {
             Self::Librdkafka => {
                 if !input.exists() {
-                    // These are also the keys of `corelog bench --keys`.
-                    fs::write(&input, (0..KEYS).map(|key| format!("key-{key:012}:{key:0184}\n")).collect::<String>())?;
+                    let width = record_bytes - 16;
+                    fs::write(
+                        &input,
+                        (0..KEYS).map(|key| format!("key-{key:012}:{key:0width$}\n")).collect::<String>(),
+                    )?;
                 }
 
                 let script = r#"for _ in $(seq "$1"); do cat "$0"; done | kcat -P -K: -b "$2" -t "$3""#;
@@ -54,7 +58,7 @@ impl KeyedProducer {
                 if !input.exists() {
                     launcher.run_shell_functions("dependencies.sh", "install_jars")?;
                     // The keys are decimal numbers, mostly of five digits.
-                    fs::write(&input, "v".repeat(195))?;
+                    fs::write(&input, "v".repeat(record_bytes - 5))?;
                 }
 
                 let mut java = launcher.command("java", cores);

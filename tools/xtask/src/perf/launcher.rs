@@ -27,6 +27,9 @@ pub(super) const KAFKA_SEGMENT_BYTES: &str = "1073741824";
 /// The default size of the records that `corelog bench` writes.
 pub(super) const RECORD_BYTES: usize = 200;
 
+/// The size of the keys that `corelog bench run` adds to them.
+pub(super) const KEY_BYTES: usize = 10;
+
 /// Makes Corelog choose a free port, which it names in its `ready` line.
 pub(super) const ANY_PORT: [&str; 2] = ["--listen", "127.0.0.1:0"];
 

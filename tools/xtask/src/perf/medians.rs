@@ -37,6 +37,11 @@ pub(super) fn parse_samples(output: &str, patterns: &[&str]) -> Result<Vec<Sampl
     Ok(samples)
 }
 
+/// Returns the first value in the output of `corelog bench` whose metric matches `pattern`.
+pub(super) fn find_value(output: &str, pattern: &str) -> Result<Option<f64>> {
+    Ok(parse_samples(output, &[pattern])?.first().map(|sample| sample.value))
+}
+
 fn matches(metric: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('$') {
         Some(end) => metric.ends_with(end),

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::counters::{scrape, sum};
 use super::keyed::{KEYS, KeyedProducer};
-use super::launcher::{ANY_PORT, Launcher, Server, free_ports};
+use super::launcher::{ANY_PORT, Launcher, RECORD_BYTES, Server, free_ports};
 use super::medians::format_number;
 use crate::error::{Error, Result, parse_count};
 use crate::process::{self, TemporaryDirectory};
@@ -85,7 +85,7 @@ impl<'a> ShardedBroker<'a> {
     }
 
     fn produce(&self, producer: KeyedProducer, records: u64) -> Result<()> {
-        let mut command = producer.command(self.launcher, None, &self.address, TOPIC, records)?;
+        let mut command = producer.command(self.launcher, None, &self.address, TOPIC, records, RECORD_BYTES)?;
         self.launcher.spawn("producer", &mut command)?.wait_for_success()
     }
 

@@ -3,14 +3,15 @@
 mod deployment;
 mod measure;
 mod rows;
+mod warm_up;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::deployment::{Competitor, Deployment, Setup};
-use self::measure::{evict_from_page_cache, measure, read_rate, warm_up_deployment};
+use self::measure::{Run, evict_from_page_cache, fill_journal, measure, prepare, read_rate, warm_up_kafka};
 use self::rows::{Load, ROWS, Row};
 use super::launcher::Launcher;
 use super::medians::{self, Sample};
@@ -24,25 +25,26 @@ usage: cargo xtask versus [OPTION...] [SUITE[/ROW][@BROKER,...]...]
 
   --list               print the rows
   --base BINARY        add an earlier build
-  --brokers NAME,...   any of corelog, base and kafka, for rows without @ (default: all)
-  --rounds N           default: 3, and 1 for latency rows
-  --seconds N          default: 5, 15 on a limited disk, and 60 for latency rows
-  --latency-seconds N  overrides --seconds for latency rows
-  --warm-up N          seconds of Kafka's warm-up, after its start and before each row (default: 60)
+  --brokers NAME,...   any of corelog, base, kafka and kafka-sync (flush.messages=1), for rows without @ (default: all)
+  --rounds N           default: 3
+  --seconds N          of each measurement (default: see --list)
+  --lead-in N          seconds of load before each measurement with `bench run` (default: 30)
+  --warm-up N          the limit of Kafka's warm-up for each row, in seconds (default: 240)
   --set KEY=VALUE      a broker setting for this build; may be repeated
 
 Suites: write read transactions tls queue groups (the default); limited replicated (125 MB/s, 3,000 writes/s; need root).
 Single brokers run on core 0 and take turns; the load generator runs on core 1.
-CORELOG_BIN names a binary to use instead of a new release build. Results are saved under target/versus.";
+CORELOG_BIN names a binary to use instead of a new release build. It generates the load for all brokers.
+Results replace those under target/versus.";
 
 #[derive(Default)]
 struct Options {
     lists_rows: bool,
     base: Option<PathBuf>,
     brokers: Option<Vec<String>>,
-    rounds: Option<u64>,
+    rounds: u64,
     seconds: Option<u64>,
-    latency_seconds: Option<u64>,
+    lead_in: u64,
     warm_up: u64,
     properties: String,
     selectors: Vec<Selector>,
@@ -69,7 +71,7 @@ impl Selector {
 }
 
 fn parse_brokers(list: &str) -> Result<Vec<String>> {
-    if !list.split(',').all(|name| matches!(name, "corelog" | "base" | "kafka")) {
+    if !list.split(',').all(|name| matches!(name, "corelog" | "base" | "kafka" | "kafka-sync")) {
         return Err(Error::Usage(USAGE));
     }
     Ok(list.split(',').map(str::to_owned).collect())
@@ -77,17 +79,16 @@ fn parse_brokers(list: &str) -> Result<Vec<String>> {
 
 impl Options {
     fn parse(arguments: &[String]) -> Result<Self> {
-        // On one core, the JIT compiler competes with the broker. After 20 s, Kafka had half of its final throughput.
-        let mut options = Self { warm_up: 60, ..Self::default() };
+        let mut options = Self { rounds: 3, lead_in: 30, warm_up: 240, ..Self::default() };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--list" => options.lists_rows = true,
                 "--base" => options.base = Some(arguments.next().ok_or(Error::Usage(USAGE))?.into()),
                 "--brokers" => options.brokers = Some(parse_brokers(arguments.next().ok_or(Error::Usage(USAGE))?)?),
-                "--rounds" => options.rounds = Some(parse_count(arguments.next(), USAGE)?),
+                "--rounds" => options.rounds = parse_count(arguments.next(), USAGE)?,
                 "--seconds" => options.seconds = Some(parse_count(arguments.next(), USAGE)?),
-                "--latency-seconds" => options.latency_seconds = Some(parse_count(arguments.next(), USAGE)?),
+                "--lead-in" => options.lead_in = parse_count(arguments.next(), USAGE)?,
                 "--warm-up" => options.warm_up = parse_count(arguments.next(), USAGE)?,
                 "--set" => options.properties += &format!("{}\n", arguments.next().ok_or(Error::Usage(USAGE))?),
                 selector => options.selectors.push(Selector::parse(selector)?),
@@ -106,18 +107,21 @@ impl Options {
     }
 
     fn seconds(&self, row: &Row) -> u64 {
-        if row.is_latency {
-            return self.latency_seconds.or(self.seconds).unwrap_or(60);
-        }
-        self.seconds.unwrap_or(if row.setup() == Setup::Unlimited { 5 } else { 15 })
+        let is_long = matches!(row.load, Load::Run(_)) || row.setup() != Setup::Unlimited;
+        self.seconds.unwrap_or(if is_long { 30 } else { 5 })
     }
 
     fn competitors(&self, corelog: PathBuf) -> Vec<Competitor> {
-        let mut all = vec![Competitor { name: "Corelog", binary: Some(corelog), properties: self.properties.clone() }];
+        let with_defaults =
+            |name, binary| Competitor { name, binary, properties: String::new(), flushes_messages: false };
+
+        let mut all =
+            vec![Competitor { properties: self.properties.clone(), ..with_defaults("Corelog", Some(corelog)) }];
         if self.base.is_some() {
-            all.push(Competitor { name: "Base", binary: self.base.clone(), properties: String::new() });
+            all.push(with_defaults("Base", self.base.clone()));
         }
-        all.push(Competitor { name: "Kafka", binary: None, properties: String::new() });
+        all.push(with_defaults("Kafka", None));
+        all.push(Competitor { flushes_messages: true, ..with_defaults("Kafka-sync", None) });
 
         all.retain(|competitor| ROWS.iter().any(|row| self.includes(row, competitor)));
         all
@@ -143,7 +147,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     if competitors.is_empty() {
         return Err(Error::Message("none of the selected brokers runs the selected rows".to_owned()));
     }
-    if competitors.iter().any(|competitor| options.needs_tls(competitor)) {
+    let has_tls = competitors.iter().any(|competitor| options.needs_tls(competitor));
+    if has_tls {
         launcher.run_shell_functions(
             "certificates.sh",
             r#"authority ca
@@ -162,7 +167,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     publish(&format!("| row | metric | {} |\n", names.join(" | ")))?;
     publish(&format!("|---|---{}|\n", "|---:".repeat(names.len())))?;
 
-    let mut comparison = Comparison { launcher: &launcher, options: &options, running: BTreeMap::new(), failures: 0 };
+    let mut comparison =
+        Comparison { launcher: &launcher, options: &options, has_tls, running: BTreeMap::new(), failures: 0 };
     let mut footnote = String::new();
     for row in ROWS {
         publish(&medians::table_rows(&row.id(), &names, &comparison.measure_row(row, &competitors)))?;
@@ -195,7 +201,8 @@ fn cold_read_footnote(launcher: &Launcher<'_>) -> Result<String> {
 struct Comparison<'a> {
     launcher: &'a Launcher<'a>,
     options: &'a Options,
-    /// By competitor. A deployment starts when a row first needs it.
+    has_tls: bool,
+    /// By deployment name. A deployment starts when a row first needs it.
     running: BTreeMap<&'static str, Deployment<'a>>,
     failures: usize,
 }
@@ -208,10 +215,10 @@ impl<'a> Comparison<'a> {
 
         // The brokers alternate, so that a slow period of the machine affects all of them.
         let mut samples = Vec::new();
-        for round in 0..options.rounds.unwrap_or(if row.is_latency { 1 } else { 3 }) {
+        for round in 1..=options.rounds {
             for competitor in competitors.iter().filter(|competitor| options.includes(row, competitor)) {
                 let started = Instant::now();
-                let summary = match self.measure_once(row, competitor, round == 0) {
+                let summary = match self.measure_once(row, competitor, round) {
                     Ok(run) => {
                         let summary = run.iter().map(Sample::to_string).collect::<Vec<_>>().join("; ");
                         samples.extend(run);
@@ -229,27 +236,40 @@ impl<'a> Comparison<'a> {
     }
 
     /// A failure discards the deployment, so the next run starts a new one.
-    fn measure_once(&mut self, row: &Row, competitor: &'a Competitor, is_first: bool) -> Result<Vec<Sample>> {
+    fn measure_once(&mut self, row: &Row, competitor: &'a Competitor, round: u64) -> Result<Vec<Sample>> {
         let options = self.options;
-        let mut deployment = match self.running.remove(competitor.name) {
+        let is_new = !self.running.contains_key(competitor.deployment_name());
+        let mut deployment = match self.running.remove(competitor.deployment_name()) {
             Some(deployment) => deployment,
             None => {
-                let mut new = Deployment::new(self.launcher, competitor, row.setup(), options.needs_tls(competitor))?;
-                warm_up_deployment(&mut new, options.warm_up)?;
+                let mut new = Deployment::new(self.launcher, competitor, row.setup(), self.has_tls)?;
+                if !competitor.is_kafka() {
+                    fill_journal(&mut new)?;
+                }
                 new
             }
         };
+        deployment.competitor = competitor;
+        prepare(&mut deployment, row)?;
 
-        // Corelog needs a warm-up run only to fill the topics and caches of rows that read.
-        let warm_up = match (is_first, competitor.is_kafka()) {
-            (true, true) => options.warm_up,
-            (true, false) if row.topic.is_none() => 3,
-            _ => 0,
-        };
-        let output = measure(&mut deployment, row, warm_up, options.seconds(row))?;
+        let mut samples = Vec::new();
+        if competitor.is_kafka() && (round == 1 || is_new) {
+            let started = Instant::now();
+            let is_steady = warm_up_kafka(&mut deployment, row, Duration::from_secs(options.warm_up))?;
+            let metric = if is_steady { "Warm-up: steady after, s" } else { "Warm-up: NOT STEADY after, s" };
+            let value = started.elapsed().as_secs_f64();
+            samples.push(Sample { broker: competitor.name.to_owned(), metric: metric.to_owned(), value });
+        }
 
-        self.running.insert(competitor.name, deployment);
-        medians::parse_samples(&output, row.metrics)
+        // A report needs unique names, so each round has its own file.
+        let results = self.launcher.output.join(format!("{}-{}.{round}.json", row.suite, row.name));
+        let lead_in = if matches!(row.load, Load::Run(_)) { options.lead_in } else { 1 };
+        let run = Run { lead_in, seconds: options.seconds(row), results: Some(results) };
+        let output = measure(&mut deployment, row, &run)?;
+
+        self.running.insert(competitor.deployment_name(), deployment);
+        samples.extend(medians::parse_samples(&output, row.metrics)?);
+        Ok(samples)
     }
 }
 
@@ -270,11 +290,17 @@ mod tests {
 
     #[test]
     fn selects_rows_and_brokers() {
-        let runs = selected("--brokers corelog write/max limited/250k@kafka").unwrap();
-        assert_eq!(runs, ["Corelog write/max 5", "Kafka limited/250k 60"]);
-        assert_eq!(selected("--seconds 2 limited/wide-write").unwrap(), ["Corelog limited/wide-write 2"]);
+        let runs = selected("--brokers corelog write/idle limited/max-4@kafka").unwrap();
+        assert_eq!(runs, ["Corelog write/idle 5", "Kafka limited/max-4 30"]);
+        assert_eq!(selected("--seconds 2 limited/written").unwrap(), ["Corelog limited/written 2"]);
         assert!(selected("--rounds 1").unwrap().iter().all(|run| !run.contains("limited")));
         assert!(selected("write/unknown").is_err());
         assert!(selected("write@unknown").is_err());
+    }
+
+    #[test]
+    fn kafka_with_flushes_runs_only_rows_that_write() {
+        let runs = selected("--base old --brokers base,kafka-sync write/max-4 read/tail").unwrap();
+        assert_eq!(runs, ["Base write/max-4 30", "Base read/tail 5", "Kafka-sync write/max-4 30"]);
     }
 }

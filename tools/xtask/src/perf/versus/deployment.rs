@@ -26,11 +26,18 @@ pub(super) struct Competitor {
     pub(super) binary: Option<PathBuf>,
     /// Further lines of `server.properties`.
     pub(super) properties: String,
+    /// Whether its topics have `flush.messages=1`, with which Kafka syncs before it acknowledges.
+    pub(super) flushes_messages: bool,
 }
 
 impl Competitor {
     pub(super) fn is_kafka(&self) -> bool {
         self.binary.is_none()
+    }
+
+    /// Kafka's columns differ only in a topic config. They share their nodes, and so the JIT compiler's work.
+    pub(super) fn deployment_name(&self) -> &'static str {
+        if self.is_kafka() { "Kafka" } else { self.name }
     }
 }
 
@@ -46,6 +53,7 @@ pub(super) enum Setup {
 
 pub(super) struct Deployment<'a> {
     pub(super) launcher: &'a Launcher<'a>,
+    /// The competitor that is being measured on these nodes.
     pub(super) competitor: &'a Competitor,
     pub(super) setup: Setup,
     /// The plaintext listener of the first node.
@@ -80,7 +88,7 @@ impl<'a> Deployment<'a> {
 
         let mut nodes = Vec::new();
         for index in 0..count {
-            let name = format!("{}-{}", competitor.name, index + 1);
+            let name = format!("{}-{}", competitor.deployment_name(), index + 1);
             let properties = properties(&ports, index, tls.then(|| launcher.work())) + &competitor.properties;
             nodes.push(Node::new(launcher, competitor, setup, name, ports[index].plaintext, &properties)?);
         }
@@ -148,6 +156,31 @@ impl<'a> Deployment<'a> {
     /// Writes the dirty pages of the nodes' file systems.
     pub(super) fn sync(&self) -> Result<()> {
         process::run(Command::new("sync").arg("-f").args(self.nodes.iter().map(|node| node.directory.path())))
+    }
+
+    /// Returns the free blocks of the volumes to the host. Otherwise each sparse image would grow to its full size.
+    pub(super) fn trim(&self) -> Result<()> {
+        self.sync()?;
+        for node in self.nodes.iter().filter(|node| node.volume.is_some()) {
+            process::run(Command::new("fstrim").arg(node.directory.path()))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a topic and waits until its files are gone, so that their removal does not disturb the next run.
+    pub(super) fn delete_topic(&self, name: &str) -> Result<()> {
+        self.topic(&format!("delete {name}"))?;
+
+        let prefix = format!("{name}-");
+        for (node, server) in self.nodes.iter().zip(&self.servers) {
+            let logs = node.directory.path().join(if self.competitor.is_kafka() { "data" } else { "data/topics" });
+            server.wait_for(|| {
+                let mut entries = fs::read_dir(&logs).ok()?.flatten();
+                let has_partition = entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+                if has_partition { None } else { Some(()) }
+            })?;
+        }
+        self.trim()
     }
 
     /// Returns the statistics of each node's device, or nothing if the data is not on a block device.

@@ -1,6 +1,6 @@
 //! Runs one row on one deployment. Results have the format that `corelog bench` prints.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,59 +8,107 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::deployment::{Deployment, Setup};
-use super::rows::{Background, Load, Row};
+use super::rows::{ACKNOWLEDGED_BYTES, Background, CPU_PER_GIGABYTE, KEYED_RECORD_BYTES, Load, Row};
+use super::warm_up::{Decision, WarmUpRun, decide};
 use crate::error::{Error, Result};
 use crate::perf::device::{BYTES_PER_SECOND, Writes};
+use crate::perf::jit::compiler_time;
 use crate::perf::keyed::{KEYS, KeyedProducer};
 use crate::perf::launcher::{Launcher, RECORD_BYTES, Server};
+use crate::perf::medians::{find_value, format_number};
 use crate::process::{self, CpuTime};
 use crate::workspace::read_log;
 
 const LOAD_CORE: &str = "1";
 
-/// The keyed producers end after a number of records: this many for each second of the run.
-const KEYED_RECORDS_PER_SECOND: u64 = 5 * KEYS;
+const WARM_UP_RUN_SECONDS: u64 = 10;
 
-/// Makes the JVM compile the write path, and Corelog create its journal files.
-pub(super) fn warm_up_deployment(deployment: &mut Deployment<'_>, kafka_seconds: u64) -> Result<()> {
-    let arguments = if deployment.competitor.is_kafka() {
-        format!("produce --batch-bytes 4400 --warm-up 0 --duration {kafka_seconds}")
-    } else {
-        // More than the journal holds.
-        let records = if deployment.setup == Setup::Unlimited { 6_000_000 } else { 1_500_000 };
-        format!("consume --fill {records} --warm-up 0 --duration 0.2")
-    };
+/// One run of a row's load.
+pub(super) struct Run {
+    /// Seconds of load before the measurement.
+    pub(super) lead_in: u64,
+    pub(super) seconds: u64,
+    /// The file to which `corelog bench` appends its result.
+    pub(super) results: Option<PathBuf>,
+}
+
+/// Makes Corelog create its journal files.
+pub(super) fn fill_journal(deployment: &mut Deployment<'_>) -> Result<()> {
+    // More than the journal holds.
+    let records = if deployment.setup == Setup::Unlimited { 6_000_000 } else { 1_500_000 };
+    let arguments = format!("consume --fill {records} --warm-up 0 --duration 0.2");
     process::output(&mut deployment.launcher.bench(&arguments, &deployment.address))?;
 
     deployment.flush()?;
     Ok(())
 }
 
-/// Measures a row for `seconds`, after running it for `warm_up` seconds unless that is zero.
-pub(super) fn measure(deployment: &mut Deployment<'_>, row: &Row, warm_up: u64, seconds: u64) -> Result<String> {
-    if let Some(options) = row.topic {
-        deployment.topic(&format!("create {} {options}", row.name))?;
-        // This waits for the leaders.
-        count_offsets(deployment, row)?;
+/// Creates the topic of a row that writes. Fills the topic and the caches of any other row.
+pub(super) fn prepare(deployment: &mut Deployment<'_>, row: &Row) -> Result<()> {
+    let Some(mut options) = row.topic_options() else {
+        run_load(deployment, row, &Run { lead_in: 0, seconds: 3, results: None })?;
+        return Ok(());
+    };
+
+    if deployment.competitor.flushes_messages {
+        options += " -c flush.messages=1";
     }
-    if warm_up > 0 {
-        run_load(deployment, row, warm_up, false)?;
+    deployment.topic(&format!("create {} {options}", row.name))?;
+
+    // This waits for the leaders.
+    count_offsets(deployment, row)?;
+    Ok(())
+}
+
+/// Repeats the row's load until Kafka's CPU cost is steady, and returns whether it is. No run starts after `limit`.
+pub(super) fn warm_up_kafka(deployment: &mut Deployment<'_>, row: &Row, limit: Duration) -> Result<bool> {
+    let pid = deployment.pid()?;
+    let run = Run { lead_in: 1, seconds: WARM_UP_RUN_SECONDS.min(limit.as_secs()), results: None };
+    let started = Instant::now();
+
+    let mut runs = Vec::new();
+    loop {
+        let cpu_before = CpuTime::of(pid)?.own;
+        let compiler_before = compiler_time(pid)?;
+        let output = run_load(deployment, row, &run)?;
+        let cpu = CpuTime::of(pid)?.own - cpu_before;
+        let compiler_share = compiler_time(pid)?.saturating_sub(compiler_before).div_duration_f64(cpu);
+        deployment.trim()?;
+
+        // A load without records, such as joining a group, does the same work in each run.
+        let (cost, unit) = match find_value(&output, CPU_PER_GIGABYTE)? {
+            Some(cost) => (cost, "CPU-s/GB"),
+            None => (cpu.as_secs_f64(), "CPU-s"),
+        };
+        let elapsed = started.elapsed();
+        eprintln!("  warm-up, {elapsed:.0?}: {} {unit}, JIT {:.0}%", format_number(cost), 100.0 * compiler_share);
+
+        runs.push(WarmUpRun { cost, compiler_share });
+        match decide(&runs, elapsed, limit) {
+            Decision::Continue => {}
+            Decision::Steady => return Ok(true),
+            Decision::TimedOut => return Ok(false),
+        }
     }
-    if row.topic.is_none() {
+}
+
+/// Measures a row after [`prepare`], and deletes the topics that it has written.
+pub(super) fn measure(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Result<String> {
+    if row.partitions.is_none() {
         deployment.sync()?;
-        return run_load(deployment, row, seconds, true);
+        return run_load(deployment, row, run);
     }
 
-    let output = measure_writes(deployment, row, seconds)?;
-    deployment.topic(&format!("delete {}", row.name))?;
+    let output = measure_writes(deployment, row, run)?;
+    deployment.delete_topic(row.name)?;
     if row.background.is_some() {
-        deployment.topic("delete background")?;
+        deployment.delete_topic("background")?;
     }
     Ok(output)
 }
 
 /// Runs the load with the disk's limits, and adds the device's metrics.
-fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, seconds: u64) -> Result<String> {
+fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Result<String> {
     let offsets_before = count_offsets(deployment, row)?;
     let background = row.background.map(|kind| start_background(deployment, kind)).transpose()?;
     deployment.sync()?;
@@ -68,7 +116,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, seconds: u64) -> R
     deployment.set_limited(true)?;
     let before = deployment.writes();
     let started = Instant::now();
-    let mut output = run_load(deployment, row, seconds, true)?;
+    let mut output = run_load(deployment, row, run)?;
     let elapsed = started.elapsed();
     let after = deployment.writes();
     deployment.set_limited(false)?;
@@ -78,6 +126,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, seconds: u64) -> R
     }
     let record_bytes = (count_offsets(deployment, row)? - offsets_before) as f64 * row.bytes_per_offset;
     let flushed = deployment.flush()?;
+    let acknowledged = find_value(&output, ACKNOWLEDGED_BYTES)?.unwrap_or(0.0);
 
     // Every node stores every record, so the node that wrote most is the bottleneck.
     let nodes = (0..before.len()).map(|node| DeviceUsage {
@@ -86,7 +135,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, seconds: u64) -> R
         deferred_bytes: flushed[node].since(after[node]).bytes,
     });
     if let Some(usage) = nodes.max_by_key(DeviceUsage::total_bytes) {
-        for (name, value) in usage.metrics(record_bytes, deployment.setup) {
+        for (name, value) in usage.metrics(record_bytes, acknowledged, deployment.setup) {
             output += &format!("{}\tDevice\t{name}\t{value}\n", deployment.competitor.name);
         }
     }
@@ -106,18 +155,22 @@ impl DeviceUsage {
         self.during.bytes + self.deferred_bytes
     }
 
-    fn metrics(&self, record_bytes: f64, setup: Setup) -> Vec<(&'static str, f64)> {
+    /// `record_bytes` includes the lead-in. `acknowledged` is the rate after it, in MB/s.
+    fn metrics(&self, record_bytes: f64, acknowledged: f64, setup: Setup) -> Vec<(&'static str, f64)> {
         let seconds = self.elapsed.as_secs_f64();
+        let amplification = self.total_bytes() as f64 / record_bytes;
         let mut metrics = vec![
-            ("bytes per record byte", self.total_bytes() as f64 / record_bytes),
+            ("record GB, with the lead-in", record_bytes / 1e9),
+            ("bytes per record byte", amplification),
             ("writes/s", self.during.count as f64 / seconds),
             ("MB/s", self.during.bytes as f64 / 1e6 / seconds),
             ("MB unwritten at the end", self.deferred_bytes as f64 / 1e6),
         ];
 
         if setup != Setup::Unlimited {
-            let seconds_at_limit = self.total_bytes() as f64 / BYTES_PER_SECOND as f64;
-            metrics.push(("sustainable record MB/s", record_bytes / 1e6 / seconds.max(seconds_at_limit)));
+            // Records that expire in the page cache are never written, but would be with a longer retention.
+            let at_limit = BYTES_PER_SECOND as f64 / 1e6 / amplification.max(1.0);
+            metrics.push(("sustainable record MB/s", acknowledged.min(at_limit)));
         }
         metrics
     }
@@ -134,26 +187,26 @@ fn count_offsets(deployment: &Deployment<'_>, row: &Row) -> Result<u64> {
     }
 }
 
-fn run_load(deployment: &mut Deployment<'_>, row: &Row, seconds: u64, is_measured: bool) -> Result<String> {
+fn run_load(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Result<String> {
+    let Run { lead_in, seconds, .. } = *run;
     let launcher = deployment.launcher;
     let arguments = match row.load {
-        Load::Bench(arguments) => format!("{arguments} --warm-up {} --duration {seconds}", u8::from(is_measured)),
+        Load::Run(arguments) => format!("run {arguments} --warm-up {lead_in} --duration {seconds}"),
+        Load::Bench(arguments) => format!("{arguments} --warm-up {lead_in} --duration {seconds}"),
         Load::ColdBench(arguments) => {
             evict_from_page_cache(launcher, &deployment.data_directory())?;
             // The run is short enough that no record is read twice.
             format!("{arguments} --warm-up 0 --duration 1")
         }
         Load::Kcat { topic } => return consume_with_kcat(deployment, topic),
-        Load::Keyed(producer) => {
-            produce_keyed(deployment, producer, row.name, seconds * KEYED_RECORDS_PER_SECOND)?;
-            return Ok(String::new());
-        }
+        // These producers end after a number of records: 100 MB for each second of the run.
+        Load::Keyed(producer) => return produce_keyed(deployment, producer, row.name, seconds * KEYS),
         Load::Recovery => return recover(deployment, row, seconds),
     };
 
     let mut bench = bench_command(deployment, row, &arguments)?;
-    if is_measured {
-        bench.arg("--output").arg(launcher.output.join("runs.json"));
+    if let Some(results) = &run.results {
+        bench.arg("--output").arg(results);
     }
     process::output(&mut bench)
 }
@@ -165,18 +218,27 @@ fn bench_command(deployment: &Deployment<'_>, row: &Row, arguments: &str) -> Res
     bench.args(["--broker-pid", &deployment.pid()?.to_string(), "--pin", LOAD_CORE]);
     bench.args(["--name", deployment.competitor.name]);
 
+    if deployment.competitor.is_kafka() {
+        let durability = if deployment.competitor.flushes_messages { "on stable storage" } else { "written" };
+        bench.args(["--broker", "Apache Kafka", "--durability", durability]);
+    }
     if row.uses_tls() {
         bench.arg("--command-config").arg(launcher.work().join("client.properties"));
     }
-    if row.topic.is_some() {
-        bench.args(["--existing", "--topic", row.name]);
+    if let Some(partitions) = row.partitions {
+        bench.args(["--existing", "--topic", row.name, "--partitions", &partitions.to_string()]);
     }
     Ok(bench)
 }
 
-fn produce_keyed(deployment: &Deployment<'_>, producer: KeyedProducer, topic: &str, records: u64) -> Result<()> {
-    let mut command = producer.command(deployment.launcher, Some(LOAD_CORE), &deployment.address, topic, records)?;
-    deployment.launcher.spawn("producer", &mut command)?.wait_for_success()
+fn produce_keyed(deployment: &Deployment<'_>, producer: KeyedProducer, topic: &str, records: u64) -> Result<String> {
+    let Deployment { launcher, address, .. } = deployment;
+    let mut command = producer.command(launcher, Some(LOAD_CORE), address, topic, records, KEYED_RECORD_BYTES)?;
+
+    measure_client(deployment, "Acknowledged", || {
+        launcher.spawn("producer", &mut command)?.wait_for_success()?;
+        Ok(records as usize * KEYED_RECORD_BYTES)
+    })
 }
 
 /// Kills the broker under full load, and measures the time from its next start until it is ready.
@@ -208,8 +270,11 @@ fn start_background(deployment: &mut Deployment<'_>, kind: Background) -> Result
             // A segment rolls every second, after which the cleaner processes the 20 MB of live records.
             let configs = "-c cleanup.policy=compact -c segment.bytes=1048576 -c min.cleanable.dirty.ratio=0.01";
             deployment.topic(&format!("create background -p 1 {configs}"))?;
-            produce_keyed(deployment, KeyedProducer::Librdkafka, "background", KEYS)?;
-            format!("produce --clients 1 --rate 5000 --linger 100 --keys uniform:{KEYS}")
+
+            let load = "run partitions-100 --partitions 1 --producers 1 --subscriptions 0 --linger 100";
+            let fill = format!("{load} --keys round-robin:{KEYS} --rate {KEYS} --warm-up 0 --duration 1");
+            process::output(launcher.bench(&fill, &deployment.address).args(["--topic", "background"]))?;
+            format!("{load} --keys uniform:{KEYS} --rate 5000")
         }
     };
     deployment.flush()?;
@@ -235,11 +300,8 @@ fn stop_background(deployment: &Deployment<'_>, client: Server) -> Result<String
     Ok(format!("{}\tBackground client\tMB/s\t{rate}\n", deployment.competitor.name))
 }
 
-/// Reads partition 0 of a topic, and returns metrics in the format of `corelog bench`.
+/// Reads partition 0 of a topic.
 fn consume_with_kcat(deployment: &Deployment<'_>, topic: &str) -> Result<String> {
-    let name = deployment.competitor.name;
-    let pid = deployment.pid()?;
-
     // The format prints one byte for each record.
     let mut kcat = deployment.launcher.command("kcat", Some(LOAD_CORE));
     kcat.args(["-C", "-q", "-e", "-b", &deployment.address, "-t", topic, "-p", "0", "-o", "beginning", "-f", "\\n"]);
@@ -247,16 +309,27 @@ fn consume_with_kcat(deployment: &Deployment<'_>, topic: &str) -> Result<String>
     // librdkafka pauses for a second whenever its queue is full.
     kcat.args(["-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=2000000"]);
 
+    measure_client(deployment, "Received", || Ok(process::output(&mut kcat)?.len() * RECORD_BYTES))
+}
+
+/// Measures a client other than `corelog bench`. `client` runs it, and returns the bytes of its keys and values.
+fn measure_client(
+    deployment: &Deployment<'_>,
+    direction: &str,
+    client: impl FnOnce() -> Result<usize>,
+) -> Result<String> {
+    let name = deployment.competitor.name;
+    let pid = deployment.pid()?;
+
     let cpu_before = CpuTime::of(pid)?.own;
     let started = Instant::now();
-    let records = process::output(&mut kcat)?.len();
+    let bytes = client()? as f64;
     let seconds = started.elapsed().as_secs_f64();
     let cpu_seconds = (CpuTime::of(pid)?.own - cpu_before).as_secs_f64();
 
-    let bytes = (records * RECORD_BYTES) as f64;
     let rate = bytes / 1e6 / seconds;
     let cost = cpu_seconds / (bytes / 1e9);
-    Ok(format!("{name}\tReceived\tMB/s\t{rate}\n{name}\tCPU seconds per GB\tprocess\t{cost}\n"))
+    Ok(format!("{name}\t{direction}\tMB/s\t{rate}\n{name}\tCPU seconds per GB\tprocess\t{cost}\n"))
 }
 
 /// Evicts the large segments at or below `path`.
@@ -281,8 +354,16 @@ mod tests {
     fn deferred_writes_count_against_the_broker() {
         let during = Writes { count: 100, bytes: 500_000_000 };
         let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 2_000_000_000 };
-        let metrics = usage.metrics(2e9, Setup::Limited);
+        let metrics = usage.metrics(2e9, 200.0, Setup::Limited);
         assert!(metrics.contains(&("bytes per record byte", 1.25)));
         assert!(metrics.contains(&("sustainable record MB/s", 100.0)));
+    }
+
+    #[test]
+    fn sustainable_rate_exceeds_neither_the_device_nor_the_acknowledged_rate() {
+        let during = Writes { count: 100, bytes: 1_000_000_000 };
+        let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 0 };
+        assert!(usage.metrics(2e9, 200.0, Setup::Limited).contains(&("sustainable record MB/s", 125.0)));
+        assert!(usage.metrics(1e9, 80.0, Setup::Limited).contains(&("sustainable record MB/s", 80.0)));
     }
 }

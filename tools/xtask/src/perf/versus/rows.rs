@@ -2,26 +2,28 @@
 
 use super::deployment::{Competitor, Setup};
 use crate::perf::keyed::KeyedProducer;
-use crate::perf::launcher::RECORD_BYTES;
+use crate::perf::launcher::{KEY_BYTES, RECORD_BYTES};
 
 pub(super) struct Row {
     pub(super) suite: &'static str,
     pub(super) name: &'static str,
     pub(super) load: Load,
-    /// For a row that writes, the options of `corelog topic create`. Each run has a new topic.
-    pub(super) topic: Option<&'static str>,
+    /// For a row that writes, the size of its topic. Each run has a new one, with the name of the row.
+    pub(super) partitions: Option<u32>,
+    /// The configs of that topic, other than the segment size.
+    configs: &'static [&'static str],
     /// The mean bytes of keys and values for each offset of that topic.
     pub(super) bytes_per_offset: f64,
     pub(super) background: Option<Background>,
-    /// Whether the row must run long enough to include write-back and retention.
-    pub(super) is_latency: bool,
     /// Patterns for `medians::parse_samples`.
     pub(super) metrics: &'static [&'static str],
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Load {
-    /// The arguments of `corelog bench`.
+    /// The arguments of `corelog bench run`. The measurement follows a lead-in, and includes write-back and retention.
+    Run(&'static str),
+    /// The arguments of `corelog bench`, for its other workloads.
     Bench(&'static str),
     /// The same, after evicting the broker's segments from the page cache.
     ColdBench(&'static str),
@@ -41,56 +43,56 @@ pub(super) enum Background {
     Compaction,
 }
 
-const ACKNOWLEDGED_RATE: &str = "Acknowledged: records/s$";
-const ACKNOWLEDGED_BYTES: &str = "Acknowledged: MB/s";
-const CPU_PER_GIGABYTE: &str = "per GB: process";
+pub(super) const ACKNOWLEDGED_BYTES: &str = "Acknowledged: MB/s";
+pub(super) const CPU_PER_GIGABYTE: &str = "per GB: process";
 const CPU_PER_RECORD: &str = "million records: process";
 const P50: &str = "ms: p50$";
 const P99: &str = "ms: p99$";
-const MAX: &str = "ms: max$";
 const ACK_P99: &str = "ack, ms: p99$";
 const DEVICE: &str = "Device: ";
+const GENERATOR: &str = "load generator CPU %";
 const READ_METRICS: &[&str] = &["MB/s", CPU_PER_GIGABYTE];
-const WRITE_METRICS: &[&str] = &[ACKNOWLEDGED_BYTES, CPU_PER_GIGABYTE, "MB: peak", DEVICE];
-const LATENCY_METRICS: &[&str] = &[ACKNOWLEDGED_BYTES, P50, P99, MAX, CPU_PER_RECORD, "Background", DEVICE];
+const WRITE_METRICS: &[&str] =
+    &["MB/s", CPU_PER_GIGABYTE, "MB: peak", "records per batch", "backlog", GENERATOR, DEVICE];
+const LATENCY_METRICS: &[&str] = &["MB/s", P50, P99, CPU_PER_GIGABYTE, "overdue", "backlog", GENERATOR, DEVICE];
+
+/// With smaller records, a standard client on one core cannot saturate the limited disk.
+pub(super) const KEYED_RECORD_BYTES: usize = 1000;
 
 const CATCH_UP: &str = "consume --fill 20000000 --topic long --keep";
-const SMALL_BATCHES: &str = "produce --batch-bytes 4400";
-const SMALL_BATCHES_AT_RATE: &str = "produce --batch-bytes 4400 --rate 150000 --linger 1";
-const LIGHT: &str = "produce --rate 50000 --linger 1";
-const IDLE: &str = "produce --clients 1 --rate 100";
+const MAX: &str = "partitions-100 --rate max";
+const WIDE_MAX: &str = "partitions-1000 --rate max";
+const AT_10_MB: &str = "partitions-100 --rate 48000";
+const AT_50_MB: &str = "partitions-100 --rate 240000";
+const AT_90_MB: &str = "partitions-100 --rate 430000";
 
-/// Segments roll and expire within a minute even at 10 MB/s, but late enough that both brokers have written them.
-const RETENTION: &str = "-p 4 -c segment.bytes=67108864 -c retention.ms=15000";
+/// Segments expire within a run, which also bounds the disk usage.
+const RETENTION: &str = "retention.ms=15000";
+/// For consumers that lag: 8 GB in 100 partitions.
+const RETENTION_BY_SIZE: &str = "retention.bytes=80000000";
 
 /// The rows of one setup are adjacent, so that its brokers start once.
 pub(super) const ROWS: &[Row] = &[
-    write("write", "max", "produce", "-p 4"),
-    write("write", "small", "produce --batch-bytes 280 --clients 16", "-p 4").reporting(&[CPU_PER_RECORD, DEVICE]),
-    write("write", "idle", IDLE, "-p 1").reporting(&[P50, P99, DEVICE]),
-    latency("write", "end-to-end", "end-to-end --rate 50000 --linger 1"),
-    write("write", "wide", SMALL_BATCHES, "-p 1000").reporting(&[ACKNOWLEDGED_RATE, P99, MAX, DEVICE]),
-    latency("write", "wide-150k", SMALL_BATCHES_AT_RATE).on("-p 1000"),
-    latency("write", "wide-retention", SMALL_BATCHES_AT_RATE)
-        .on("-p 1000 -c segment.bytes=1048576 -c retention.ms=15000"),
-    latency("write", "50k", LIGHT),
-    latency("write", "reader", LIGHT).beside(Background::Reader),
-    latency("write", "compaction", LIGHT).beside(Background::Compaction),
-    row("write", "recovery", Load::Recovery, &["Recovery"]).on("-p 4"),
+    run("write", "max-4", MAX, 4),
+    run("write", "max-100", MAX, 100),
+    run("write", "max-1000", WIDE_MAX, 1000),
+    latency("write", "50mb-100", AT_50_MB, 100),
+    latency("write", "21mb-1000", "partitions-1000", 1000),
+    run("write", "zstd", "partitions-100 --rate max --compression zstd", 4),
+    bench("write", "small", "produce --batch-bytes 280 --clients 16", &[CPU_PER_RECORD, DEVICE]).on(4),
+    bench("write", "idle", "produce --clients 1 --rate 100", &[P50, P99, DEVICE]).on(1),
     read("catch-up", CATCH_UP),
-    read("catch-up-bytes", "consume --fill 20000000 --topic long --keep --read-bytes"),
     read("tail", "consume --fill 1000000 --tail 400000 --topic short --keep"),
-    read("tail-bytes", "consume --fill 1000000 --tail 400000 --topic short --keep --read-bytes"),
+    run("read", "fan-out", "fan-out --rate max", 100).with(&[RETENTION_BY_SIZE]),
     row("read", "kcat", Load::Kcat { topic: "long" }, READ_METRICS),
     row("read", "cold", Load::ColdBench(CATCH_UP), READ_METRICS),
-    read("mixed", "mixed --rate 50000 --linger 1 --fill 20000000 --topic long --keep").reporting(&[ACK_P99]),
     Row {
         // A transaction has ten records and four markers.
         bytes_per_offset: RECORD_BYTES as f64 * 10.0 / 14.0,
         metrics: &["transactions/s", "per transaction, process", "CONCURRENT", P99, DEVICE],
-        ..write("transactions", "commit", "transactions", "-p 4")
+        ..bench("transactions", "commit", "transactions", &[]).on(4)
     },
-    write("tls", "max", "produce", "-p 4"),
+    bench("tls", "max", "produce", WRITE_METRICS).on(4),
     bench("tls", "consume", "consume --fill 1000000 --topic encrypted --keep", READ_METRICS),
     row("tls", "cold", Load::ColdBench(CATCH_UP), READ_METRICS),
     bench("tls", "connections", "connections --connections 20 --rate 2000", &[ACK_P99]),
@@ -107,27 +109,30 @@ pub(super) const ROWS: &[Row] = &[
         "groups --protocol consumer --members 1000 --partitions 10000 --rounds 1 --topic wide --keep --timeout 300",
         &["rebalance, ms: max", "Other"],
     ),
-    write("limited", "max", "produce", "-p 4"),
-    write("limited", "max-16", "produce", "-p 16"),
-    row("limited", "librdkafka", Load::Keyed(KeyedProducer::Librdkafka), &[DEVICE]).on("-p 16"),
-    row("limited", "java", Load::Keyed(KeyedProducer::Java), &[DEVICE]).on("-p 16"),
-    latency("limited", "450k", "produce --rate 450000 --linger 5"),
-    latency("limited", "250k", "produce --rate 250000 --linger 5"),
-    latency("limited", "50k", LIGHT),
-    latency("limited", "reader", LIGHT).beside(Background::Reader),
-    latency("limited", "compaction", LIGHT).beside(Background::Compaction),
-    write("limited", "wide", SMALL_BATCHES, "-p 1000"),
-    write("limited", "wide-write", SMALL_BATCHES, "-p 1000 -c corelog.durability=write"),
-    write("limited", "wide-memory", SMALL_BATCHES, "-p 1000 -c corelog.durability=memory"),
-    row("limited", "recovery", Load::Recovery, &["Recovery"]).on("-p 4"),
-    write("replicated", "max", "produce --clients 6", "-p 6").reporting(&[ACKNOWLEDGED_BYTES, DEVICE]),
-    // With one partition, two nodes are only followers.
-    write("replicated", "followers", "produce", "-p 1").reporting(&[ACKNOWLEDGED_BYTES, DEVICE]),
+    run("limited", "max-4", MAX, 4),
+    run("limited", "max-100", MAX, 100),
+    run("limited", "max-1000", WIDE_MAX, 1000),
+    keyed("librdkafka", KeyedProducer::Librdkafka),
+    keyed("java", KeyedProducer::Java),
+    latency("limited", "10mb-4", AT_10_MB, 4),
+    latency("limited", "50mb-4", AT_50_MB, 4),
+    latency("limited", "90mb-4", AT_90_MB, 4),
+    latency("limited", "50mb-100", AT_50_MB, 100),
+    latency("limited", "90mb-100", AT_90_MB, 100),
+    latency("limited", "reader", AT_10_MB, 4).beside(Background::Reader),
+    latency("limited", "compaction", AT_10_MB, 4).beside(Background::Compaction),
+    latency("limited", "backlog", "backlog", 100).with(&[RETENTION_BY_SIZE]),
+    run("limited", "written", MAX, 100).with(&[RETENTION, "corelog.durability=write"]),
+    run("limited", "in-memory", MAX, 100).with(&[RETENTION, "corelog.durability=memory"]),
+    row("limited", "recovery", Load::Recovery, &["Recovery"]).on(100),
+    run("replicated", "max-4", MAX, 4),
+    run("replicated", "max-100", MAX, 100),
+    run("replicated", "max-1000", WIDE_MAX, 1000),
 ];
 
 const fn row(suite: &'static str, name: &'static str, load: Load, metrics: &'static [&'static str]) -> Row {
     let bytes_per_offset = RECORD_BYTES as f64;
-    Row { suite, name, load, topic: None, bytes_per_offset, background: None, is_latency: false, metrics }
+    Row { suite, name, load, partitions: None, configs: &[RETENTION], bytes_per_offset, background: None, metrics }
 }
 
 const fn bench(
@@ -143,25 +148,40 @@ const fn read(name: &'static str, arguments: &'static str) -> Row {
     bench("read", name, arguments, READ_METRICS)
 }
 
-const fn write(suite: &'static str, name: &'static str, arguments: &'static str, topic: &'static str) -> Row {
-    bench(suite, name, arguments, WRITE_METRICS).on(topic)
+const fn run(suite: &'static str, name: &'static str, arguments: &'static str, partitions: u32) -> Row {
+    let bytes_per_offset = (KEY_BYTES + RECORD_BYTES) as f64;
+    Row { bytes_per_offset, ..row(suite, name, Load::Run(arguments), WRITE_METRICS).on(partitions) }
 }
 
-const fn latency(suite: &'static str, name: &'static str, arguments: &'static str) -> Row {
-    Row { is_latency: true, ..bench(suite, name, arguments, LATENCY_METRICS).on(RETENTION) }
+const fn latency(suite: &'static str, name: &'static str, arguments: &'static str, partitions: u32) -> Row {
+    Row { metrics: LATENCY_METRICS, ..run(suite, name, arguments, partitions) }
+}
+
+const fn keyed(name: &'static str, producer: KeyedProducer) -> Row {
+    let bytes_per_offset = KEYED_RECORD_BYTES as f64;
+    Row { bytes_per_offset, ..row("limited", name, Load::Keyed(producer), WRITE_METRICS).on(100) }
 }
 
 impl Row {
-    const fn on(self, topic: &'static str) -> Self {
-        Self { topic: Some(topic), ..self }
+    const fn on(self, partitions: u32) -> Self {
+        Self { partitions: Some(partitions), ..self }
+    }
+
+    const fn with(self, configs: &'static [&'static str]) -> Self {
+        Self { configs, ..self }
     }
 
     const fn beside(self, background: Background) -> Self {
         Self { background: Some(background), ..self }
     }
 
-    const fn reporting(self, metrics: &'static [&'static str]) -> Self {
-        Self { metrics, ..self }
+    /// For a row that writes, returns the options of `corelog topic create`.
+    pub(super) fn topic_options(&self) -> Option<String> {
+        let partitions = self.partitions?;
+
+        // Only segments that have rolled can expire. At 50 MB/s, each fills within about 20 s. Kafka's minimum is 1 MiB.
+        let segment_bytes = (800 / partitions).clamp(1, 64) << 20;
+        Some(format!("-p {partitions} -c segment.bytes={segment_bytes} -c {}", self.configs.join(" -c ")))
     }
 
     pub(super) fn uses_tls(&self) -> bool {
@@ -177,13 +197,13 @@ impl Row {
     }
 
     pub(super) fn applies_to(&self, competitor: &Competitor) -> bool {
-        if competitor.is_kafka() {
-            let has_corelog_config = self.topic.is_some_and(|options| options.contains("corelog."));
-            return !has_corelog_config && !matches!(self.load, Load::Recovery);
+        if competitor.flushes_messages && self.partitions.is_none() {
+            return false;
         }
 
-        // An earlier build may lack the features of the other suites.
-        competitor.name != "Base" || matches!(self.suite, "write" | "read" | "limited" | "replicated")
+        let has_corelog_config = self.configs.iter().any(|config| config.starts_with("corelog."));
+        let needs_corelog = has_corelog_config || matches!(self.load, Load::Recovery);
+        !(needs_corelog && competitor.is_kafka())
     }
 
     /// `SUITE/NAME`, which selects the row on the command line.
@@ -193,6 +213,7 @@ impl Row {
 
     pub(super) fn description(&self) -> String {
         let mut text = match self.load {
+            Load::Run(arguments) => format!("run {arguments}"),
             Load::Bench(arguments) => significant_arguments(arguments),
             Load::ColdBench(arguments) => format!("cold {}", significant_arguments(arguments)),
             Load::Kcat { .. } => "kcat, on the topic of read/catch-up".to_owned(),
@@ -204,7 +225,7 @@ impl Row {
             Some(Background::Compaction) => ", beside compaction",
             None => "",
         };
-        if let Some(options) = self.topic {
+        if let Some(options) = self.topic_options() {
             text += &format!("; topic {options}");
         }
         text
