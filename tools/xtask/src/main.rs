@@ -18,6 +18,7 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
   test       run a test tier; the same as tests/run
   release    build the archive, the packages and their checksums
   versus     compare Corelog with Apache Kafka and an earlier build
+  clients    compare the load generator with Kafka's Java client
   cluster    compare three nodes of Corelog and of Kafka
   compare    benchmark the working tree against another commit
   scale      measure costs with many shards and many partitions
@@ -43,6 +44,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "test" => (test::run, test::USAGE),
         "release" => (release::run, release::USAGE),
         "versus" => (perf::versus::run, perf::versus::USAGE),
+        "clients" => (perf::clients::run, perf::clients::USAGE),
         "cluster" => (perf::cluster::run, perf::cluster::USAGE),
         "compare" => (perf::compare::run, perf::compare::USAGE),
         "scale" => (perf::scale::run, perf::scale::USAGE),
