@@ -10,8 +10,11 @@ pub(super) struct Row {
     pub(super) load: Load,
     /// For a row that writes, the size of its topic. Each run has a new one, with the name of the row.
     pub(super) partitions: Option<u32>,
-    /// The configs of that topic, other than the segment size.
-    configs: &'static [&'static str],
+    /// The retention of that topic, over all partitions. A limit by time would delete the unread records of an overloaded
+    /// broker, which have already expired in the producers' buffers.
+    retained_megabytes: u64,
+    /// Its `corelog.durability`, unless that is the default.
+    durability: Option<&'static str>,
     /// The mean bytes of keys and values for each offset of that topic.
     pub(super) bytes_per_offset: f64,
     pub(super) background: Option<Background>,
@@ -66,16 +69,11 @@ const AT_10_MB: &str = "partitions-100 --rate 48000";
 const AT_50_MB: &str = "partitions-100 --rate 240000";
 const AT_90_MB: &str = "partitions-100 --rate 430000";
 
-/// Segments expire within a run, which also bounds the disk usage.
-const RETENTION: &str = "retention.ms=15000";
-/// For consumers that lag: 8 GB in 100 partitions.
-const RETENTION_BY_SIZE: &str = "retention.bytes=80000000";
-
 /// The rows of one setup are adjacent, so that its brokers start once.
 pub(super) const ROWS: &[Row] = &[
-    run("write", "max-4", MAX, 4),
-    run("write", "max-100", MAX, 100),
-    run("write", "max-1000", WIDE_MAX, 1000),
+    run("write", "max-4", MAX, 4).retaining(4000),
+    run("write", "max-100", MAX, 100).retaining(4000),
+    run("write", "max-1000", WIDE_MAX, 1000).retaining(4000),
     latency("write", "50mb-100", AT_50_MB, 100),
     latency("write", "21mb-1000", "partitions-1000", 1000),
     run("write", "zstd", "partitions-100 --rate max --compression zstd", 4),
@@ -83,7 +81,7 @@ pub(super) const ROWS: &[Row] = &[
     bench("write", "idle", "produce --clients 1 --rate 100", &[P50, P99, DEVICE]).on(1),
     read("catch-up", CATCH_UP),
     read("tail", "consume --fill 1000000 --tail 400000 --topic short --keep"),
-    run("read", "fan-out", "fan-out --rate max", 100).with(&[RETENTION_BY_SIZE]),
+    run("read", "fan-out", "fan-out --rate max", 100).retaining(8000),
     row("read", "kcat", Load::Kcat { topic: "long" }, READ_METRICS),
     row("read", "cold", Load::ColdBench(CATCH_UP), READ_METRICS),
     Row {
@@ -114,16 +112,16 @@ pub(super) const ROWS: &[Row] = &[
     run("limited", "max-1000", WIDE_MAX, 1000),
     keyed("librdkafka", KeyedProducer::Librdkafka),
     keyed("java", KeyedProducer::Java),
-    latency("limited", "10mb-4", AT_10_MB, 4),
+    latency("limited", "10mb-4", AT_10_MB, 4).retaining(200),
     latency("limited", "50mb-4", AT_50_MB, 4),
     latency("limited", "90mb-4", AT_90_MB, 4),
     latency("limited", "50mb-100", AT_50_MB, 100),
     latency("limited", "90mb-100", AT_90_MB, 100),
-    latency("limited", "reader", AT_10_MB, 4).beside(Background::Reader),
-    latency("limited", "compaction", AT_10_MB, 4).beside(Background::Compaction),
-    latency("limited", "backlog", "backlog", 100).with(&[RETENTION_BY_SIZE]),
-    run("limited", "written", MAX, 100).with(&[RETENTION, "corelog.durability=write"]),
-    run("limited", "in-memory", MAX, 100).with(&[RETENTION, "corelog.durability=memory"]),
+    latency("limited", "reader", AT_10_MB, 4).retaining(200).beside(Background::Reader),
+    latency("limited", "compaction", AT_10_MB, 4).retaining(200).beside(Background::Compaction),
+    latency("limited", "backlog", "backlog", 100).retaining(8000),
+    run("limited", "written", MAX, 100).with_durability("write"),
+    run("limited", "in-memory", MAX, 100).with_durability("memory"),
     row("limited", "recovery", Load::Recovery, &["Recovery"]).on(100),
     run("replicated", "max-4", MAX, 4),
     run("replicated", "max-100", MAX, 100),
@@ -132,7 +130,17 @@ pub(super) const ROWS: &[Row] = &[
 
 const fn row(suite: &'static str, name: &'static str, load: Load, metrics: &'static [&'static str]) -> Row {
     let bytes_per_offset = RECORD_BYTES as f64;
-    Row { suite, name, load, partitions: None, configs: &[RETENTION], bytes_per_offset, background: None, metrics }
+    Row {
+        suite,
+        name,
+        load,
+        partitions: None,
+        retained_megabytes: 2000,
+        durability: None,
+        bytes_per_offset,
+        background: None,
+        metrics,
+    }
 }
 
 const fn bench(
@@ -154,7 +162,7 @@ const fn run(suite: &'static str, name: &'static str, arguments: &'static str, p
 }
 
 const fn latency(suite: &'static str, name: &'static str, arguments: &'static str, partitions: u32) -> Row {
-    Row { metrics: LATENCY_METRICS, ..run(suite, name, arguments, partitions) }
+    Row { metrics: LATENCY_METRICS, ..run(suite, name, arguments, partitions).retaining(1000) }
 }
 
 const fn keyed(name: &'static str, producer: KeyedProducer) -> Row {
@@ -167,8 +175,12 @@ impl Row {
         Self { partitions: Some(partitions), ..self }
     }
 
-    const fn with(self, configs: &'static [&'static str]) -> Self {
-        Self { configs, ..self }
+    const fn retaining(self, retained_megabytes: u64) -> Self {
+        Self { retained_megabytes, ..self }
+    }
+
+    const fn with_durability(self, level: &'static str) -> Self {
+        Self { durability: Some(level), ..self }
     }
 
     const fn beside(self, background: Background) -> Self {
@@ -179,9 +191,16 @@ impl Row {
     pub(super) fn topic_options(&self) -> Option<String> {
         let partitions = self.partitions?;
 
-        // Only segments that have rolled can expire. At 50 MB/s, each fills within about 20 s. Kafka's minimum is 1 MiB.
+        // Only segments that have rolled are deleted. At 50 MB/s, each fills within about 20 s. Kafka's minimum is 1 MiB.
         let segment_bytes = (800 / partitions).clamp(1, 64) << 20;
-        Some(format!("-p {partitions} -c segment.bytes={segment_bytes} -c {}", self.configs.join(" -c ")))
+        let retention_bytes = self.retained_megabytes * 1_000_000 / u64::from(partitions);
+
+        let mut options =
+            format!("-p {partitions} -c segment.bytes={segment_bytes} -c retention.bytes={retention_bytes}");
+        if let Some(level) = self.durability {
+            options += &format!(" -c corelog.durability={level}");
+        }
+        Some(options)
     }
 
     pub(super) fn uses_tls(&self) -> bool {
@@ -201,8 +220,7 @@ impl Row {
             return false;
         }
 
-        let has_corelog_config = self.configs.iter().any(|config| config.starts_with("corelog."));
-        let needs_corelog = has_corelog_config || matches!(self.load, Load::Recovery);
+        let needs_corelog = self.durability.is_some() || matches!(self.load, Load::Recovery);
         !(needs_corelog && competitor.is_kafka())
     }
 
