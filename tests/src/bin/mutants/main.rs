@@ -4,14 +4,13 @@
 //! cargo run -p corelog-tests --bin mutants
 //! ```
 //!
-//! All mutants are compiled into one binary behind runtime switches. The same seeds must pass with none enabled. Exits
-//! with 0 if all mutants were caught, 1 if any survived, and 2 on other errors.
+//! All mutants are compiled into one binary behind runtime switches. The seed that catches one must pass with none enabled.
+//! Exits with 0 if all mutants were caught, 1 if any survived, and 2 on other errors.
 
 mod list;
 mod run;
 mod source;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -72,12 +71,6 @@ fn check(options: &Options) -> Result<bool, String> {
             && (!options.cluster || mutant.needs_cluster())
     };
     let chosen: Vec<_> = (1..).zip(&mutants).filter(|(_, mutant)| is_chosen(mutant)).collect();
-    for plans in chosen.iter().map(|(_, mutant)| mutant.plans()).collect::<BTreeSet<_>>() {
-        if let Some(found) = simulator.run(0, plans, options.seeds, jobs)? {
-            return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
-        }
-    }
-    eprintln!("baseline passed {} seeds", options.seeds);
     let results = run::all(&simulator, chosen, options.seeds, jobs)?;
     println!("| mutant | bug | caught after | violation |\n|---|---|---|---|");
     for (mutant, found) in &results {

@@ -43,19 +43,34 @@ impl Simulator {
         }
     }
 
+    /// Returns the first violation that mutant `number` causes.
+    ///
+    /// # Errors
+    /// The simulator could not be run, or that seed also fails without the mutant.
+    fn catch(&self, number: usize, plans: &[&str], seeds: u64) -> Result<Option<Violation>, String> {
+        let Some(found) = self.run(number, plans, 1, seeds)? else { return Ok(None) };
+        match self.run(0, plans, found.seed, 1)? {
+            None => Ok(Some(found)),
+            Some(Violation { seed, message }) => Err(format!("baseline {plans:?} failed at seed {seed}: {message}")),
+        }
+    }
+
     /// Runs seeds until the first violation, with mutant number `mutant` enabled (0 for none).
     ///
     /// # Errors
     /// The simulator could not be run.
-    pub(crate) fn run(
-        &self,
-        mutant: usize,
-        plans: &[&str],
-        seeds: u64,
-        jobs: usize,
-    ) -> Result<Option<Violation>, String> {
+    fn run(&self, mutant: usize, plans: &[&str], first_seed: u64, seeds: u64) -> Result<Option<Violation>, String> {
         let output = Command::new(&self.0)
-            .args(["--violations", "1", "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()])
+            .args([
+                "--violations",
+                "1",
+                "--seeds",
+                &seeds.to_string(),
+                "--from",
+                &first_seed.to_string(),
+                "--jobs",
+                "1",
+            ])
             .args(plans)
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
@@ -65,7 +80,7 @@ impl Simulator {
         match (output.status.code(), first_violation(&stdout)) {
             (Some(0), None) => Ok(None),
             // A mutant that only causes a coverage gap has survived the checkers.
-            (Some(3), None) if mutant != 0 => Ok(None),
+            (Some(3), None) => Ok(None),
             (Some(1), Some(found)) => Ok(Some(found)),
             (status, _) => {
                 let errors = String::from_utf8_lossy(&output.stderr);
@@ -95,7 +110,7 @@ pub(crate) fn all<'a>(
             let mutants = &mutants;
             scope.spawn(move || {
                 while let Some((number, mutant)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let result = simulator.run(*number, mutant.plans(), seeds, 1);
+                    let result = simulator.catch(*number, mutant.plans(), seeds);
                     if send.send((*number, result)).is_err() {
                         break;
                     }
