@@ -13,16 +13,11 @@ use crate::merge::merge;
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
-/// Like [`read_all`], followed by [`with_unique_names`].
-pub fn read<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
-    with_unique_names(read_all(files)?)
-}
-
 /// Reads runs in order, and joins the parts of distributed runs. A file may contain several concatenated JSON documents.
 ///
 /// # Errors
 /// If a file is unreadable, empty or contains anything but results, or if [`merge`] fails.
-pub fn read_all<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
+pub fn read<P: AsRef<Path>>(files: &[P]) -> Result<Vec<Run>> {
     let mut runs = Vec::new();
     for file in files {
         let path = file.as_ref().display();
@@ -152,8 +147,14 @@ mod tests {
         let file = dir.path().join("a.json");
         fs::write(&file, r#"{"name":"same"}"#).unwrap();
         assert_eq!(read(&[&file]).unwrap().len(), 1);
-        assert!(read(&[&file, &file]).unwrap_err().to_string().contains("duplicate run name \"same\""));
-        assert_eq!(read_all(&[&file, &file]).unwrap().len(), 2);
+        assert!(
+            read(&[&file, &file])
+                .and_then(with_unique_names)
+                .unwrap_err()
+                .to_string()
+                .contains("duplicate run name \"same\"")
+        );
+        assert_eq!(read(&[&file, &file]).unwrap().len(), 2);
     }
 
     #[test]

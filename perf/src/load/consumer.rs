@@ -105,7 +105,8 @@ impl Consumer {
         !self.follows_log() && self.unfinished.is_empty()
     }
 
-    /// Returns the number of records that it has yet to receive, up to the last that this process had acknowledged.
+    /// Returns the number of records that it has yet to receive, up to the last that this process had acknowledged. During a
+    /// rebalance, this is the last known number.
     pub(super) fn backlog(&mut self, client: &Client, context: &Context) -> u64 {
         let behind = |partition: i32| {
             let end = context.control.acknowledged_end(self.spec.topic, partition);
@@ -118,8 +119,7 @@ impl Consumer {
             Reading::Repeat(_) | Reading::Once(_) => Some(0),
         };
 
-        // During a rebalance, a member must not appear to have caught up.
-        self.backlog = backlog.unwrap_or(self.backlog.max(1));
+        self.backlog = backlog.unwrap_or(self.backlog);
         self.backlog
     }
 

@@ -381,7 +381,9 @@ impl<'a> WorkerRun<'a> {
             Some(timeout) => produced_at.max(context.last_arrival_at) + timeout,
             None => produced_at + GRACE_PERIOD,
         };
-        now >= deadline || self.worker.backlog(context, |_| true) == 0
+        let are_groups_stable =
+            self.worker.clients().all(|client| client.is_out_of_group() || client.is_group_stable());
+        now >= deadline || (are_groups_stable && self.worker.backlog(context, |_| true) == 0)
     }
 
     /// Records the time waited so far as the latency of the records that are left.

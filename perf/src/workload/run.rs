@@ -145,7 +145,7 @@ fn run_load(
         let own_fraction = load.producers.len() as f64 / plan.total_producers() as f64;
         build_and_drain(bench, plan, &mut generator, rate, own_fraction, timing)
     } else {
-        generator.measure(rate, timing, bench.stop, bench.progress).map(|measured| summarize(plan, measured))
+        measure(bench, plan, &mut generator, rate, timing)
     };
 
     if plan.part.count > 1 {
@@ -154,6 +154,20 @@ fn run_load(
     }
     generator.close();
     result
+}
+
+fn measure(
+    bench: &mut Bench<'_>,
+    plan: &Plan<'_>,
+    generator: &mut Generator,
+    rate: Option<u64>,
+    timing: &RunConfig,
+) -> Result<Outcome> {
+    let mut measured = generator.measure(rate, timing, bench.stop, bench.progress)?;
+    if measured.stats.input.records == 0 && measured.stats.times.is_empty() {
+        measured.interrupted.get_or_insert("no record was acknowledged within the duration".to_owned());
+    }
+    Ok(summarize(plan, measured))
 }
 
 /// `own_fraction` is the share of the records that this process writes.

@@ -114,7 +114,7 @@ pub struct RunWorkload {
     #[arg(long, value_name = "INDEX/COUNT", value_parser = part, requires = "start_at", help_heading = DISTRIBUTED,
         conflicts_with_all = ["replace", "existing"])]
     pub(super) part: Option<(u32, u32)>,
-    /// Start the warm-up at this time: Unix seconds, or as in 2027-01-31T12:00:00Z
+    /// Start the warm-up at this time, which should leave 30 s for topics and groups: Unix seconds, or as in 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time, help_heading = DISTRIBUTED)]
     pub(super) start_at: Option<Duration>,
 }

@@ -50,7 +50,7 @@ impl Report {
         }
 
         // The saved results keep their names, by which `bench compare` pairs them.
-        let merged = run::read_all(&self.files).map_err(Failure::new)?;
+        let merged = run::read(&self.files).map_err(Failure::new)?;
         let runs = run::with_unique_names(merged.clone()).map_err(Failure::new)?;
 
         let page = if self.curves {
