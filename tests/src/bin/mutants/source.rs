@@ -34,8 +34,9 @@ const MUTATED_CRATES: [&str; 8] = [
     "engine/shard",
 ];
 
-/// The other workspace members that the simulator needs.
-const OTHER_CRATES: [&str; 9] = [
+/// The other workspace members that the simulator's package depends on.
+const OTHER_CRATES: [&str; 10] = [
+    "perf",
     "wire",
     "wire/testing",
     "wire/tls",
@@ -229,6 +230,16 @@ mod tests {
 
     fn mutant(original: &'static str, mutated: &'static str) -> Mutant {
         Mutant { name: "it", breaks: "", file: "a.rs", original, mutated }
+    }
+
+    #[test]
+    fn the_copy_is_a_complete_workspace() {
+        let dir = tempfile::tempdir().unwrap();
+        copy(dir.path(), &[]).unwrap();
+
+        let mut cargo = std::process::Command::new(env!("CARGO"));
+        let output = cargo.args(["metadata", "--no-deps", "--format-version=1"]).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
     #[test]

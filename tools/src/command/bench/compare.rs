@@ -10,7 +10,7 @@ use corelog_perf::compare::brokers::{self, Launcher, Side};
 use corelog_perf::compare::summary::{HEADINGS, Summary, Verdict};
 use corelog_perf::compare::{Criteria, Runs, judge};
 use corelog_perf::file::check_writable;
-use corelog_perf::run::{Run, read};
+use corelog_perf::run::{self, Run};
 use corelog_perf::{Error, machine, report, workload};
 
 use super::{Workload, json, log, save};
@@ -173,7 +173,7 @@ impl Compare {
 }
 
 fn read(files: &[String]) -> Result<Vec<Run>, Failure> {
-    read(files).map_err(|error| Failure::new(format!("{error} (to start brokers instead, add `-- WORKLOAD`)")))
+    run::read(files).map_err(|error| Failure::new(format!("{error} (to start brokers instead, add `-- WORKLOAD`)")))
 }
 
 fn write(file: &Option<PathBuf>, text: impl FnOnce() -> String) -> Result<(), Failure> {
