@@ -124,10 +124,19 @@ fn response_frame<'a>(
 
 /// Encodes a request frame in the version given by `header`.
 pub fn encode_request<'a, R: Request<'a>>(header: &RequestHeader<'_>, request: &R) -> Result<Segments, EncodeError> {
+    encode_request_with_capacity(header, request, 0)
+}
+
+/// Like [`encode_request`], but allocates `capacity` bytes at once, which saves copying a large request while it grows.
+pub fn encode_request_with_capacity<'a, R: Request<'a>>(
+    header: &RequestHeader<'_>,
+    request: &R,
+    capacity: usize,
+) -> Result<Segments, EncodeError> {
     if header.api() != Some(R::KEY) {
         return Err(EncodeErrorKind::WrongApi.into());
     }
-    let mut encoder = Encoder::new();
+    let mut encoder = Encoder::with_buffer(Vec::with_capacity(capacity));
     encoder.put_int32(0);
     header.encode(&mut encoder)?;
     request.encode(&mut encoder, header.request_api_version)?;

@@ -57,6 +57,13 @@ impl Default for BatchBuilder {
 impl BatchBuilder {
     /// A builder without records.
     pub fn new() -> Self {
+        Self::with_capacity(HEADER_LEN)
+    }
+
+    /// A builder that has room for a batch of `capacity` bytes before compression.
+    pub fn with_capacity(capacity: usize) -> Self {
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.extend_from_slice(&[0; HEADER_LEN]);
         Self {
             base_offset: 0,
             leader_epoch: NO_LEADER_EPOCH,
@@ -72,7 +79,7 @@ impl BatchBuilder {
             delete_horizon: None,
             record_count: 0,
             last_offset_delta: -1,
-            bytes: vec![0; HEADER_LEN],
+            bytes,
         }
     }
 

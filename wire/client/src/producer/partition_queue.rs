@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, advance_sequence};
+use corelog_wire::record_batch::{BatchBuilder, HEADER_LEN, NewRecord, RecordBatch, advance_sequence};
 
 use super::{ProducerConfig, ProducerIdState};
 use crate::cluster::Cluster;
@@ -17,6 +17,8 @@ const PRODUCER_EPOCH_AT: usize = 51;
 const BASE_SEQUENCE_AT: usize = 53;
 /// Maximum encoded size of a record beyond its key, value and headers.
 const RECORD_OVERHEAD: usize = 36;
+/// Limit on the memory that a batch reserves for records that may never come.
+const INITIAL_BYTES_MAX: usize = 96 << 10;
 
 /// Returns an upper bound on a record's encoded size.
 pub(super) fn record_size(record: &NewRecord<'_>) -> usize {
@@ -28,13 +30,13 @@ pub(super) fn record_size(record: &NewRecord<'_>) -> usize {
 /// Batch contents, which are encoded when first sent.
 #[derive(Debug)]
 enum Content {
-    Open(Box<BatchBuilder>),
+    Open(BatchBuilder),
     Built(Bytes),
 }
 
 impl Content {
-    fn open(config: &ProducerConfig) -> Self {
-        Self::Open(Box::new(BatchBuilder::new().compression(config.compression, config.compression_level)))
+    fn open(config: &ProducerConfig, capacity: usize) -> Self {
+        Self::Open(BatchBuilder::with_capacity(capacity).compression(config.compression, config.compression_level))
     }
 }
 
@@ -109,7 +111,7 @@ impl Batch {
             tokens: tokens.to_vec(),
             last_failure: None,
             sequencing,
-            content: Content::open(config),
+            content: Content::open(config, payload.len() / 2),
             ..*self
         };
 
@@ -161,6 +163,8 @@ pub(super) struct PartitionQueue {
     pub(super) topic: Arc<str>,
     pub(super) partition: i32,
     open: Option<Batch>,
+    /// The number of records in the last closed batch.
+    last_records: usize,
     /// Closed batches by serial.
     pub(super) waiting: VecDeque<Batch>,
     /// Number of in-flight batches.
@@ -187,6 +191,7 @@ impl PartitionQueue {
             topic,
             partition,
             open: None,
+            last_records: 0,
             waiting: VecDeque::new(),
             in_flight: 0,
             sent_to: -1,
@@ -245,17 +250,21 @@ impl PartitionQueue {
         serial: u64,
     ) -> bool {
         let is_new = self.open.is_none();
-        let batch = self.open.get_or_insert_with(|| Batch {
-            serial,
-            opened_at: now,
-            record_bytes: 0,
-            tokens: Vec::new(),
-            last_failure: None,
-            may_be_written: false,
-            was_disconnected: false,
-            attempts: 0,
-            sequencing: None,
-            content: Content::open(config),
+        let batch = self.open.get_or_insert_with(|| {
+            // Growing a batch copies it, so it starts with room for somewhat more records than the last one had.
+            let expected_records = (self.last_records + self.last_records / 2).min(INITIAL_BYTES_MAX / size).max(1);
+            Batch {
+                serial,
+                opened_at: now,
+                record_bytes: 0,
+                tokens: Vec::with_capacity(expected_records),
+                last_failure: None,
+                may_be_written: false,
+                was_disconnected: false,
+                attempts: 0,
+                sequencing: None,
+                content: Content::open(config, (HEADER_LEN + expected_records * size).min(config.batch_bytes)),
+            }
         });
 
         match &mut batch.content {
@@ -270,6 +279,7 @@ impl PartitionQueue {
     /// Closes the open batch, if there is one.
     pub(super) fn close(&mut self) -> bool {
         let Some(batch) = self.open.take() else { return false };
+        self.last_records = batch.tokens.len();
         self.waiting.push_back(batch);
         true
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use corelog_wire::api::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
+use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::frame::encode_request_with_capacity;
 use corelog_wire::ids::TopicId;
 
 use super::partition_queue::Batch;
@@ -16,6 +18,10 @@ use crate::limits::{RETRY_BACKOFF, SPLIT_BATCH_BYTES_MIN};
 
 /// First Produce version that identifies topics by id.
 const PRODUCE_TOPIC_ID_VERSION: i16 = 13;
+
+/// Estimates of the bytes of a request beyond its batches: for each partition, and once.
+const PARTITION_OVERHEAD: usize = 10;
+const REQUEST_OVERHEAD: usize = 256;
 
 /// The batches of one topic in a request.
 struct TopicBatches<'a> {
@@ -126,7 +132,11 @@ impl Producer {
         let tag = Tag::Produce(serial);
         let connection = cluster.broker(now, broker).expect("checked by the caller");
         let sent = if expects_response {
-            connection.send(&request, version_max, Some(deadline), tag)
+            let capacity =
+                batches.iter().map(|(_, batch)| batch.size() + PARTITION_OVERHEAD).sum::<usize>() + REQUEST_OVERHEAD;
+            connection.send_with(ApiKey::Produce, version_max, Some(deadline), tag, |header| {
+                encode_request_with_capacity(header, &request, capacity)
+            })
         } else if self.tracks_writes {
             connection.send_one_way(&request, version_max, deadline, tag)
         } else {
