@@ -351,6 +351,10 @@ fn open_data_directory(
 ) -> Result<Recovered, BrokerError> {
     let config = &options.config;
     let directory = Path::new(&config.data_dir);
+    if !config.has_peers() {
+        membership::found_alone(directory)?;
+    }
+
     let started = Instant::now();
     let run_recovery = || recover(options, directory, &ports.advertised, cores, known_cluster);
     let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
@@ -359,9 +363,6 @@ fn open_data_directory(
 
     cluster_id::store(config, &report.cluster_id)?;
     replacement::record_mount_points(config, report.offline_log_dirs);
-    if report.is_new && !config.has_peers() {
-        membership::found_alone(directory)?;
-    }
     if let Some(peers) = &ports.peers {
         let (cluster_id, directory_id) = membership::directory_ids(directory)?.expect("recovery wrote the superblock");
         peers.set_identity(cluster_id, directory_id);

@@ -51,8 +51,14 @@ pub(crate) fn topic_failure(topic: &str, action: &str, cause: &ApiError) -> Fail
         ErrorCode::TOPIC_DELETION_DISABLED => {
             format!("topic {topic} was not {action}: deletion is disabled (delete.topic.enable=false)")
         }
-        _ => format!("topic {topic} was not {action}: {cause}"),
+        _ => not_done(&format!("topic {topic}"), action, cause),
     })
+}
+
+/// Describes a failed request about `subject`. A change that has timed out can still take effect.
+pub(crate) fn not_done(subject: &str, action: &str, cause: &ApiError) -> String {
+    let outcome = if cause.error == ErrorCode::REQUEST_TIMED_OUT { "may not have been" } else { "was not" };
+    format!("{subject} {outcome} {action}: {cause}")
 }
 
 /// Returns the error of the first partition that has failed, or `NONE`.

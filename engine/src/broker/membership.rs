@@ -93,8 +93,14 @@ pub(super) fn find_cluster(
     Ok((peers, cluster_id))
 }
 
-/// Gives the new directory of a node without peers its founding id, because it may grow into a cluster.
+/// Gives the new directory of a node without peers its founding id, because it may grow into a cluster. As in
+/// [`find_cluster`], this precedes the superblock.
 pub(super) fn found_alone(directory: &Path) -> Result<(), BrokerError> {
+    // Recovery reports a superblock that cannot be read.
+    if directory.join(FOUNDING_FILE).exists() || !matches!(directory_ids(directory), Ok(None)) {
+        return Ok(());
+    }
+
     let write = || write_founding(directory, FoundingId(u128::from_ne_bytes(random()?)));
     write().map_err(|error| BrokerError::Directory(directory.to_owned(), error))
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Table, show};
-use crate::requests::request;
+use crate::requests::{not_done, request};
 
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
@@ -120,7 +120,7 @@ impl User {
 fn change(driver: &mut Driver, calls: Vec<Call>, name: &str, action: &str) -> Result<(), Failure> {
     for call in calls {
         let result = request(driver, call, users::decode_change)?;
-        result.map_err(|error| Failure::new(format!("user {name} was not {action}: {error}")))?;
+        result.map_err(|error| Failure::new(not_done(&format!("user {name}"), action, &error)))?;
     }
     show(|out| out.line(format_args!("{action} user {name}")))
 }

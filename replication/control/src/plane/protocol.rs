@@ -95,7 +95,10 @@ impl OperationOutcome {
 
     /// The operation may or may not take effect.
     pub(super) fn unknown() -> Self {
-        Self::rejected(ErrorCode::REQUEST_TIMED_OUT, "the active controller changed or did not respond in time")
+        Self::rejected(
+            ErrorCode::REQUEST_TIMED_OUT,
+            "the active controller changed, or it or its disk did not respond in time",
+        )
     }
 }
 

@@ -587,6 +587,10 @@ mod tests {
 
             assert!(!config.has_peers());
             assert_eq!(config.control_address().map(ToString::to_string).as_deref(), expected, "{host}");
+
+            config.set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT").unwrap();
+            config.derive_cluster("host").unwrap();
+            assert_eq!(config.control_address(), None, "it would bypass the authentication of clients");
         }
     }
 

@@ -115,11 +115,13 @@ impl BrokerConfig {
         self.node_login(controller).is_ok() && self.node_login(&self.inter_broker_name()).is_ok()
     }
 
-    /// Whether the configuration has the key and the SASL settings that the protocol of a listener needs.
+    /// Whether the configuration has the key and the SASL settings that the protocol of a listener needs, and it would not be
+    /// the only way in without authentication.
     pub(super) fn can_serve_clients(&self, listener: &str) -> bool {
         let lacks_key = self.uses(listener, SecurityProtocol::is_tls) && !self.has_static_key(listener);
         let lacks_sasl = self.uses(listener, SecurityProtocol::is_sasl) && self.sasl_listener(listener).is_err();
-        !lacks_key && !lacks_sasl
+        let is_bypass = !self.authenticates(listener) && self.listeners.iter().all(|it| self.authenticates(&it.name));
+        !lacks_key && !lacks_sasl && !is_bypass
     }
 
     /// Returns the name of the controller listener, if the configuration describes it as completely as Kafka requires.
