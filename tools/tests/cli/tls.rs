@@ -115,14 +115,13 @@ fn workloads_use_tls_or_refuse_to_run() {
     for workload in [
         "end-to-end --rate 500 --verify --duration 0.3 --warm-up 0",
         "connections --connections 4 --rate 100 --storm 20 --duration 0.3 --warm-up 0",
+        "run fan-out --rate 500 --consumers 1 --verify --duration 0.3 --warm-up 0",
         "commits --commits 100 --groups 2",
         "groups --members 3 --replace 1 --rounds 1 --heartbeat 100",
     ] {
         run(&format!("bench {workload}")).unwrap();
     }
-    for command in ["generator", "machine"] {
-        assert!(run(&format!("bench {command}")).unwrap_err().contains("measures only plaintext"));
-    }
+    assert!(run("bench machine").unwrap_err().contains("measures only plaintext"));
     certificates.write("client", "ssl.truststore.location=trusted");
     assert!(run("topic list").unwrap_err().contains("security.protocol: must be set"));
 }
