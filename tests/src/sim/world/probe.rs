@@ -48,6 +48,11 @@ impl World {
     /// Schedules a probe if `first` starts a checkpoint or snapshot and the journal is slow. These files take effect
     /// once written, so they must wait for the journal entries that they depend on.
     pub(super) fn probe_ab_file_write(&mut self, node: usize, first: &Step) {
+        // A torn run that recovery has discarded stays in the journal only until the next checkpoint, which follows at once.
+        if self.plan.scenario == Some(Scenario::Placement) && opens(first, "/checkpoint-") {
+            self.probe_if_enabled(node);
+        }
+
         if self.plan.nodes[node].disk_slowdown.0 == "/journal-"
             && (opens(first, "/snapshot-")
                 || opens(first, "/checkpoint-") && self.random.chance(CHECKPOINT_PROBE_PERCENT))
