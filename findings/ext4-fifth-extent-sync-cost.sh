@@ -10,7 +10,7 @@
 #   64 MiB preallocated: 2 blocks per transaction
 #   768 MiB preallocated: 18 blocks per transaction
 #
-# Corelog rolls the segments of busy partitions early on a congested device (engine/storage/src/placement.rs).
+# Corelog's commits write only to journal files, whose default size of 64 MiB fits into one extent.
 # Needs root, for a loop device. The subject is the running kernel, so nothing is installed.
 set -euo pipefail
 work=$(mktemp -d -p /var/tmp)

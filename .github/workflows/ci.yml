@@ -25,6 +25,11 @@ jobs:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        # Without arguments, .ci/run runs all other stages.
+        arguments: ["", packages pipelines upstream]
     container:
       # The runner installs Debian 12's packages. rustup selects the compiler from rust-toolchain.toml.
       image: rust:1-bookworm
@@ -40,11 +45,11 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.arguments }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs
+          name: logs-${{ strategy.job-index }}
           path: target/test-logs
 
   long:

@@ -685,7 +685,7 @@ fn recover(
             force_new_quorum: options.force_new_quorum,
         };
         let mut config = options.config.clone();
-        config.placement_files_max = limits::descriptors_for_files(limits::raise_open_files()) as usize / 2;
+        config.journal.backlog_files_max = limits::descriptors_for_backlog(limits::raise_open_files()) as usize;
         if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
         {
             // Sync each file separately instead.

@@ -22,7 +22,7 @@ files() { find "$data" -type f -name "$1" -path '*-[0-9]*/*' ! -path '*/__*' ! -
 # Compacted topics are identified by their name prefix.
 compacted() { find "$data" -type f -name "$1" -path '*/compacted*-[0-9]*/*' | sort; }
 # Keeps the segments that precede their partition's newest index. Write-back creates a segment's index after it has sealed
-# the previous segment. A later .log file proves nothing, because direct placement creates those ahead of write-back.
+# the previous segment.
 only_sealed() {
     awk '
         { dir = $0; sub(/\/[^\/]*$/, "", dir); base = $0; sub(/\.[a-z]*$/, "", base) }

@@ -18,6 +18,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use corelog_storage::paths::parse_cleaned_name;
+use extent::{Extent, base_offset, extent_of};
 pub(crate) use report::Report;
 
 /// Output verbosity.
@@ -34,6 +35,8 @@ pub(crate) struct Options {
 pub(crate) enum DumpError {
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
+    #[error("is not written back yet; its records are in the shard's journal files")]
+    InBacklog,
     #[error("has an unrecognized file type")]
     Unknown,
     #[error("cannot write the output: {0}")]
@@ -57,7 +60,7 @@ enum FileKind {
 
 /// Prints and verifies one file.
 pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
-    let mut file = File::open(path).map_err(DumpError::Unreadable)?;
+    let mut file = File::open(path).map_err(|error| open_error(path, error))?;
     let metadata = file.metadata().map_err(DumpError::Unreadable)?;
     if metadata.is_dir() {
         return Err(DumpError::Unreadable(io::Error::from(io::ErrorKind::IsADirectory)));
@@ -81,6 +84,14 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
         FileKind::Checkpoint => ab_file::dump_checkpoint(&file, len, options, report),
         FileKind::Snapshot => ab_file::dump_snapshot(&file, len, options, report),
     }
+}
+
+/// Tells a segment that is only in the journal from a missing file.
+fn open_error(path: &Path, error: io::Error) -> DumpError {
+    let is_in_backlog = error.kind() == io::ErrorKind::NotFound
+        && detect_kind(path, &[]) == Some(FileKind::Segment)
+        && matches!(extent_of(path, 0, base_offset(path)), Extent::Deferred { from: 0, .. });
+    if is_in_backlog { DumpError::InBacklog } else { DumpError::Unreadable(error) }
 }
 
 /// Detects the file type by magic number, falling back to the file name.

@@ -83,9 +83,9 @@ pub enum OpOwner {
 /// The task of the log store that started an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageTask {
-    /// Journal commits with their segment writes, and the retirement of journal files.
+    /// Journal commits, and the retirement of journal files.
     Journal,
-    /// Allocating and zero-filling a journal file.
+    /// Allocating a journal file.
     Preparation,
     /// Writing the tail cache to segments, and checkpoints.
     WriteBack,
@@ -103,8 +103,8 @@ pub enum StorageTask {
     Scrub,
     /// Closing files; the result is ignored.
     Close,
-    /// Opening, growing and closing the segment files that commits write to.
-    Placement,
+    /// Copying the backlog from the journal to segments.
+    Backlog,
     /// Moving a replica to another log directory.
     Move,
 }
@@ -122,7 +122,7 @@ impl OpOwner {
         Self::Storage(StorageTask::Truncation),
         Self::Storage(StorageTask::Scrub),
         Self::Storage(StorageTask::Close),
-        Self::Storage(StorageTask::Placement),
+        Self::Storage(StorageTask::Backlog),
         Self::Storage(StorageTask::Move),
         Self::Metadata,
         Self::Superblock,
@@ -686,6 +686,12 @@ pub enum Mark {
     MoveReadRepeated,
     /// A takeover accepts a partition whose objects another copy of the cluster has deleted.
     PurgedPartitionTakenOver,
+    /// A write-back pass leaves a partition's records in the journal.
+    WriteBackDeferred,
+    /// Records of the backlog are read from the journal.
+    BacklogRead,
+    /// Records of the backlog were copied to their segment.
+    BacklogWritten,
 }
 
 /// The severity of an [`Action::Log`].

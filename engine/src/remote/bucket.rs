@@ -1,13 +1,16 @@
 //! Runs a [`StoreRequest`] with the `object_store` crate.
 
 use std::error::Error;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corelog_base::store::{StoreRequest, StoreResponse, StoreResult};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::Mode;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -23,6 +26,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRIES: usize = 3;
 /// Objects that one request deletes at once.
 const DELETIONS_MAX: usize = 16;
+/// The size of the reads that compare a file with the written bytes.
+const COMPARED_BYTES: usize = 256 << 10;
 
 /// The store behind one URL.
 pub(super) struct Bucket {
@@ -74,11 +79,15 @@ impl Bucket {
         match request {
             StoreRequest::InStore { identity, request } => {
                 self.check_identity(&store, &identity).await?;
-                let response = Box::pin(self.run_in(Arc::clone(&store), *request)).await?;
+                let response = Box::pin(self.run_in(Arc::clone(&store), (*request).clone())).await?;
 
-                // A share can be unmounted between any two system calls.
-                if self.root().is_some() {
+                // A share can be unmounted, and mounted again, between any two system calls.
+                if let Some(root) = self.root() {
                     self.check_identity(&store, &identity).await?;
+                    if let StoreRequest::Put { key, data } = *request {
+                        let check = tokio::task::spawn_blocking(move || check_stored(&root, &identity, &key, &data));
+                        bounded(async { check.await.map_err(describe)? }).await?;
+                    }
                 }
                 Ok(response)
             }
@@ -146,6 +155,40 @@ fn directory(root: &std::path::Path) -> Result<Arc<dyn ObjectStore>, String> {
     // Without the syncs, a power loss could take objects whose local segments are already deleted.
     let store = LocalFileSystem::new_with_prefix(root).map_err(describe)?;
     Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
+}
+
+/// Checks that a `file://` store has both the object `identity` and the object `key` with the contents `data`.
+///
+/// Both are opened through one descriptor of `root`, so they are in the same file system whatever is mounted meanwhile.
+fn check_stored(root: &std::path::Path, identity: &str, key: &str, data: &[u8]) -> Result<(), String> {
+    let failed = |name: &str, error: io::Error| {
+        format!("file://{} may have been remounted during the write: {name}: {error}", root.display())
+    };
+    let directory = File::open(root).map_err(|error| failed(".", error))?;
+    let open = |name: &str| match openat(&directory, name, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()) {
+        Ok(descriptor) => Ok(File::from(descriptor)),
+        Err(errno) => Err(failed(name, errno.into())),
+    };
+
+    open(identity)?;
+    compare(open(key)?, data).map_err(|error| failed(key, error))
+}
+
+/// Fails unless `file` contains exactly `data`.
+fn compare(mut file: File, data: &[u8]) -> io::Result<()> {
+    if file.metadata()?.len() != data.len() as u64 {
+        return Err(io::Error::other("the object has another size"));
+    }
+
+    let mut buffer = vec![0; data.len().min(COMPARED_BYTES)];
+    for expected in data.chunks(COMPARED_BYTES) {
+        let stored = &mut buffer[..expected.len()];
+        file.read_exact(stored)?;
+        if stored != expected {
+            return Err(io::Error::other("the object has other contents"));
+        }
+    }
+    Ok(())
 }
 
 /// Creates the client for `BUCKET/PREFIX` from the `AWS_` variables, or else with the instance's credentials.
@@ -248,4 +291,39 @@ async fn remove_directory(root: PathBuf, key: String) -> StoreResult {
         Ok(StoreResponse::Done)
     };
     tokio::task::spawn_blocking(remove).await.map_err(describe)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IDENTITY: &str = "1.identity";
+    const KEY: &str = "topic/0/1.log";
+
+    fn put(data: &'static [u8]) -> StoreRequest {
+        let request = Box::new(StoreRequest::Put { key: KEY.into(), data: data.into() });
+        StoreRequest::InStore { identity: IDENTITY.into(), request }
+    }
+
+    #[test]
+    fn write_that_misses_a_remounted_share_fails() {
+        let [share, mount_point] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for root in [&share, &mount_point] {
+            std::fs::write(root.path().join(IDENTITY), "").unwrap();
+        }
+        let bucket = Bucket::new(&format!("file://{}", share.path().display()), Vec::new());
+        let runtime = crate::remote::runtime().unwrap();
+
+        // As during a remount, this client finds the identity before and after a write that goes elsewhere.
+        let remounted = directory(mount_point.path()).unwrap();
+        let put_during_remount = |data| runtime.block_on(bucket.run_in(Arc::clone(&remounted), put(data)));
+        assert!(put_during_remount(b"old").unwrap_err().contains("remounted"));
+
+        runtime.block_on(bucket.run(put(b"old"))).unwrap();
+        assert!(put_during_remount(b"new").unwrap_err().contains("other contents"));
+
+        // The bare mount point has the object, but no identity.
+        std::fs::remove_file(mount_point.path().join(IDENTITY)).unwrap();
+        assert!(check_stored(mount_point.path(), IDENTITY, KEY, b"new").unwrap_err().contains(IDENTITY));
+    }
 }

@@ -372,10 +372,10 @@ fn dispatch_of(op: OpId) -> Dispatch {
     let Some(task) = op.task() else { return Dispatch::COMMIT };
     match task {
         StorageTask::Journal => Dispatch::COMMIT,
-        StorageTask::Placement => Dispatch { is_commit: true, is_offloaded: true },
         StorageTask::Read => Dispatch::READ,
         StorageTask::Preparation
         | StorageTask::WriteBack
+        | StorageTask::Backlog
         | StorageTask::Compaction
         | StorageTask::IndexRepair
         | StorageTask::Removal

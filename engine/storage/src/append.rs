@@ -13,22 +13,17 @@ use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset};
 use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, TimestampType, Validated};
 
 use crate::disk_space::DiskSpace;
-use crate::journal::reference::RUN_BYTES_MAX;
-use crate::journal::runs::{SegmentFile, StagedBatch};
 use crate::journal::{EntryKind, EntryLocation, Journal, NewEntry};
-use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::log::placed::PlacementMode;
+use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
 use crate::log::segment::can_span;
 use crate::log_table::LogTable;
-use crate::placement::PlacementFiles;
 use crate::producer_limit::ProducerLimit;
 use crate::refusals::Refusals;
 use crate::tail_cache::TailCache;
 use crate::writeback::WriteBack;
 use crate::{
-    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker,
-    PartitionId, Slices,
+    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
 };
 
 /// Position of the CRC in a record batch header.
@@ -46,8 +41,6 @@ enum PayloadRoute {
     ZeroCopy,
     /// Like [`Self::ZeroCopy`], but as several entries, which may span commits and files.
     Fragmented,
-    /// The batch joins a run, which the commit writes to this file if it becomes large enough.
-    Staged(SegmentFile),
 }
 
 impl PayloadRoute {
@@ -81,7 +74,6 @@ struct StampedBatch<'a> {
 pub(crate) struct AppendContext<'a> {
     pub(crate) now: Now,
     pub(crate) journal: &'a mut Journal,
-    pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) tails: &'a mut TailCache,
     pub(crate) disk: &'a mut DiskSpace,
     pub(crate) producer_limit: &'a mut ProducerLimit,
@@ -317,7 +309,9 @@ impl Appender {
         assert!(!log.is_truncating(), "nothing is appended during a truncation");
 
         // The journal entry names the batch's segment and offsets, so these are settled first.
-        let ends_buffering = roll_for(cx.now, log, &batch.new, cx.tails);
+        if log.is_roll_due(&batch.new, cx.now.wall_ms) {
+            cx.tails.roll(log, cx.now.wall_ms);
+        }
         if let Some(offset) = batch.after_gap {
             log.skip_to(offset);
         }
@@ -328,7 +322,7 @@ impl Appender {
             self.schedule_flush(cx.now.monotonic, log.config.flush_ms);
         }
 
-        let location = self.journal(log, &batch, level, ends_buffering, cx);
+        let location = self.journal(log, &batch, level, cx);
         account(log, &batch.new, location.ordinal, cx);
 
         // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
@@ -354,7 +348,6 @@ impl Appender {
         log: &mut PartitionLog,
         batch: &StampedBatch<'_>,
         level: Durability,
-        ends_buffering: bool,
         cx: &mut AppendContext<'_>,
     ) -> EntryLocation {
         let StampedBatch { ref new, ref pieces, leader_epoch, after_gap, is_historic, .. } = *batch;
@@ -373,30 +366,18 @@ impl Appender {
             segment_base_offset: log.active().base_offset,
             payload_crc: new.crc,
         };
-        let mut route = PayloadRoute::of(cx.journal, size);
-        if cx.placement.is_active()
-            && after_gap.is_none()
-            && let Some(target) = placement_target(log, new, cx.placement, cx.journal)
-        {
-            route = PayloadRoute::Staged(target);
-        }
+        let route = PayloadRoute::of(cx.journal, size);
         let mut location = match route {
             PayloadRoute::Copied => cx.journal.append_inlined(entry, pieces),
             PayloadRoute::ZeroCopy => cx.journal.reserve_zero_copy(size),
             PayloadRoute::Fragmented => cx.journal.reserve_fragment(),
-            PayloadRoute::Staged(target) => cx.journal.reserve_staged(size, target),
         };
-
-        // This batch may need to be durable, and the log must have no gap before it.
-        if ends_buffering {
-            log.placement.has_buffered_writes = false;
-            cx.placement.sync_buffered(log.id(), cx.journal);
-        }
 
         let last_write =
             if is_historic { LastWrite::Before(cx.now.monotonic) } else { LastWrite::At(cx.now.monotonic) };
-        let placement = JournalPlacement {
+        let journaled = JournalLocation {
             ordinal: location.ordinal,
+            position: location.position,
             sequence: location.sequence,
             level,
             leader_epoch,
@@ -404,7 +385,7 @@ impl Appender {
         };
         let position = log.active().len;
         let producers_before = log.producers.len();
-        cx.tails.append(log, new, placement, pieces, cx.now.wall_ms);
+        cx.tails.append(log, new, journaled, pieces, cx.now.wall_ms);
         cx.producer_limit.add(log.producers.len() - producers_before);
 
         match route {
@@ -412,10 +393,6 @@ impl Appender {
             PayloadRoute::ZeroCopy => self.journal_zero_copy(log, &entry, position, size, cx.journal),
             PayloadRoute::Fragmented => {
                 location.sequence = journal_fragments(log, &entry, position, size, cx.journal);
-            }
-            PayloadRoute::Staged(target) => {
-                let is_placed = stage(log, entry, pieces[0], position, target, cx.journal);
-                cx.placement.handle_staged(log, location.sequence, is_placed);
             }
         }
         location
@@ -434,14 +411,14 @@ impl Appender {
     #[inline(always)]
     fn journal_zero_copy(
         &mut self,
-        log: &PartitionLog,
+        log: &mut PartitionLog,
         entry: &NewEntry,
         position: u64,
         size: usize,
         journal: &mut Journal,
     ) {
         log.tail.slices(entry.segment_base_offset, position, position + size as u64, &mut self.slices);
-        journal.push_zero_copy(entry, position, &self.slices);
+        log.tail.set_last_position(journal.push_zero_copy(entry, position, &self.slices));
 
         // A remaining reference would keep the chunk from being reused.
         self.slices.clear();
@@ -477,21 +454,6 @@ impl Appender {
             }
         }
     }
-}
-
-/// Begins a new segment if the batch needs one. Returns whether the batch ends the log's buffered writes.
-#[inline(always)]
-fn roll_for(now: Now, log: &mut PartitionLog, new: &NewBatch, tails: &mut TailCache) -> bool {
-    if log.is_roll_due(new, now.wall_ms) {
-        tails.roll(log, now.wall_ms);
-    }
-
-    let ends_buffering = log.placement.has_buffered_writes && placement_mode(log, new) == PlacementMode::Direct;
-    if ends_buffering && log.active().is_buffered {
-        // Its partial block may be the only copy of some records, so it must not be rewritten once it is durable.
-        tails.roll(log, now.wall_ms);
-    }
-    ends_buffering
 }
 
 /// Counts a batch towards `flush.messages` and the open transactions, and returns the durability level that it needs.
@@ -536,57 +498,6 @@ fn account(log: &mut PartitionLog, new: &NewBatch, ordinal: u64, cx: &mut Append
     }
 }
 
-/// Returns the way in which `batch` may be placed. Only a log that nothing ever asks to sync may use the page cache.
-fn placement_mode(log: &PartitionLog, batch: &NewBatch) -> PlacementMode {
-    let config = &log.config;
-    let is_flushed =
-        config.durability == Durability::Fsync || config.flush_ms < FLUSH_NEVER || config.flush_messages < FLUSH_NEVER;
-    let has_transactions = log.producers.transactional_end > Offset(0)
-        || batch.producer.is_some_and(|producer| producer.kind != BatchKind::Idempotent);
-
-    if is_flushed || has_transactions { PlacementMode::Direct } else { PlacementMode::Buffered }
-}
-
-/// Returns the file in which the next batch of `log` may be placed.
-#[inline(never)]
-fn placement_target(
-    log: &mut PartitionLog,
-    batch: &NewBatch,
-    placement: &mut PlacementFiles,
-    journal: &Journal,
-) -> Option<SegmentFile> {
-    // A reference must restore the producer state even after the segment is deleted, and it has no marker's record.
-    let is_marker = matches!(batch.producer, Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }));
-    if is_marker || batch.size as usize > journal.geometry().whole_batch_max().min(RUN_BYTES_MAX) {
-        return None;
-    }
-
-    let mode = placement_mode(log, batch);
-    placement.file_for(log, batch.size.into(), mode, journal)
-}
-
-/// Adds the newest batch, which is at `position` of its segment, to its run. Returns whether that run is placed.
-#[inline(never)]
-fn stage(
-    log: &mut PartitionLog,
-    entry: NewEntry,
-    header: &[u8],
-    position: u64,
-    target: SegmentFile,
-    journal: &mut Journal,
-) -> bool {
-    let segment = entry.segment_base_offset;
-    let end = log.active().len;
-    let mut blocks = Slices::new();
-    log.tail.slices(segment, position - position % log.tail.block(), end, &mut blocks);
-
-    let header = header.try_into().expect("the first piece of a batch is its header");
-    let batch = StagedBatch { entry, header, range: position..end, blocks };
-    let Some(written) = journal.stage(target, batch) else { return false };
-    log.placement.ranges.add(segment, written);
-    true
-}
-
 /// Journals the newest batch, which has `size` bytes at `position` of its segment, as fragments. Returns the sequence of
 /// the last commit.
 #[cold]
@@ -597,14 +508,14 @@ fn journal_fragments(
     size: usize,
     journal: &mut Journal,
 ) -> u64 {
-    let sequence = journal.append_fragments(entry, (position, size), |from, to| {
+    let (sequence, fragments) = journal.append_fragments(entry, (position, size), |from, to| {
         let mut slices = Vec::new();
         log.tail.slices(entry.segment_base_offset, from, to, &mut slices);
         slices
     });
 
     // The batch was appended with the sequence of its first fragment, but recovery needs all of them.
-    log.tail.set_last_sequence(sequence);
+    log.tail.set_last_fragments(sequence, fragments);
     log.durable_at = log.durable_at.and(AckPoint::of(sequence, entry.level));
     sequence
 }

@@ -17,19 +17,21 @@ use crate::FlushPoint;
 use crate::ab_file::{Kind, Slot};
 use crate::journal::format::COUNT_MAX;
 use crate::log::aborted::{self, AbortedSummary};
+use crate::log::backlog::{Backlog, Span, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
 use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::log::partition_log::PartitionLog;
-use crate::log::placed::PlacedRanges;
 use crate::log::producer_state::{AppendedBatch, BATCHES_KEPT, LastWrite, Producer, ProducerState};
 use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 
 /// Magic number and format version of the checkpoint file.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 4, oldest: 3, name: "checkpoint" };
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 5, oldest: 3, name: "checkpoint" };
 
 /// The last format version without [`TransactionsCheckpoint`].
 const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
+/// The last format version without a backlog. Truncate, reset, create and drop entries have none, so they keep it.
+const VERSION_WITHOUT_BACKLOG: u16 = 4;
 
 /// The contents of a checkpoint file.
 #[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
@@ -40,6 +42,9 @@ pub struct Checkpoint {
     pub journal_end: (u64, u64),
     /// Every partition that has or had records.
     pub partitions: Vec<PartitionCheckpoint>,
+    /// The ordinal and slot of each journal file that is kept only for the backlog. Archived separately.
+    #[rkyv(with = Skip)]
+    pub backlog_files: Vec<(u64, u32)>,
 }
 
 /// The state of one partition at its flushed offset.
@@ -57,7 +62,7 @@ pub struct PartitionCheckpoint {
     pub has_dir: bool,
     /// Base offset of the segment that was being written back.
     pub flushed_segment: Offset,
-    /// Durable length of that segment, in bytes.
+    /// Flushed length of that segment, in bytes.
     pub flushed_position: u64,
     /// First offset that recovery must replay from the journal.
     pub flushed_offset: Offset,
@@ -71,7 +76,7 @@ pub struct PartitionCheckpoint {
     pub offset_of_max_timestamp: Offset,
     /// Wall clock at the creation of the segment.
     pub created_ms: i64,
-    /// The sealed segments, oldest first.
+    /// The segments before it, oldest first. Those in the backlog have no complete file yet.
     pub sealed: Vec<SealedSegment>,
     /// Leader epochs that began before the flushed offset: epoch and start offset.
     pub epochs: Vec<(i32, Offset)>,
@@ -90,6 +95,9 @@ pub struct PartitionCheckpoint {
     /// Archived separately, so that the other fields have the same layout in all versions.
     #[rkyv(with = Skip)]
     pub transactions: TransactionsCheckpoint,
+    /// The flushed bytes that are only in the journal. Archived separately.
+    #[rkyv(with = Skip)]
+    pub backlog: Vec<Span>,
 }
 
 /// The transaction state of a partition at its flushed offset, apart from its producers.
@@ -110,6 +118,14 @@ struct Extended<T>(T, Vec<(u32, TransactionsCheckpoint)>);
 /// Serializes as [`Extended`].
 #[derive(Archive, Serialize)]
 struct ExtendedRef<'a, T>(#[rkyv(with = Inline)] &'a T, Vec<(u32, TransactionsCheckpoint)>);
+
+/// The backlog of a shard in version 5.
+#[derive(Default, Archive, Serialize, Deserialize)]
+struct BacklogCheckpoint {
+    /// The spans of the partitions that have any, by their position in the checkpoint.
+    spans: Vec<(u32, Vec<Span>)>,
+    files: Vec<(u64, u32)>,
+}
 
 /// Returns the transaction state of the partitions that have any, with their positions.
 fn transactions_of(partitions: &[PartitionCheckpoint]) -> Vec<(u32, TransactionsCheckpoint)> {
@@ -235,14 +251,16 @@ impl PartitionCheckpoint {
                     .collect(),
                 indexes: segments.iter().filter(|s| s.aborted.count > 0).map(|s| (s.base_offset, s.aborted)).collect(),
             },
+            backlog: partition.backlog.spans().iter().copied().collect(),
         }
     }
 
     /// Encodes the payload of a truncate, reset, create or drop entry: an archive and a version byte.
     pub(crate) fn encode(&self) -> Bytes {
+        assert!(self.backlog.is_empty(), "the retained batches are in their segment files");
         let extended = ExtendedRef(self, transactions_of(core::slice::from_ref(self)));
         let mut body = rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory");
-        body.push(KIND.version as u8);
+        body.push(VERSION_WITHOUT_BACKLOG as u8);
         Bytes::from_owner(body)
     }
 
@@ -254,7 +272,7 @@ impl PartitionCheckpoint {
         // Version 3 has no version byte. The length of an archive is always even.
         let decoded = match payload.split_last() {
             Some((&version, body)) if !payload.len().is_multiple_of(2) => {
-                if u16::from(version) != KIND.version {
+                if u16::from(version) != VERSION_WITHOUT_BACKLOG {
                     return Err(CheckpointError::Malformed);
                 }
                 rkyv::from_bytes(&aligned(body))
@@ -306,7 +324,41 @@ impl PartitionCheckpoint {
             return Err("a producer batch has an invalid offset range");
         }
 
+        self.check_backlog()?;
         self.check_transactions()
+    }
+
+    fn check_backlog(&self) -> Result<(), &'static str> {
+        let Some(last) = self.backlog.last() else { return Ok(()) };
+
+        let is_valid = |span: &Span| {
+            let sealed = self.sealed.binary_search_by_key(&span.segment, |segment| segment.base_offset);
+            let len = match sealed {
+                Ok(at) => self.sealed[at].len,
+                Err(_) if span.segment == self.flushed_segment && !span.seals => self.flushed_offset_position,
+                Err(_) => return false,
+            };
+            span.start <= span.from.min(span.end)
+                && span.from <= span.to
+                && span.end <= span.to
+                && u64::from(span.end) <= len
+        };
+        if !self.backlog.iter().all(is_valid) || !self.backlog.windows(2).all(|pair| pair[0].is_followed_by(&pair[1])) {
+            return Err("the backlog has a gap or is outside the log");
+        }
+
+        let end = if last.seals { (0, 0) } else { (last.to.into(), last.end.into()) };
+        let is_in_flushed_segment = last.seals || last.segment == self.flushed_segment;
+        if end != (self.flushed_position, self.flushed_offset_position) || !is_in_flushed_segment {
+            return Err("the backlog does not end at the flush point");
+        }
+        Ok(())
+    }
+
+    /// Returns the point up to which the log is in its segment files.
+    pub fn written_point(&self) -> WrittenPoint {
+        let FlushPoint { segment, position, offset, offset_position, .. } = self.flushed();
+        self.backlog.first().map_or(WrittenPoint { segment, position, offset, offset_position }, WrittenPoint::before)
     }
 
     fn check_transactions(&self) -> Result<(), &'static str> {
@@ -350,9 +402,13 @@ impl PartitionCheckpoint {
         partition.assigned_at = self.assigned_at;
         partition.high_watermark_hint = self.high_watermark_hint;
         partition.flushed = flushed;
-        partition.placement.ranges = PlacedRanges::default();
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
+
+        partition.backlog = Backlog::default();
+        for span in &self.backlog {
+            partition.backlog.push(*span);
+        }
 
         // The flushed segment becomes the active one, and ends at the flushed offset until replay extends it.
         partition.segments = self.sealed.iter().map(SealedSegment::restore).collect();
@@ -378,8 +434,12 @@ impl PartitionCheckpoint {
             self.epochs.iter().map(|&(epoch, start_offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset });
         partition.epochs = LeaderEpochs::restore(starts.collect());
         partition.unstable_markers = self.transactions.unstable_markers.iter().copied().collect();
-        partition.compaction =
-            CompactionState::restore(self.cleanings, self.first_dirty, self.compacted_end(), self.flushed_segment);
+        partition.compaction = CompactionState::restore(
+            self.cleanings,
+            self.first_dirty,
+            self.compacted_end(),
+            self.written_point().segment,
+        );
 
         let mut producers = ProducerState::default();
         for saved in &self.producers {
@@ -494,8 +554,20 @@ impl ProducerCheckpoint {
 impl Checkpoint {
     /// Serializes the checkpoint.
     pub fn to_bytes(&self) -> Bytes {
-        let extended = ExtendedRef(self, transactions_of(&self.partitions));
-        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory"))
+        let mut backlog = BacklogCheckpoint { spans: Vec::new(), files: self.backlog_files.clone() };
+        for (position, partition) in (0..).zip(&self.partitions).filter(|(_, partition)| !partition.backlog.is_empty())
+        {
+            backlog.spans.push((position, partition.backlog.clone()));
+        }
+
+        let content = (ExtendedRef(self, transactions_of(&self.partitions)), backlog);
+        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(&content).expect("a checkpoint serialises into memory"))
+    }
+
+    /// Returns the ordinal of the oldest journal file that the backlog needs, or `u64::MAX` without one.
+    pub fn backlog_ordinal(&self) -> u64 {
+        let spans = self.partitions.iter().flat_map(|partition| &partition.backlog);
+        spans.map(|span| span.first_ordinal).min().unwrap_or(u64::MAX)
     }
 
     /// Decodes and validates the contents of an A/B file slot.
@@ -504,14 +576,18 @@ impl Checkpoint {
     /// The archive is malformed or inconsistent.
     pub fn from_slot(slot: &Slot) -> Result<Self, CheckpointError> {
         let body = aligned(&slot.content);
-        let decoded = match slot.version {
-            VERSION_WITHOUT_TRANSACTIONS => {
-                rkyv::from_bytes::<Self, rancor::Error>(&body).map(|checkpoint| Extended(checkpoint, Vec::new()))
-            }
+        let without_backlog = |extended| (extended, BacklogCheckpoint::default());
+        let decoded: Result<(Extended<Self>, BacklogCheckpoint), rancor::Error> = match slot.version {
+            VERSION_WITHOUT_TRANSACTIONS => rkyv::from_bytes(&body).map(|it| without_backlog(Extended(it, Vec::new()))),
+            VERSION_WITHOUT_BACKLOG => rkyv::from_bytes(&body).map(without_backlog),
             _ => rkyv::from_bytes(&body),
         };
+        let (Extended(mut checkpoint, transactions), backlog) = decoded.map_err(|_| CheckpointError::Malformed)?;
 
-        let Extended(mut checkpoint, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        checkpoint.backlog_files = backlog.files;
+        for (position, spans) in backlog.spans {
+            checkpoint.partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.backlog = spans;
+        }
         complete(&mut checkpoint.partitions, transactions)?;
         Ok(checkpoint)
     }
@@ -533,6 +609,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::journal::extent::{Content, Extent};
 
     fn sample() -> Checkpoint {
         let partition = PartitionCheckpoint {
@@ -579,8 +656,39 @@ mod tests {
                 unstable_markers: vec![(Offset(114), Offset(95))],
                 indexes: vec![(Offset(100), AbortedSummary { count: 1, crc: 5, first_offset: Offset(95) })],
             },
+            backlog: Vec::new(),
         };
-        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition] }
+        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition], backlog_files: Vec::new() }
+    }
+
+    #[test]
+    fn backlog_round_trips_unless_it_has_a_gap() {
+        let list = Extent { ordinal: 7, position: 200, len: 21, checksum: 1, content: Content::List };
+        let sealing = Span {
+            segment: Offset(0),
+            offset: Offset(0),
+            start: 0,
+            end: 4_000,
+            from: 0,
+            to: 4_096,
+            seals: true,
+            first_ordinal: 6,
+            list,
+        };
+        let last = Span { segment: Offset(100), offset: Offset(100), end: 8_000, to: 8_192, seals: false, ..sealing };
+        let decode = |spans: &[Span]| {
+            let mut checkpoint = Checkpoint { backlog_files: vec![(6, 2)], ..sample() };
+            checkpoint.partitions[0].backlog = spans.to_vec();
+            Checkpoint::from_slot(&slot(KIND.version, &checkpoint.to_bytes())).map(|decoded| decoded == checkpoint)
+        };
+
+        assert_eq!(decode(&[sealing, last]), Ok(true));
+        assert_eq!(decode(&[last]), Ok(true));
+        for spans in
+            [&[sealing][..], &[last, sealing], &[sealing, Span { from: 4_096, ..last }], &[Span { to: 12_288, ..last }]]
+        {
+            assert!(decode(spans).is_err(), "{spans:?}");
+        }
     }
 
     fn slot(version: u16, content: &[u8]) -> Slot {

@@ -60,6 +60,8 @@ const PARTITIONS_PER_POLL: usize = 1_000;
 const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// Checkpoints that a round may request: one for each slot.
 const CHECKPOINTS_MAX: u32 = 2;
+/// The interval between scans while a round waits for the backlog to be copied.
+const BACKLOG_CHECK_INTERVAL: Micros = Micros::from_millis(100);
 
 /// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
 const OPTIMISTIC_SPACE_DIVISOR: u64 = 8;
@@ -126,6 +128,8 @@ struct Scan {
     uncleanable_bytes: u64,
     /// Some segment of this round is not yet sealed in both checkpoint slots.
     needs_checkpoint: bool,
+    /// Some segment of this round is in the backlog, so checkpoints do not help yet.
+    awaits_backlog: bool,
 }
 
 impl Pacer {
@@ -276,8 +280,13 @@ impl Compactor {
                 partition.compaction.round_end = all.bound;
             }
             let checkpointed = partition.compaction.checkpointed_end();
-            if checkpointed < partition.compaction.round_end.min(all.bound) {
-                scan.needs_checkpoint = true;
+            let round_end = partition.compaction.round_end.min(all.bound);
+            if checkpointed < round_end {
+                if cx.write_back.request_files(partition, round_end) {
+                    scan.awaits_backlog = true;
+                } else {
+                    scan.needs_checkpoint = true;
+                }
                 continue;
             }
 
@@ -308,7 +317,12 @@ impl Compactor {
             self.checkpoints_left = CHECKPOINTS_MAX;
             self.next_round_at = self.due_at;
         }
-        if scan.needs_checkpoint && self.checkpoints_left > 0 && self.awaited_generation.is_none() {
+        if scan.awaits_backlog && !cx.write_back.is_out_of_space() {
+            // The round stays open, and keeps its checkpoints, until the segments are written.
+            self.checkpoints_left = CHECKPOINTS_MAX;
+            self.next_round_at = self.due_at;
+            self.due_at = self.due_at.min(now.monotonic + BACKLOG_CHECK_INTERVAL);
+        } else if scan.needs_checkpoint && self.checkpoints_left > 0 && self.awaited_generation.is_none() {
             self.checkpoints_left -= 1;
             self.awaited_generation = Some(cx.write_back.request_checkpoint());
         }

@@ -26,6 +26,7 @@ use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
+use crate::writeback::WriteBack;
 use crate::{LogEvents, PartitionId};
 
 /// Size of one read, unless a batch is larger.
@@ -61,6 +62,7 @@ pub(crate) struct RepairContext<'a> {
     pub(crate) slots: &'a mut JobSlots,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
+    pub(crate) write_back: &'a mut WriteBack,
     pub(crate) events: &'a mut LogEvents,
 }
 

@@ -1,7 +1,7 @@
 //! Write-ahead journal: a ring of preallocated, recycled files with group commit.
 //!
 //! All partitions of a shard append to one journal, so that one sync covers them. Write-back later moves their records to
-//! segment files, unless the commit has *placed* them there and journaled a [`mod@reference`].
+//! segment files. Until it has, the files with such records stay in use, and their [`extent`]s can be read.
 //!
 //! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
 //! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - Commits are submitted in order, each to its own blocks. No block is written twice under one ordinal.
-//! - A commit is written only once its segment writes are, and durable only once all earlier commits are.
+//! - A commit is durable only once all earlier commits are.
 //! - The file with the last durable commit is never recycled, because the next incarnation chains from it.
 //! - After a failed write or sync, nothing more is written or acknowledged.
 //!
@@ -18,15 +18,15 @@
 
 mod commit;
 mod demand;
+pub mod extent;
 pub mod format;
 pub mod fragments;
 pub mod inspect;
 mod reader;
 pub mod reference;
 mod ring;
-pub(crate) mod runs;
 pub mod scan;
-mod segment_io;
+pub(crate) mod spacing;
 mod start;
 pub mod writer;
 #[cfg(test)]
@@ -37,6 +37,7 @@ use alloc::string::String;
 
 use corelog_base::io::IoError;
 use corelog_base::types::Micros;
+pub use extent::Extent;
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
 pub use writer::{EntryLocation, Journal, NewEntry};
@@ -55,7 +56,7 @@ pub const LINGER: Micros = Micros::from_millis(1);
 pub const CLOSE_AFTER: Micros = Micros::from_millis(100);
 /// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
-/// Maximum file size in bytes. Preparing a file takes one I/O step per MiB.
+/// Maximum file size in bytes. Positions in a file have 32 bits.
 pub const FILE_BYTES_MAX: u64 = corelog_base::limits::JOURNAL_FILE_BYTES_MAX;
 /// Default number of commits in flight.
 pub const DEPTH: usize = 4;
@@ -71,8 +72,8 @@ pub struct Geometry {
     pub block: usize,
     /// The length of each file in bytes, a multiple of the block size.
     pub file_len: u64,
-    /// Number of files up to which the ring grows, at least 3. Recovery, large batches and the *reserve*, which is
-    /// the space that only internal entries may use, may exceed it for a time.
+    /// Number of files up to which the ring grows, at least 3. The backlog, recovery, large batches and the *reserve*, which
+    /// is the space that only internal entries may use, may exceed it for a time.
     pub files_max: usize,
     /// Maximum number of commits in flight, at least 1.
     pub depth: usize,

@@ -1,8 +1,8 @@
 //! Durable storage of a shard's partitions.
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
-//! a segment file and records that in a [`checkpoint`]. Under load, a commit writes large appends to their segments itself,
-//! and journals only a [reference](journal::reference). [`LogStore`] is the entry point. [`recovery`] builds it at startup.
+//! a segment file and records that in a [`checkpoint`]. If the device has no time for that, the records stay in the journal as
+//! a [backlog](log::backlog). [`LogStore`] is the entry point. [`recovery`] builds it at startup.
 //! The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
@@ -12,6 +12,7 @@ extern crate alloc;
 pub mod ab_file;
 mod aborted_repair;
 mod append;
+mod backlog;
 pub mod checkpoint;
 pub mod compaction;
 mod disk_space;
@@ -26,7 +27,6 @@ mod log_table;
 mod moves;
 pub mod offline;
 pub mod paths;
-mod placement;
 mod producer_limit;
 mod read;
 mod recompression;
@@ -51,7 +51,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 pub use compaction::CleanerStats;
-use corelog_base::config::{CleanerConfig, PlacementPolicy, ScrubConfig, SegmentReads};
+use corelog_base::config::{CleanerConfig, ScrubConfig, SegmentReads, WriteBackPolicy};
 use corelog_base::io::FileRange;
 pub use corelog_base::types::Durability;
 use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
@@ -145,12 +145,12 @@ impl JournalWatermarks {
     }
 }
 
-/// The point up to which a log is durable in its segment files. Recovery replays the journal from here.
+/// The point up to which a log is durable in its segment files or its backlog. Recovery replays the journal from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlushPoint {
-    /// Base offset of the segment that is being written back; those before it are sealed.
+    /// Base offset of the segment that is being flushed; those before it are complete.
     pub segment: Offset,
-    /// Durable length of the segment file, a multiple of the block size.
+    /// Flushed length of the segment, a multiple of the block size.
     pub position: u64,
     /// Base offset of the first batch that is not entirely below `position`.
     pub offset: Offset,
@@ -406,10 +406,12 @@ pub struct LogLimits {
     pub read_bytes: usize,
     /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
-    /// `corelog.direct.placement`.
-    pub placement: PlacementPolicy,
-    /// Segment files that direct placement may keep open.
-    pub placement_files_max: usize,
+    /// `corelog.write.back`.
+    pub write_back: WriteBackPolicy,
+    /// `corelog.journal.backlog.max.bytes`.
+    pub backlog_bytes_max: u64,
+    /// Journal files that may be kept open for the backlog.
+    pub backlog_files_max: usize,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `log.retention.check.interval.ms`.

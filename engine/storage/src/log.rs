@@ -2,13 +2,13 @@
 
 pub mod aborted;
 pub(crate) mod aborted_search;
+pub mod backlog;
 pub mod compaction_state;
 pub(crate) mod directory_lock;
 pub mod index;
 pub mod index_files;
 pub mod leader_epochs;
 pub mod partition_log;
-pub mod placed;
 pub mod producer_snapshot;
 pub mod producer_state;
 mod remote;

@@ -2,7 +2,7 @@
 //!
 //! The files are copied to a *future* directory in the target. The last part is copied with the partition's directory
 //! locked, so appends continue in the journal and the tail cache. Neither the journal nor the checkpoint names a log
-//! directory, so a rename commits the move.
+//! directory, so a rename commits the move. The backlog stays in the journal, and is later written to the new directory.
 //!
 //! Invariants:
 //! - The copy gets the partition's name only when it is durable and has every byte that recovery needs from the source.
@@ -33,7 +33,6 @@ use crate::log::partition_log::PartitionLog;
 use crate::log_dirs::LogDirs;
 use crate::log_table::LogTable;
 use crate::paths::{self, MovePaths};
-use crate::placement::PlacementFiles;
 use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -104,8 +103,6 @@ struct MoveJob {
     file_generation: u64,
     /// Held from the job's turn in [`MoveStage::Queued`] on.
     move_lock: Option<LockToken>,
-    /// Held from [`MoveStage::Draining`] on.
-    drain_lock: Option<LockToken>,
     /// Held from [`MoveStage::Completing`] on.
     commit_lock: Option<LockToken>,
     /// Whether the partition has a directory. Valid while `commit_lock` is held.
@@ -127,7 +124,6 @@ pub(crate) struct MoveContext<'a> {
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
     pub(crate) compactor: &'a Compactor,
-    pub(crate) placement: &'a mut PlacementFiles,
     pub(crate) log_dirs: &'a LogDirs,
 }
 
@@ -180,7 +176,6 @@ impl Moves {
             copier: FileCopier::default(),
             file_generation: 0,
             move_lock: None,
-            drain_lock: None,
             commit_lock: None,
             owns_dir: false,
             has_reservation: false,
@@ -424,12 +419,7 @@ impl MoveJob {
     /// Locks the partition's directory once no other task has work in it.
     fn drain(&mut self, cx: &mut MoveContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        if self.drain_lock.is_none() {
-            self.drain_lock = Some(log.lock.acquire(Holder::MoveDrain));
-        }
-        cx.placement.close_partition(self.id);
-
-        if !is_drained(log, cx.removals, cx.compactor, cx.placement) {
+        if !is_drained(log, cx.removals, cx.compactor) {
             return Progress::Wait;
         }
 
@@ -525,7 +515,7 @@ impl MoveJob {
             // If the topic was deleted meanwhile, a directory of that name belongs to another topic.
             cx.removals.dirs.cancel(self.id);
         }
-        for lock in [self.commit_lock.take(), self.drain_lock.take(), self.move_lock.take()].into_iter().flatten() {
+        for lock in [self.commit_lock.take(), self.move_lock.take()].into_iter().flatten() {
             unlock(lock, cx.partitions, cx.removals);
         }
     }

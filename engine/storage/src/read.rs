@@ -2,7 +2,7 @@
 //!
 //! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every batch that is read
 //! for a [`fetch`] is verified (CRC, offsets, leader epoch). Segment [`files`] stay open, and sequential fetches read
-//! [`ahead`].
+//! [`ahead`]. Bytes that are not yet in their file come from the [`backlog`].
 //!
 //! Invariants:
 //! - Buffers in flight, and the reads started per iteration, are limited; further jobs queue in FIFO order.
@@ -13,6 +13,7 @@
 //!   [`verified`] through it after they were flushed, and only a direct read can declare a batch corrupt.
 
 mod ahead;
+mod backlog;
 mod cache;
 mod fetch;
 mod files;
@@ -43,6 +44,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::log_table::LogTable;
 use crate::read::ahead::ReadAhead;
+use crate::read::backlog::BacklogReads;
 use crate::read::cache::{ReadCache, is_corrupt};
 use crate::read::fetch::Gathered;
 use crate::read::files::OpenSegments;
@@ -219,6 +221,7 @@ pub(crate) struct Reads {
     paced: VecDeque<ReadJob>,
     /// Jobs waiting for a compaction swap to finish.
     awaiting_swap: Vec<ReadJob>,
+    backlog: BacklogReads,
     cache: ReadCache,
     files: OpenSegments,
     verified: VerifiedRanges,
@@ -257,7 +260,12 @@ impl Reads {
 
     /// Memory of reads in flight and of read-ahead.
     pub(crate) fn reserved_bytes(&self) -> usize {
-        self.reserved_bytes + self.ahead.memory()
+        self.reserved_bytes + self.ahead.memory() + self.backlog.memory()
+    }
+
+    /// Returns the bytes that were read from the journal since startup.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        self.backlog.read_bytes
     }
 
     /// Memory of cached indexes and verified ranges.
@@ -330,7 +338,7 @@ impl Reads {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
-        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty();
+        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty() || self.backlog.is_ready();
         has_work.then_some(Instant::ZERO)
     }
 
@@ -414,6 +422,13 @@ impl Reads {
         job.file = None;
         if p.compaction.is_swapping {
             return self.awaiting_swap.push(job);
+        }
+
+        if let ReadStage::Data { position, .. } = job.stage
+            && p.backlog.contains(job.segment, position)
+        {
+            job.is_direct = true;
+            return self.backlog.push(job);
         }
 
         job.is_direct = self.is_direct(job.key());
@@ -553,8 +568,11 @@ impl Reads {
         }
     }
 
-    /// Handles a completion that no job waits for: it is read-ahead, or its partition was removed.
+    /// Handles a completion that no job waits for: it is read-ahead or a read from the journal, or its partition was removed.
     pub(crate) fn handle_unclaimed(&mut self, op: OpId, result: IoResult, cx: &mut ReadContext<'_>) {
+        if self.backlog.owns(op) {
+            return self.backlog.handle_completion(op, result);
+        }
         let Some(job) = self.abandoned.remove(&op) else { return self.ahead.handle_completion(op, result) };
         self.reserved_bytes -= job.reserved;
         if result.is_err() {
@@ -647,7 +665,7 @@ impl Reads {
     ) {
         // Entries written during the read are neither in its result nor in memory, so it must be repeated.
         if !self.outdated.remove(&op) {
-            let index = SegmentIndex::from_files(files, on_disk_len(p, job.segment));
+            let index = SegmentIndex::from_files(files, flushed_len(p, job.segment));
             if is_corrupt(p, job.segment, &index) {
                 self.suspects.push((p.id(), job.segment));
             }
@@ -775,6 +793,9 @@ impl Reads {
             self.abandoned.insert(op, job);
         }
 
+        for job in self.backlog.take_jobs(partition) {
+            finish(&job, Err(error), cx.events);
+        }
         for job in self.waiting.iter().chain(&self.paced).chain(&self.awaiting_swap) {
             if job.partition == partition {
                 finish(job, Err(error), cx.events);
@@ -801,6 +822,7 @@ impl Reads {
             && self.jobs.is_empty()
             && self.abandoned.is_empty()
             && self.ahead.is_idle()
+            && self.backlog.is_idle()
             && self.waiting.is_empty()
             && self.paced.is_empty()
             && self.awaiting_swap.is_empty()
@@ -865,7 +887,7 @@ fn data_step(
     block: usize,
 ) -> (Step, usize) {
     let block = block as u64;
-    let on_disk = on_disk_len(p, segment);
+    let on_disk = file_len(p, segment);
     // In-memory index entries may point past the file. The read is then empty and the search continues in the tail.
     let offset = position.min(on_disk) / block * block;
     let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
@@ -895,6 +917,15 @@ fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
 }
 
 /// Bytes of whole batches that the file of a segment holds.
-pub(crate) fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
+pub(crate) fn file_len(p: &PartitionLog, base_offset: Offset) -> u64 {
+    match p.backlog.spans().front() {
+        Some(first) if first.segment == base_offset => first.start.into(),
+        Some(first) if first.segment < base_offset => 0,
+        Some(_) | None => flushed_len(p, base_offset),
+    }
+}
+
+/// Bytes of whole batches that the file of a segment and the backlog hold.
+fn flushed_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }

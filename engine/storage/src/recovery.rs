@@ -1,14 +1,12 @@
 //! Recovery of the partition logs at startup, with blocking I/O. [`DataDirectory`] has the phases.
 //!
-//! Of the segments, only the ranges that commits have placed since the last checkpoint are read, so recovery time does not
-//! depend on the size of the logs. Recovery can be interrupted at any point: it never
-//! reuses or removes anything that a second attempt needs.
+//! Neither the segments nor the backlog are read, so recovery time does not depend on the size of the logs. Recovery can be
+//! interrupted at any point: it never reuses or removes anything that a second attempt needs.
 //!
 //! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
 //! segments, or if the metadata log ends before an offset that a shard has applied.
 
 mod data_directory;
-mod entry;
 mod error;
 mod event;
 mod flush;
@@ -17,14 +15,13 @@ mod log_dirs;
 mod moves;
 mod offline;
 mod partition_dirs;
-mod placed;
 mod recovery_point;
 mod relayout;
 mod repair;
 mod replay;
 mod restore;
-mod salvage;
 mod shard_files;
+mod upgrade;
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -44,7 +41,6 @@ pub use error::{StartError, StartErrorKind, data_loss, start_error};
 pub use event::RecoveryEvent;
 pub use recovery_point::RecoveryPoint;
 use repair::{RepairPolicy, Scope};
-use salvage::Salvage;
 
 use crate::repair_marker;
 
@@ -104,7 +100,6 @@ pub struct Recovery<'a> {
     /// A shard directory restored from an older backup was accepted.
     has_stale_shard: bool,
     repair: RepairPolicy,
-    salvage: Salvage,
 }
 
 impl<'a> Recovery<'a> {
@@ -121,7 +116,6 @@ impl<'a> Recovery<'a> {
             stored_topics: BTreeSet::new(),
             has_stale_shard: false,
             repair: RepairPolicy::new(config),
-            salvage: Salvage::Empty,
         }
     }
 

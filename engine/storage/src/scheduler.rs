@@ -29,43 +29,40 @@ use crate::journal::Journal;
 use crate::tail_cache::TailCache;
 
 /// The cost of a device operation. Network volumes allow about one operation per this many bytes.
-const OPERATION_COST: u64 = 32 << 10;
+pub(crate) const OPERATION_COST: u64 = 32 << 10;
 /// The smallest piece of a large write. Network volumes count up to this size as one operation.
 const PIECE_BYTES: u64 = 256 << 10;
 /// A class with this cost in flight starts no further piece while the device has commits.
 const IN_FLIGHT_COST_MAX: u64 = 2 * WRITE_PIECE_BYTES;
 /// A bucket holds the tokens of this long at its rate, or one piece if that is more.
 const BURST: Micros = Micros::from_millis(2);
-/// Tokens for journal preparation per journal byte, so that the next file is ready well before the current one is full.
-const PREPARATION_PER_BYTE: u64 = 2;
+/// Tokens for copying the backlog per journal byte, when it must shrink. A copy reads and writes each byte.
+const COPY_PER_BYTE: u64 = 3;
 
 /// A kind of paced work, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     /// Fetches that bypass the page cache. They wait before they start.
     Read,
-    /// Write-back and checkpoints.
+    /// Write-back from memory and from the backlog, and checkpoints.
     WriteBack,
-    /// Zero-filling of journal files.
-    Preparation,
     /// Compaction, scrubbing, index repair and moves.
     Maintenance,
 }
 
 impl Class {
-    const ALL: [Self; 4] = [Self::Read, Self::WriteBack, Self::Preparation, Self::Maintenance];
+    const ALL: [Self; 3] = [Self::Read, Self::WriteBack, Self::Maintenance];
 
     /// Returns the class that queues the operations of `task`, or `None` if they start at once.
     #[inline]
     fn of(task: StorageTask) -> Option<Self> {
         match task {
-            StorageTask::WriteBack => Some(Self::WriteBack),
-            StorageTask::Preparation => Some(Self::Preparation),
+            StorageTask::WriteBack | StorageTask::Backlog => Some(Self::WriteBack),
             StorageTask::Compaction | StorageTask::IndexRepair | StorageTask::Scrub | StorageTask::Move => {
                 Some(Self::Maintenance)
             }
             StorageTask::Journal
-            | StorageTask::Placement
+            | StorageTask::Preparation
             | StorageTask::Read
             | StorageTask::Removal
             | StorageTask::Truncation
@@ -78,7 +75,7 @@ impl Class {
         match self {
             Self::Read => spare,
             Self::WriteBack => spare / 2,
-            Self::Preparation | Self::Maintenance => spare / 4,
+            Self::Maintenance => spare / 4,
         }
     }
 }
@@ -93,31 +90,46 @@ pub(crate) struct Input {
 /// The outstanding background work, and the input that the store can take before appends may block.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pressure {
-    /// The estimated cost of writing back all dirty data.
+    /// The estimated cost of the work that the next pass cannot defer.
     write_back_cost: u64,
     memory_headroom: u64,
     journal_headroom: u64,
-    /// The part of `journal_headroom` in prepared files.
-    prepared_headroom: u64,
+    /// The backlog must be copied faster than records arrive.
+    must_copy: bool,
     /// An append, a truncation or shutdown waits for background work.
     is_awaited: bool,
 }
 
+/// The demands of write-back on the scheduler.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteBackDemand {
+    /// If writes may be deferred: the dirty bytes at which they are.
+    pub(crate) defers_at: Option<u64>,
+    pub(crate) must_copy: bool,
+    pub(crate) is_awaited: bool,
+}
+
 impl Pressure {
-    /// `placed_headroom` is the number of bytes that may still be placed before a checkpoint.
-    pub(crate) fn new(journal: &Journal, tails: &TailCache, placed_headroom: u64, is_awaited: bool) -> Self {
+    pub(crate) fn new(journal: &Journal, tails: &TailCache, demand: WriteBackDemand) -> Self {
         // The margins admit a large batch, and leave time for the checkpoint.
         let journal_margin = journal.geometry().file_len / 4;
-        let dirty_max = tails.dirty_bytes_max() as u64 / 8 * 7;
-        let prepared = journal.prepared_bytes();
+        let dirty_max = (tails.dirty_bytes_max() as u64 / 8 * 7).min(demand.defers_at.unwrap_or(u64::MAX));
+
+        // Records that may stay in the journal are written only at the spare rate.
+        let required_bytes = if demand.defers_at.is_some() { 0 } else { tails.dirty_bytes() };
 
         Self {
-            write_back_cost: tails.dirty_bytes() + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
-            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes()).min(placed_headroom),
-            journal_headroom: (prepared + journal.growth_bytes()).saturating_sub(journal_margin),
-            prepared_headroom: prepared.saturating_sub(journal_margin),
-            is_awaited: is_awaited || journal.awaits_files() || journal.is_low_on_files(),
+            write_back_cost: required_bytes + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
+            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes()),
+            journal_headroom: (journal.prepared_bytes() + journal.growth_bytes()).saturating_sub(journal_margin),
+            must_copy: demand.must_copy,
+            is_awaited: demand.is_awaited || journal.awaits_files() || journal.is_low_on_files(),
         }
+    }
+
+    /// Returns whether the running pass must end as soon as it can.
+    pub(crate) fn is_pass_overdue(&self) -> bool {
+        self.is_awaited || self.memory_headroom == 0 || self.journal_headroom == 0
     }
 
     /// Returns whether `class` must run without waiting for tokens.
@@ -125,10 +137,7 @@ impl Pressure {
         match class {
             Class::Read => false,
             // Maintenance locks partitions, for which write-back then waits.
-            Class::WriteBack | Class::Maintenance => {
-                self.is_awaited || self.memory_headroom == 0 || self.journal_headroom == 0
-            }
-            Class::Preparation => self.is_awaited || self.prepared_headroom == 0,
+            Class::WriteBack | Class::Maintenance => self.is_pass_overdue(),
         }
     }
 
@@ -140,9 +149,10 @@ impl Pressure {
                 // Input that takes a fraction of the headroom pays for that fraction of the work.
                 let share =
                     |bytes: u64, headroom: u64| self.write_back_cost.saturating_mul(bytes) / (headroom + bytes + 1);
-                share(input.appended, self.memory_headroom).max(share(input.journaled, self.journal_headroom))
+                let pass =
+                    share(input.appended, self.memory_headroom).max(share(input.journaled, self.journal_headroom));
+                pass + if self.must_copy { COPY_PER_BYTE * input.journaled } else { 0 }
             }
-            Class::Preparation => PREPARATION_PER_BYTE * input.journaled,
             Class::Maintenance => 0,
         }
     }
@@ -173,7 +183,7 @@ pub(crate) struct Scheduler {
     pub(crate) commits: CommitLatency,
     spare: SpareRate,
     /// Indexed by [`Class`].
-    queues: [Queue; 4],
+    queues: [Queue; 3],
     /// The operations with a piece in flight, each with the cost of that piece.
     running: BTreeMap<OpId, (Chain, u64)>,
     /// The time and the input of the last poll.
@@ -220,15 +230,21 @@ impl Scheduler {
         self.wake_at = Some(Instant::ZERO);
     }
 
-    /// Moves the preparation of a journal file, if `actions[from..]` has one, to its queue.
-    pub(crate) fn queue_preparation(&mut self, actions: &mut Vec<Action>, from: usize) {
-        let task = StorageTask::Preparation;
-        let is_preparation = |action: &Action| matches!(action, Action::Io { op, .. } if op.task() == Some(task));
-        if let Some(index) = actions[from..].iter().position(is_preparation)
-            && let Action::Io { op, steps } = actions.remove(from + index)
-        {
-            self.submit(task, op, steps.into_vec(), actions);
+    /// Returns whether any shard has committed recently.
+    pub(crate) fn is_device_busy(&self, now: Instant) -> bool {
+        self.commits.is_device_busy(now)
+    }
+
+    /// Returns whether the device has bandwidth for optional work. If not, the spare rate is raised to find out again.
+    pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
+        if !self.commits.is_device_busy(now) || self.spare.admits_optional_work() {
+            return true;
         }
+        // A rate that no work tests must not grow far.
+        if self.spare.is_lowest() {
+            self.spare.record_demand();
+        }
+        false
     }
 
     /// Returns whether a consumer's fetch from a segment may start.
@@ -255,8 +271,7 @@ impl Scheduler {
     }
 
     fn handle_piece(&mut self, class: Class, op: OpId, result: IoResult) -> Option<IoResult> {
-        // A preparation that starts with a closing commit is not queued.
-        let Some((mut chain, cost)) = self.running.remove(&op) else { return Some(result) };
+        let (mut chain, cost) = self.running.remove(&op).expect("the piece is in flight");
         let queue = &mut self.queues[class as usize];
         queue.in_flight_cost -= cost;
 

@@ -1,4 +1,4 @@
-//! The scrubber: verifies all flushed data in the background, so that corruption is found while another replica is intact.
+//! The scrubber: verifies all segment files in the background, so that corruption is found while another replica is intact.
 //!
 //! A pass visits every replica, from one chosen at random. It applies the checks of a fetch to each batch, using direct
 //! I/O, and then verifies the segment's transaction index. Invariants:
@@ -26,7 +26,7 @@ use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::log_table::LogTable;
-use crate::read::{check_batch, on_disk_len};
+use crate::read::{check_batch, file_len};
 use crate::submit::{Io, opened_files};
 use crate::throttle::Throttle;
 
@@ -137,7 +137,7 @@ impl Cursor {
     fn first(p: &PartitionLog, after: Offset, end: Offset) -> Option<Self> {
         let is_live = |s: &&Segment| s.base_offset > after && s.next_offset > p.log_start;
         let segment = p.segments.range(p.segment_of(after)..).find(is_live)?;
-        if segment.base_offset >= end.min(p.flushed.offset) {
+        if segment.base_offset >= end.min(p.written_point().offset) {
             return None;
         }
 
@@ -153,22 +153,23 @@ impl Cursor {
         })
     }
 
-    /// Returns the start of a partition, unless it is removed or has no flushed data.
+    /// Returns the start of a partition, unless it is removed or has no data in segment files.
     fn start_of(id: PartitionId, partitions: &LogTable) -> Option<Self> {
         let log = partitions.get(id)?;
-        Self::first(log, Offset::NONE, log.flushed.offset)
+        Self::first(log, Offset::NONE, log.written_point().offset)
     }
 
     /// Returns false if the segment was deleted, compacted or truncated.
     fn is_current(&self, p: &PartitionLog) -> bool {
         let base_offset = self.segment.base_offset;
-        SegmentIdentity::of(&p.segments[p.segment_of(base_offset)]) == self.segment && base_offset < p.flushed.offset
+        SegmentIdentity::of(&p.segments[p.segment_of(base_offset)]) == self.segment
+            && base_offset < p.written_point().offset
     }
 
     /// Starts reading the next batches, or after the last one the transaction index. Returns the read and its size.
     fn start_read(&self, p: &PartitionLog, aborted: AbortedFile, io: &mut Io<'_>) -> (InFlight, u64) {
         let file_generation = p.compaction.file_generation;
-        let end = on_disk_len(p, self.segment.base_offset).min(self.position + self.read_bytes);
+        let end = file_len(p, self.segment.base_offset).min(self.position + self.read_bytes);
 
         if self.is_log_done {
             let steps = aborted.read_steps(p, io.ids);
@@ -189,9 +190,7 @@ impl Cursor {
                 Ok(split) => split,
                 Err(MalformedBatch::Incomplete(needed)) => {
                     let batch_end = self.position + needed as u64;
-                    if batch_end > on_disk_len(p, self.segment.base_offset)
-                        || needed > p.config.stored_batch_bytes_max()
-                    {
+                    if batch_end > file_len(p, self.segment.base_offset) || needed > p.config.stored_batch_bytes_max() {
                         return Err("invalid length".into());
                     }
                     self.read_bytes = READ_BYTES.max(needed as u64);
@@ -243,6 +242,11 @@ impl Scrubber {
                 Integrity::Unknown
             }
         }
+    }
+
+    /// Returns whether [`Self::check`] would start a new check.
+    pub(crate) fn needs_check(&self, now: Instant, id: PartitionId) -> bool {
+        self.verdicts.get(&id).is_none_or(|(_, expires_at)| now >= *expires_at)
     }
 
     fn finish_check(&mut self, now: Instant) {
@@ -329,7 +333,7 @@ impl Scrubber {
 
             let base_offset = cursor.segment.base_offset;
             let aborted = AbortedFile::of(p, p.segment_of(base_offset));
-            cursor.is_log_done |= cursor.position >= on_disk_len(p, base_offset) || cursor.expected >= cursor.end;
+            cursor.is_log_done |= cursor.position >= file_len(p, base_offset) || cursor.expected >= cursor.end;
             if !cursor.is_current(p) || (cursor.is_log_done && aborted.summary.count == 0) {
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 continue;

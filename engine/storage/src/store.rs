@@ -17,11 +17,13 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 
 use crate::append::{AppendContext, Appender};
+use crate::backlog::copy_space;
 use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
 use crate::index_repair::RepairContext;
 use crate::job_slots::JobSlots;
-use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::journal::Journal;
+use crate::journal::spacing::{CommitSpacing, Totals};
 use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{ProducerBatch, ProducerState};
@@ -29,7 +31,6 @@ use crate::log::segment::OFFSET_MAX;
 use crate::log_dirs::LogDirs;
 use crate::log_table::LogTable;
 use crate::moves::{FutureReplica, MoveContext, Moves};
-use crate::placement::{PlacementContext, PlacementFiles};
 use crate::producer_limit::ProducerLimit;
 use crate::read::{ReadContext, Reads};
 use crate::recompression::RecompressionBudget;
@@ -37,12 +38,12 @@ use crate::refusals::{Refusals, RefusedTopic};
 use crate::removal::Removals;
 use crate::repairs::Repairs;
 use crate::retention::{Retention, RetentionContext, log_start_entry};
-use crate::scheduler::{Device, Input, Pressure, Scheduler};
+use crate::scheduler::{Device, Input, Scheduler};
 use crate::scrub::Integrity;
 use crate::submit::Io;
 use crate::tail_cache::{TailAccounts, TailCache};
 use crate::truncation::{Change, TruncationContext, Truncations};
-use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
+use crate::writeback::{StoreStatus, WriteBack, WriteBackContext, carry_batch};
 use crate::{
     AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
     Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Reserve, Slices, StorageError,
@@ -70,7 +71,7 @@ pub struct LogStore {
     metadata_offset: u64,
     partitions: LogTable,
     appender: Appender,
-    placement: PlacementFiles,
+    spacing: CommitSpacing,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
@@ -108,7 +109,6 @@ macro_rules! context {
         &mut AppendContext {
             now: $now,
             journal: &mut $store.journal,
-            placement: &mut $store.placement,
             tails: &mut $store.tails,
             disk: &mut $store.disk,
             producer_limit: &mut $store.producer_limit,
@@ -118,21 +118,18 @@ macro_rules! context {
         }
     };
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
-    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
+    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, write_back, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (Move, $($args:tt)*) => {
-        context!(MoveContext { partitions, slots, removals, reads, compactor, placement, log_dirs }, $($args)*)
-    };
-    (Placement, $($args:tt)*) => {
-        context!(PlacementContext { partitions, journal, tails, disk, removals, write_back }, $($args)*)
+        context!(MoveContext { partitions, slots, removals, reads, compactor, log_dirs }, $($args)*)
     };
     (WriteBack, $($args:tt)*) => {
-        context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
+        context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads, events }, $($args)*)
     };
     (Truncation, $($args:tt)*) => {
         context!(
             TruncationContext {
-                partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, placement, events
+                partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, events
             },
             $($args)*
         )
@@ -164,7 +161,7 @@ impl LogStore {
             metadata_offset: 0,
             partitions: LogTable::default(),
             appender: Appender::new(reached),
-            placement: PlacementFiles::new(&limits),
+            spacing: CommitSpacing::new(device.shards()),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
@@ -278,7 +275,10 @@ impl LogStore {
     pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
         // A failed write overrides the measurement, which does not reflect disk quotas.
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
-        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes()), &mut self.journal, actions);
+
+        // Write-back needs space for the dirty data, and for a part of the backlog before that frees journal files.
+        let unwritten = self.tails.dirty_bytes() + self.tails.backlog().bytes().min(copy_space(&self.journal));
+        self.disk.update(volume, bytes.saturating_sub(unwritten), &mut self.journal, actions);
     }
 
     /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
@@ -322,11 +322,6 @@ impl LogStore {
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
         self.journal.commit_phase()
-    }
-
-    /// Returns whether the placement policy currently lets commits write to segments.
-    pub fn is_placing(&self) -> bool {
-        self.placement.is_active()
     }
 
     /// Returns the minimum number of journal files.
@@ -399,7 +394,11 @@ impl LogStore {
             journal_used_bytes: journal.bytes_in_use(),
             journal_file_bytes: journal.geometry().file_len,
             journal_written_bytes: journal.submitted_bytes(),
-            placed_bytes: journal.placed_bytes(),
+            backlog_bytes: self.tails.backlog().bytes(),
+            backlog_files: journal.backlog_files() as u64,
+            backlog_written_bytes: self.write_back.copier.written_bytes(),
+            backlog_read_bytes: self.reads.backlog_bytes(),
+            commit_interval_us: journal.commit_interval().0,
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
             is_disk_full: self.disk.is_full(),
             volume_free_bytes: volume.map_or(0, |volume| volume.free_bytes),
@@ -469,7 +468,7 @@ impl LogStore {
     #[inline]
     pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let admitted = self.tails.admitted_bytes(bytes);
-        if !self.tails.has_room(admitted) || self.write_back.placed.is_full(&self.journal) {
+        if !self.tails.has_room(admitted) {
             // Nothing else may trigger a write-back pass.
             self.write_back.request_capacity(admitted);
             return false;
@@ -661,6 +660,13 @@ impl LogStore {
 
     /// Verifies all segments of a partition in the background. Call this again until the result is known.
     pub fn check_integrity(&mut self, now: Instant, id: PartitionId) -> Integrity {
+        // The scrubber reads only segment files.
+        if self.repairs.scrubber.needs_check(now, id)
+            && let Some(log) = self.partitions.get(id)
+            && self.write_back.request_files(log, Offset::MAX)
+        {
+            return Integrity::Unknown;
+        }
         self.repairs.scrubber.check(now, id)
     }
 
@@ -878,7 +884,6 @@ impl LogStore {
         }
 
         self.truncations.add(&mut self.partitions[id], change);
-        self.placement.close_partition(id);
         self.reads.remove_partition(id, ErrorCode::NOT_LEADER_OR_FOLLOWER, context!(Read, self, actions));
         Ok(())
     }
@@ -906,7 +911,6 @@ impl LogStore {
         let Some(mut partition) = self.partitions.remove(id) else { return };
         self.counts.removed.add(&partition.counts);
         self.refusals.clear(&partition);
-        self.placement.close_partition(id);
         self.producer_limit.request_scan();
 
         // Waiters must not be woken to read a removed partition.
@@ -955,8 +959,8 @@ impl LogStore {
             StorageTask::Scrub => {
                 self.repairs.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
             }
-            StorageTask::Placement => {
-                self.placement.handle_completion(op, result, context!(Placement, self, actions))?
+            StorageTask::Backlog => {
+                self.write_back.handle_copy_completion(now.monotonic, op, result, context!(WriteBack, self, actions))?
             }
             StorageTask::Move => self.moves.handle_completion(now.monotonic, result, context!(Move, self, actions))?,
             StorageTask::Close => {}
@@ -984,7 +988,6 @@ impl LogStore {
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
-        self.placement.poll(now.monotonic, self.scheduler.stalled(), context!(Placement, self, actions));
         self.poll_truncations(now, actions);
         if !self.moves.is_idle() {
             self.moves.poll(now.monotonic, context!(Move, self, actions));
@@ -1004,9 +1007,23 @@ impl LogStore {
             self.read_completed(op, result, actions);
         }
         self.reads.poll(now.monotonic, &self.partitions, context!(Read, self, actions));
+        if self.reads.has_backlog_jobs() {
+            self.poll_backlog_reads(actions);
+        }
 
         if self.scheduler.is_due(now.monotonic) {
             self.poll_scheduler(now.monotonic, actions);
+        }
+    }
+
+    /// Advances the reads from the journal, and continues the jobs that have their bytes.
+    #[inline(never)]
+    fn poll_backlog_reads(&mut self, actions: &mut Vec<Action>) {
+        self.reads.poll_backlog(&self.partitions, &self.journal, context!(Read, self, actions));
+        while let Some((id, is_follower)) = self.reads.next_backlog_result() {
+            let before = self.events.reads.len();
+            self.reads.handle_backlog_result(&self.partitions[id], context!(Read, self, actions));
+            self.count_reads(id, is_follower, before);
         }
     }
 
@@ -1014,9 +1031,8 @@ impl LogStore {
     #[inline(never)]
     fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let input = Input { appended: self.tails.appended_bytes(), journaled: self.journal.submitted_bytes() };
-        let is_awaited = self.write_back.is_awaited() || self.slots.is_stopping || !self.truncations.is_idle();
-        let placed_headroom = self.write_back.placed.headroom(&self.journal);
-        let pressure = Pressure::new(&self.journal, &self.tails, placed_headroom, is_awaited);
+        let is_awaited = self.slots.is_stopping || !self.truncations.is_idle();
+        let pressure = self.write_back.pressure(&self.journal, &self.tails, is_awaited);
         self.scheduler.refill(now, input, &pressure);
 
         while self.scheduler.admits_fetch()
@@ -1061,7 +1077,6 @@ impl LogStore {
         self.compactor.is_idle()
             && self.repairs.is_idle()
             && self.reads.is_idle()
-            && self.placement.file_count() == 0
             && self.truncations.is_idle()
             && self.moves.is_idle()
     }
@@ -1074,11 +1089,13 @@ impl LogStore {
             self.journal.request_sync(&mut self.ids, actions);
         }
 
-        let first_action = actions.len();
-        self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
-        if self.journal.is_preparing() {
-            self.scheduler.queue_preparation(actions, first_action);
+        if self.spacing.is_due(now) && !self.scheduler.commits.is_clock_coarse() {
+            let totals =
+                Totals { at: now, written_bytes: self.journal.submitted_bytes(), stalled: self.scheduler.stalled() };
+            self.journal.set_commit_interval(self.spacing.update(totals));
         }
+
+        self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
         self.commits.submitted(self.journal.submitted_sequence(), now);
         self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
         self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.unwritten_bytes());
@@ -1110,7 +1127,6 @@ impl LogStore {
         self.slots.is_stopping = true;
         self.retention.stop();
         self.moves.wake_at = None;
-        self.placement.begin_stop();
         self.write_back.begin_stop();
     }
 
@@ -1158,7 +1174,6 @@ impl LogStore {
             self.repairs.next_deadline(),
             self.retention.next_deadline(),
             self.journal.next_deadline(),
-            self.placement.next_deadline(),
             self.write_back.next_deadline(),
             self.compactor.next_deadline(),
             self.appender.flush_due,
@@ -1176,15 +1191,19 @@ impl LogStore {
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
     }
 
-    /// Journals that recovery has discarded a partition's entries from `offset` on, so that they cannot return after new
-    /// records have taken their offsets. Returns false if the journal is full.
+    /// Journals the replayed batches that release 0.3.0 wrote only to their segment, given their base offsets. Returns false
+    /// if the journal is full.
     #[must_use]
-    pub(crate) fn write_log_end(&mut self, id: PartitionId, offset: Offset) -> bool {
-        if !self.journal.has_reserve(0) {
-            return false;
+    pub(crate) fn journal_referenced(&mut self, id: PartitionId, base_offsets: &[Offset]) -> bool {
+        let log = &mut self.partitions[id];
+        let batches: Vec<_> =
+            log.unflushed().filter(|batch| base_offsets.contains(&batch.base_offset)).copied().collect();
+        for batch in batches {
+            if !self.journal.has_reserve(batch.size as usize) {
+                return false;
+            }
+            carry_batch(log, &batch, &mut self.journal);
         }
-        let entry = NewEntry { kind: EntryKind::LogEnd, ..log_start_entry(&self.partitions[id], offset) };
-        self.journal.append(entry, &[]);
         true
     }
 

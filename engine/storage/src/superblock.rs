@@ -22,8 +22,10 @@ use crate::paths::TOPICS;
 ///
 /// Raise it with every incompatible change to any file. The superblock is read first, so an incompatible directory is
 /// rejected before anything in it is modified.
-pub const VERSION: u16 = 4;
-/// The version of release 0.2.0, whose journals have no references. The first start upgrades it.
+pub const VERSION: u16 = 5;
+/// The version of release 0.3.0, whose journals may have references.
+const VERSION_WITH_REFERENCES: u16 = 4;
+/// The oldest version that is read. The first start upgrades it.
 const VERSION_OLDEST: u16 = 3;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
@@ -122,6 +124,8 @@ pub struct Superblock {
     contents: Contents,
     /// Index of the invalid or older copy, which is written first.
     first: usize,
+    /// Whether release 0.3.0 wrote the copy that was read.
+    may_have_references: bool,
     /// Warning to log if one copy was invalid.
     pub repaired: Option<String>,
 }
@@ -130,6 +134,7 @@ impl Superblock {
     /// Reads the superblock. Returns `None` if the directory has no Corelog data.
     pub fn read(disk: &mut dyn Disk, ids: &mut Ids) -> Result<Option<Self>, SuperblockError> {
         let mut copies = Vec::new();
+        let mut may_have_references = true;
         for path in PATHS {
             let bytes = read_copy(disk, ids, path)?;
             let copy = match bytes.as_deref().map(Contents::decode) {
@@ -140,6 +145,9 @@ impl Superblock {
                 Some(Err(DecodeError::Version(found))) => return Err(SuperblockError::Version { path, found }),
                 Some(Err(DecodeError::Corrupt)) => CopyState::Bad,
             };
+            if let (CopyState::Good(_), Some(bytes)) = (&copy, &bytes) {
+                may_have_references &= u16::from_le_bytes(at(bytes, 8)) == VERSION_WITH_REFERENCES;
+            }
             copies.push(copy);
         }
 
@@ -163,7 +171,7 @@ impl Superblock {
 
         let bad = good(&copies[first]).is_none();
         let repaired = bad.then(|| format!("{} is missing or corrupt; using the other copy", PATHS[first]));
-        Ok(Some(Self { contents, first, repaired }))
+        Ok(Some(Self { contents, first, may_have_references, repaired }))
     }
 
     /// Writes the superblock of a new data directory, before anything else is created in it.
@@ -188,7 +196,7 @@ impl Superblock {
             has_offline_state: false,
             drained_dirs: LogDirSet::default(),
         };
-        let mut this = Self { contents, first: 0, repaired: None };
+        let mut this = Self { contents, first: 0, may_have_references: false, repaired: None };
         this.write(disk, ids)?;
         Ok(this)
     }
@@ -196,6 +204,11 @@ impl Superblock {
     /// Returns the superblock's fields.
     pub fn contents(&self) -> &Contents {
         &self.contents
+    }
+
+    /// Returns whether release 0.3.0 was the last to run on the directory, and did not shut down cleanly.
+    pub(crate) fn may_have_incomplete_references(&self) -> bool {
+        self.may_have_references && !self.contents.clean
     }
 
     /// Returns the value for [`crate::journal::Geometry::directory`].
@@ -304,6 +317,7 @@ impl Superblock {
         }
         // Both copies are now identical.
         self.first = 0;
+        self.may_have_references = false;
         steps
     }
 }

@@ -12,7 +12,8 @@ use closed_chunks::ClosedChunks;
 use corelog_base::types::{Instant, Micros, Offset};
 
 use crate::PartitionId;
-use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::backlog::BacklogAccounts;
+use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::tail::ChunkPool;
 use crate::log_table::LogTable;
 
@@ -38,10 +39,14 @@ pub struct TailAccounts {
     pub dirty_bytes: u64,
     /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
     pub dirty_partitions: usize,
+    /// The sum of [`crate::log::backlog::Backlog::bytes`].
+    pub backlog_bytes: u64,
+    /// The number of spans in the backlogs.
+    pub backlog_spans: usize,
 }
 
-/// The memory of all tails of a shard. Tasks change a log's tail, unflushed segments and flush point through its methods,
-/// which keep the accounts equal to the sums over the logs.
+/// The memory of all tails of a shard. Tasks change a log's tail, unflushed segments, flush point and backlog through its
+/// methods, which keep the accounts equal to the sums over the logs.
 pub(crate) struct TailCache {
     /// Memory limit, in bytes.
     limit: usize,
@@ -49,8 +54,12 @@ pub(crate) struct TailCache {
     admitted_bytes_max: usize,
     /// Request frames whose batches exceeded the dirty limit. Holding them keeps the node from receiving more of them.
     held_frames: Vec<Bytes>,
+    /// Without the backlog, which has its own.
     accounts: TailAccounts,
+    backlog: BacklogAccounts,
     dirty_partitions_max: usize,
+    /// The part of the limit that holds bytes on their way from the backlog to the segments.
+    lent_bytes: usize,
     /// Bytes of all batches appended since startup.
     appended_bytes: u64,
     pool: ChunkPool,
@@ -71,7 +80,9 @@ impl TailCache {
             admitted_bytes_max: limit / 2,
             held_frames: Vec::new(),
             accounts: TailAccounts::default(),
+            backlog: BacklogAccounts::default(),
             dirty_partitions_max: limit / 4 * 3 / block,
+            lent_bytes: 0,
             appended_bytes: 0,
             pool,
             closed_chunks: ClosedChunks::new(),
@@ -83,7 +94,12 @@ impl TailCache {
 
     #[inline]
     pub(crate) fn accounts(&self) -> TailAccounts {
-        self.accounts
+        TailAccounts { backlog_bytes: self.backlog.bytes(), backlog_spans: self.backlog.spans(), ..self.accounts }
+    }
+
+    #[inline]
+    pub(crate) fn backlog(&self) -> &BacklogAccounts {
+        &self.backlog
     }
 
     #[inline]
@@ -143,6 +159,11 @@ impl TailCache {
         !self.held_frames.is_empty()
     }
 
+    /// Sets the memory that the copier of the backlog takes from the limit. Flushed data is evicted for it.
+    pub(crate) fn lend(&mut self, bytes: usize) {
+        self.lent_bytes = bytes;
+    }
+
     /// Records that a consumer or follower had to read from disk.
     pub(crate) fn record_miss(&mut self) {
         self.has_missed = true;
@@ -153,13 +174,15 @@ impl TailCache {
         self.accounts.memory += log.tail.memory();
         self.accounts.dirty_bytes += log.dirty_bytes();
         self.update_dirty(log);
+        self.backlog.add(log);
         self.closed_chunks.push(log.id(), log.tail.chunk_count());
     }
 
-    /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data.
+    /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data or a backlog.
     pub(crate) fn discard(&mut self, log: &mut PartitionLog) {
         self.accounts.dirty_bytes -= log.dirty_bytes();
         self.set_dirty(log, false);
+        self.backlog.remove(log);
         self.drop_before(log, Offset::MAX);
     }
 
@@ -169,12 +192,12 @@ impl TailCache {
         &mut self,
         log: &mut PartitionLog,
         batch: &NewBatch,
-        placement: JournalPlacement,
+        location: JournalLocation,
         pieces: &[&[u8]],
         now_ms: i64,
     ) {
         let memory_before = log.tail.memory();
-        let filled_chunks = log.append(batch, placement, pieces, now_ms, &mut self.pool);
+        let filled_chunks = log.append(batch, location, pieces, now_ms, &mut self.pool);
 
         self.closed_chunks.push(log.id(), filled_chunks);
         self.accounts.memory += log.tail.memory() - memory_before;
@@ -210,12 +233,14 @@ impl TailCache {
     ) -> T {
         self.accounts.memory -= log.tail.memory();
         self.accounts.dirty_bytes -= log.dirty_bytes();
+        self.backlog.remove(log);
 
         let result = change(log, &mut self.pool);
 
         self.accounts.memory += log.tail.memory();
         self.accounts.dirty_bytes += log.dirty_bytes();
         self.update_dirty(log);
+        self.backlog.add(log);
         result
     }
 
@@ -263,7 +288,7 @@ impl TailCache {
             self.uses_budget_until = self.uses_budget_until.max(now + LAG_HOLD);
         }
         if now < self.uses_budget_until {
-            return self.limit;
+            return self.limit.saturating_sub(self.lent_bytes);
         }
         self.limit.min(self.accounts.dirty_bytes as usize + (self.limit / CLEAN_DIVISOR).max(CLEAN_BYTES_MIN))
     }
@@ -286,7 +311,8 @@ impl TailCache {
             self.pool.doubling_max = self.limit / DOUBLING_DIVISOR / self.accounts.dirty_partitions.max(1);
             self.shrink_open_chunks(partitions);
         }
-        self.pool.shrink_to(self.limit.saturating_sub(self.accounts.memory).max(self.limit / SPARE_DIVISOR));
+        let unused = self.limit.saturating_sub(self.accounts.memory + self.lent_bytes);
+        self.pool.shrink_to(unused.max(self.limit / SPARE_DIVISOR));
     }
 
     /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.

@@ -31,7 +31,6 @@ use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerState;
 use crate::log_table::LogTable;
-use crate::placement::PlacementFiles;
 use crate::producer_limit::ProducerLimit;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
@@ -113,7 +112,6 @@ pub(crate) struct TruncationContext<'a> {
     pub(crate) write_back: &'a mut WriteBack,
     pub(crate) producer_limit: &'a mut ProducerLimit,
     pub(crate) compactor: &'a Compactor,
-    pub(crate) placement: &'a PlacementFiles,
     pub(crate) events: &'a mut LogEvents,
 }
 
@@ -199,11 +197,16 @@ impl Truncations {
         let may_submit = self.in_flight.len() < IN_FLIGHT_MAX;
         Ok(match (job.stage, &job.prefix) {
             (TruncationStage::Draining, _) => job.drain(now, cx),
-            (TruncationStage::Sealing(segment), _) if log.flushed.segment > segment => {
+            (TruncationStage::Sealing(segment), _) if log.written_point().segment > segment => {
                 Progress::Next(TruncationStage::Scanning)
             }
             (TruncationStage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
-            (TruncationStage::Sealing(_), _) => {
+            (TruncationStage::Sealing(segment), _) => {
+                cx.write_back.request_files(log, segment + 1);
+                if log.flushed.segment > segment {
+                    return Ok(Progress::Wait);
+                }
+
                 // Write-back takes only batches that are durable in the journal.
                 if log.tail.batches().back().is_some_and(|last| last.sequence > cx.journal.durable_sequence()) {
                     cx.journal.request_sync(cx.io.ids, cx.io.actions);
@@ -387,7 +390,7 @@ impl TruncationJob {
     /// Waits for the partition's other tasks. For a truncation, then has write-back seal the segment to be cut.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
-        if log.log_start_pending.is_some() || !is_drained(log, cx.removals, cx.compactor, cx.placement) {
+        if log.log_start_pending.is_some() || !is_drained(log, cx.removals, cx.compactor) {
             return Progress::Wait;
         }
 

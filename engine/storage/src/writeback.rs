@@ -14,13 +14,14 @@
 //! | more | write | carry, else seal |
 //! | more, in very many partitions | write | seal |
 //!
-//! Blocks that commits have placed are not written again. Every pass moves the flush point past them, because recovery
-//! reads the placed data that no checkpoint covers.
+//! A write is *deferred* if the pass is overdue on a busy device, or if its log already has a backlog. The records then stay
+//! in the journal, and only their segment's other files are written. See [`crate::backlog`].
 //!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 
+mod deferral;
 mod foreign_dir;
-mod placed_backlog;
+mod segment_write;
 pub mod steps;
 mod syncfs;
 
@@ -30,30 +31,37 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::mem::discriminant;
 
-use corelog_base::io::{EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, is_full, is_transient};
+use corelog_base::config::WriteBackPolicy;
+use corelog_base::io::{Action, EEXIST, FileId, IoError, IoResult, LogLevel, Mark, OpId, Step, StorageTask, is_full};
 use corelog_base::types::{Instant, Micros, Now, Offset};
+use deferral::{DeferError, Deferrals};
 use foreign_dir::ForeignDir;
-use placed_backlog::PlacedBacklog;
 
 use crate::ab_file::Slot;
+use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
+use crate::backlog::{BacklogLimits, BacklogStatus};
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
 use crate::journal::format::ENTRY_HEADER_LEN;
-use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::journal::{EntryKind, EntryLocation, Journal, NewEntry};
 use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
-use crate::log::partition_log::{PartitionLog, WRITE_BACK_BYTES_MAX, WriteBackPlan};
+use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::log::tail::Batch;
 use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
+use crate::scheduler::{Pressure, WriteBackDemand};
 use crate::submit::{Io, opened_files};
 use crate::tail_cache::TailCache;
+use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
 use crate::writeback::steps::{
-    apply_index_files, apply_write_back, finalize_steps, preallocation, strip_syncs, write_back_steps,
+    Destination, apply_index_files, apply_write_back, finalize_steps, is_retriable, preallocation, strip_syncs,
+    write_back_steps,
 };
-use crate::writeback::syncfs::{SegmentWrite, SyncfsBatch};
-use crate::{Durability, PartitionId, StorageError, checkpoint};
+use crate::writeback::syncfs::SyncfsBatch;
+use crate::{Durability, LogEvents, PartitionId, StorageError, checkpoint};
 
 /// Maximum blocked partitions skipped per poll. A whole topic may be waiting for its predecessor's directories to go.
 const SKIPPED_MAX: usize = 64;
@@ -65,8 +73,16 @@ const SMALL_TAIL_BLOCKS: u64 = 8;
 const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
 /// Index entries buffered in memory before an active segment's index files are appended to.
 const INDEX_ENTRIES_BUFFERED: usize = 256;
+/// The dirty bytes that start a pass, unless the tail cache is small or checkpoints are large.
+const PASS_BYTES: u64 = 128 << 20;
+/// A pass takes at least this many times the size of a checkpoint, as far as the tail cache allows.
+const PASS_CHECKPOINTS: u64 = 32;
+/// Journal files that the backlog no longer needs get a checkpoint of their own if no other frees them within this time.
+const RELEASE_DELAY: Micros = Micros::from_secs(5);
 /// Retry delay after a transient error such as a full disk.
 const RETRY_DELAY: Micros = Micros::from_secs(1);
+/// The time that the copier gets to free a journal file before an incomplete pass is repeated.
+const INCOMPLETE_RETRY_DELAY: Micros = Micros::from_millis(50);
 /// Retry delay while another shard removes the directory of a deleted topic with the same name.
 const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
@@ -74,15 +90,15 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 #[derive(Debug)]
 enum WriteBackJob {
     /// Writes part of a segment. With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
-    WriteBack { write: SegmentWrite, syncfs: bool, first_sync: Option<usize> },
+    WriteBack { write: SegmentWrite, syncfs: bool },
     /// Syncs the file system, and with it the `written` segments.
     Syncfs { written: Vec<SegmentWrite> },
     /// Reads the index files that a previous process began, before they are appended to.
     LoadIndex { lock: LockToken, segment: Offset },
     /// Completes the files of an active segment at shutdown.
-    Finalize { lock: LockToken, first_sync: Option<usize> },
-    /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
-    Checkpoint { first_ordinal: u64 },
+    Finalize { lock: LockToken },
+    /// Writes a checkpoint whose replay starts at `first_ordinal`, and whose backlog starts at `backlog_ordinal`.
+    Checkpoint { first_ordinal: u64, backlog_ordinal: u64 },
 }
 
 /// The phase of the current pass.
@@ -117,7 +133,7 @@ struct FlushProgress {
 enum FlushAction {
     /// The pass needs nothing more from the partition.
     Done,
-    /// Write to its segment.
+    /// Write to its segment, or defer that.
     Write(WriteBackPlan),
     /// Append its batches in the files to be released, which take `bytes`, to the journal again.
     Carry { bytes: u64 },
@@ -150,10 +166,18 @@ pub(crate) struct WriteBackContext<'a> {
     pub(crate) partitions: &'a mut LogTable,
     pub(crate) journal: &'a mut Journal,
     pub(crate) tails: &'a mut TailCache,
-    pub(crate) disk: &'a DiskSpace,
+    pub(crate) disk: &'a mut DiskSpace,
     pub(crate) slots: &'a mut JobSlots,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,
+    pub(crate) events: &'a mut LogEvents,
+}
+
+impl WriteBackContext<'_> {
+    fn for_copier(&mut self) -> CopyContext<'_> {
+        let Self { io, partitions, journal, tails, disk, removals, events, .. } = self;
+        CopyContext { io: io.reborrow(), partitions, journal, tails, disk, removals, events }
+    }
 }
 
 /// State outside write-back that checkpoints and shutdown depend on.
@@ -188,7 +212,15 @@ pub(crate) struct WriteBack {
     to_finalize: VecDeque<PartitionId>,
     /// Dirty bytes above which a pass starts.
     dirty_trigger: u64,
-    pub(crate) placed: PlacedBacklog,
+    /// The input after which a pass is due, in bytes.
+    pass_bytes: u64,
+    backlog_limits: BacklogLimits,
+    /// As of the last poll that had a pass or a backlog.
+    backlog_status: BacklogStatus,
+    deferrals: Deferrals,
+    pub(crate) copier: Copier,
+    /// The time of the pass that frees the journal files which the backlog no longer needs.
+    release_at: Option<Instant>,
     /// Write every whole block: an append is blocked although little is dirty.
     writes_all: bool,
     /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
@@ -197,6 +229,10 @@ pub(crate) struct WriteBack {
     has_many_partitions: bool,
     /// The cleaner waits for a checkpoint.
     checkpoint_wanted: bool,
+    /// The running pass has left out a log because the journal is full.
+    is_incomplete: bool,
+    /// The last pass that ended was incomplete.
+    was_incomplete: bool,
     /// The `target` of the last pass.
     last_target: u64,
     retry_at: Option<Instant>,
@@ -209,6 +245,7 @@ pub(crate) struct WriteBack {
 impl WriteBack {
     /// Creates the state for a shard directory whose newest checkpoint has `generation`.
     pub(crate) fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
+        let pass_bytes = pass_bytes(limits.tail_bytes, 0);
         Self {
             dir,
             incarnation,
@@ -221,12 +258,19 @@ impl WriteBack {
             syncfs: SyncfsBatch::default(),
             queue: VecDeque::new(),
             to_finalize: VecDeque::new(),
-            dirty_trigger: limits.tail_bytes as u64 / 4,
-            placed: PlacedBacklog::new(limits.tail_bytes),
+            dirty_trigger: pass_bytes,
+            pass_bytes,
+            backlog_limits: BacklogLimits::new(limits),
+            backlog_status: BacklogStatus::default(),
+            deferrals: Deferrals::default(),
+            copier: Copier::default(),
+            release_at: None,
             writes_all: false,
             seals_all: false,
             has_many_partitions: false,
             checkpoint_wanted: false,
+            is_incomplete: false,
+            was_incomplete: false,
             last_target: 0,
             retry_at: None,
             out_of_space: false,
@@ -237,7 +281,7 @@ impl WriteBack {
 
     #[inline]
     pub(crate) fn is_out_of_space(&self) -> bool {
-        self.out_of_space
+        self.out_of_space || self.copier.is_out_of_space()
     }
 
     /// Returns the number of checkpoints and `syncfs` calls in flight.
@@ -249,7 +293,7 @@ impl WriteBack {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.retry_at
+        Instant::earliest([self.retry_at, self.release_at, self.copier.next_deadline()])
     }
 
     /// Returns the generation of the newest durable checkpoint.
@@ -278,9 +322,27 @@ impl WriteBack {
         self.blocked_bytes = self.blocked_bytes.max(bytes).max(1);
     }
 
-    /// Returns whether appends wait or fail until the running pass ends.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.pass != Pass::Idle && (self.blocked_bytes > 0 || self.writes_all || self.out_of_space)
+    /// Has a log's segments below offset `end` copied from the backlog. Returns false if none of them is in it.
+    pub(crate) fn request_files(&mut self, log: &PartitionLog, end: Offset) -> bool {
+        let is_in_backlog = log.backlog.has_segment_below(end);
+        if is_in_backlog && self.stop == Shutdown::Running {
+            self.copier.request(log.id(), end);
+        }
+        is_in_backlog
+    }
+
+    /// Returns the state from which the scheduler paces background work. With `is_awaited`, another task waits for that.
+    pub(crate) fn pressure(&self, journal: &Journal, tails: &TailCache, is_awaited: bool) -> Pressure {
+        // Appends wait or fail until the running pass ends.
+        let blocks_appends =
+            self.pass != Pass::Idle && (self.blocked_bytes > 0 || self.writes_all || self.out_of_space);
+
+        let demand = WriteBackDemand {
+            defers_at: self.backlog_status.may_grow.then_some(2 * self.dirty_trigger),
+            must_copy: self.backlog_status.must_shrink || self.copier.is_awaited(),
+            is_awaited: is_awaited || blocks_appends,
+        };
+        Pressure::new(journal, tails, demand)
     }
 
     /// Records that a partition has an entry in the journal file with this ordinal.
@@ -296,6 +358,8 @@ impl WriteBack {
     pub(crate) fn begin_stop(&mut self) {
         if self.stop == Shutdown::Running {
             self.stop = Shutdown::Draining;
+            self.release_at = None;
+            self.copier.cancel_requests();
         }
     }
 
@@ -311,16 +375,80 @@ impl WriteBack {
 
     /// Starts or advances a pass, and shutdown.
     pub(crate) fn poll(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
-        if self.retry_at.is_some_and(|at| at > now.monotonic) {
+        if self.pass != Pass::Idle {
+            while let Some(write) = self.deferrals.poll_durable(cx.journal.durable_sequence()) {
+                self.written_back(write, cx);
+            }
+        }
+
+        let has_backlog = !cx.tails.backlog().is_empty() || cx.journal.retained_ordinal() < cx.journal.replay_ordinal();
+        if has_backlog || self.pass != Pass::Idle || self.release_at.is_some() {
+            self.assess_backlog(cx);
+            self.poll_release(now.monotonic, cx);
+        }
+
+        self.retry_at.take_if(|at| *at <= now.monotonic);
+        if self.retry_at.is_none() {
+            self.poll_phases(now, status, cx);
+        }
+
+        if !cx.tails.backlog().is_empty() || self.copier.has_work() {
+            let conditions = CopyConditions {
+                policy: self.backlog_limits.policy,
+                status: self.backlog_status,
+                is_pass_flushing: matches!(self.pass, Pass::Flushing(_)),
+                is_stopping: self.stop != Shutdown::Running,
+            };
+            self.copier.poll(now.monotonic, conditions, &mut cx.for_copier());
+        }
+    }
+
+    /// Compares the backlog with its limits, and lets the journal grow as far as they allow.
+    fn assess_backlog(&mut self, cx: &mut WriteBackContext<'_>) {
+        let mut status = self.backlog_limits.status(cx.tails.backlog(), cx.journal, cx.disk);
+
+        // Without room for its extent list, a log can be written only once its backlog is copied. That holds even if
+        // the backlog has no journal file of its own yet.
+        status.must_shrink |= self.was_incomplete && !cx.tails.backlog().is_empty();
+        self.backlog_status = status;
+
+        // Besides the files of a pass, the journal needs the previous one, the reserve, and room while the pass runs.
+        let mut extension = 0;
+        if status.may_grow && !cx.tails.backlog().is_empty() {
+            let window = self.pass_files(cx.journal) + 5;
+            extension = cx.journal.backlog_files() + window.saturating_sub(cx.journal.geometry().files_max);
+        }
+        cx.journal.set_extension(extension, status.is_short_of_space);
+    }
+
+    /// Returns the number of journal files that the input between two passes fills while there is a backlog.
+    fn pass_files(&self, journal: &Journal) -> usize {
+        let geometry = journal.geometry();
+        (self.pass_bytes.div_ceil(geometry.file_len) as usize).clamp(geometry.files_max / 2, geometry.files_max)
+    }
+
+    /// Requests a checkpoint if that frees journal files which the backlog no longer needs.
+    fn poll_release(&mut self, now: Instant, cx: &mut WriteBackContext<'_>) {
+        let backlog = cx.tails.backlog();
+        let needed = backlog.first_ordinal().unwrap_or(u64::MAX).min(cx.journal.replay_ordinal());
+        if needed <= cx.journal.retained_ordinal() || self.pass != Pass::Idle || self.stop != Shutdown::Running {
+            self.release_at = None;
             return;
         }
-        self.retry_at = None;
 
+        let is_urgent = backlog.is_empty() || !self.backlog_status.may_grow || cx.journal.is_low_on_files();
+        if is_urgent || now >= *self.release_at.get_or_insert(now + RELEASE_DELAY) {
+            self.release_at = None;
+            self.checkpoint_wanted = true;
+        }
+    }
+
+    fn poll_phases(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         // Loop over transitions that need no I/O, since no completion would trigger the next poll.
         loop {
             let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
             let before = step(self);
-            self.poll_pass(status, cx);
+            self.poll_pass(now.monotonic, status, cx);
             self.poll_shutdown(now, status, cx);
             if before == step(self) {
                 break;
@@ -328,12 +456,12 @@ impl WriteBack {
         }
     }
 
-    fn poll_pass(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+    fn poll_pass(&mut self, now: Instant, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         if self.pass == Pass::Idle && self.pass_is_due(cx) {
             self.begin_pass(cx);
         }
         if let Pass::Flushing(progress) = self.pass {
-            self.pass = self.flush_queue(progress, cx);
+            self.pass = self.flush_queue(now, progress, cx);
         }
 
         // A checkpoint ends the replay of older entries, so their file operations must be complete.
@@ -350,9 +478,8 @@ impl WriteBack {
     fn pass_is_due(&self, cx: &WriteBackContext<'_>) -> bool {
         match self.stop {
             Shutdown::Running => {
-                self.journal_needs_release(cx.journal)
+                self.journal_needs_release(cx)
                     || cx.tails.dirty_bytes() > self.dirty_trigger
-                    || self.placed.needs_pass(cx.journal)
                     || (self.blocked_bytes > 0 && cx.tails.dirty_bytes() > 0)
                     || self.checkpoint_wanted
             }
@@ -365,17 +492,38 @@ impl WriteBack {
 
     /// Returns whether the journal is short of files, and a pass could release more of them than the last one.
     #[inline]
-    fn journal_needs_release(&self, journal: &Journal) -> bool {
+    fn journal_needs_release(&self, cx: &WriteBackContext<'_>) -> bool {
+        let journal = &*cx.journal;
         let used = journal.files_in_use();
-        let can_release = used >= 2 && journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
-        can_release && (used * 2 > journal.geometry().files_max || journal.is_low_on_files() || journal.awaits_files())
+        if used < 2 || journal.newest_ordinal().is_none_or(|newest| newest <= self.last_target) {
+            return false;
+        }
+
+        let used_max =
+            if self.is_deferring(cx) { self.pass_files(journal) + 1 } else { journal.geometry().files_max / 2 };
+        used > used_max || journal.is_low_on_files() || journal.awaits_files()
+    }
+
+    /// Returns whether there is a backlog that may grow, and the journal with it.
+    #[inline]
+    fn is_deferring(&self, cx: &WriteBackContext<'_>) -> bool {
+        !cx.tails.backlog().is_empty() && self.backlog_status.may_grow
     }
 
     fn begin_pass(&mut self, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Idle, "one pass runs at a time");
-        let target = cx.journal.newest_ordinal().unwrap_or(0);
-        self.last_target = target;
+        self.assess_backlog(cx);
         self.checkpoint_wanted = false;
+
+        let mut target = cx.journal.newest_ordinal().unwrap_or(0);
+
+        // The last batch of a busy partition ends in a partial block, so it stays unflushed. With many partitions, most of
+        // those are in the previous file, and carrying them would be a second write.
+        let has_room = !cx.journal.is_low_on_files() && !cx.journal.awaits_files();
+        if self.is_deferring(cx) && has_room && cx.journal.files_in_use() >= 3 && self.stop == Shutdown::Running {
+            target = cx.journal.previous_ordinal().unwrap_or(target);
+        }
+        self.last_target = target;
 
         // With more dirty data than this, the normal rules free enough memory.
         let is_mostly_clean = cx.tails.dirty_bytes() <= cx.tails.limit() as u64 / 2;
@@ -401,30 +549,40 @@ impl WriteBack {
         self.has_many_partitions = partial_block_bytes > cx.tails.limit() / 4;
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
 
-        self.placed.begin_pass(cx.journal, self.queue.len());
         self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit());
         self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
     }
 
     /// Handles queued partitions as far as the limits on I/O in flight allow. Returns the next phase of the pass.
-    fn flush_queue(&mut self, mut progress: FlushProgress, cx: &mut WriteBackContext<'_>) -> Pass {
+    fn flush_queue(&mut self, now: Instant, mut progress: FlushProgress, cx: &mut WriteBackContext<'_>) -> Pass {
         let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| progress.target.saturating_sub(oldest));
         if progress.carried_sequence <= cx.journal.durable_sequence() {
             progress.carried_durable = progress.carried_bytes;
         }
 
+        let prefers_deferring = self.prefers_deferring(now, cx);
+
         // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
         let mut skipped = VecDeque::new();
         while cx.slots.has_capacity()
+            && self.deferrals.has_capacity()
             && skipped.len() < SKIPPED_MAX
             && progress.carried_bytes - progress.carried_durable < CARRY_IN_FLIGHT_BYTES
         {
             let Some(id) = self.queue.pop_front() else { break };
             let Some(log) = cx.partitions.get(id) else { continue };
 
-            match self.choose_action(log, &progress, freed_files, cx) {
+            // A segment file has no holes, so a log with a backlog defers in any case.
+            let needs_files = log.is_truncating() || cleaner_awaits_seal(log);
+            let defers = !log.backlog.is_empty() || (prefers_deferring && !needs_files);
+
+            match self.choose_action(log, &progress, freed_files, defers, cx) {
                 FlushAction::Done => {}
-                FlushAction::Write(plan) => self.begin_write_back(id, plan, cx),
+                FlushAction::Write(plan) => {
+                    if !self.begin_write_back(id, plan, defers, cx) {
+                        skipped.push_back(id);
+                    }
+                }
                 FlushAction::Carry { bytes } => {
                     let sequence = self.carry(id, progress.target, cx);
                     progress.carried_bytes += bytes;
@@ -450,10 +608,25 @@ impl WriteBack {
             self.submit(WriteBackJob::Syncfs { written }, vec![Step::SyncAll], cx);
         }
 
-        if self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle() {
+        if self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle() && self.deferrals.is_idle() {
             Pass::Carrying { target: progress.target, carried_sequence: progress.carried_sequence }
         } else {
             Pass::Flushing(progress)
+        }
+    }
+
+    /// Returns whether the pass is to defer the writes of logs that have no backlog yet.
+    fn prefers_deferring(&self, now: Instant, cx: &WriteBackContext<'_>) -> bool {
+        if !self.backlog_status.may_grow {
+            return false;
+        }
+        match self.backlog_limits.policy {
+            WriteBackPolicy::Required => true,
+            WriteBackPolicy::Spare => {
+                self.stop == Shutdown::Running
+                    && cx.io.scheduler.is_device_busy(now)
+                    && self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
+            }
         }
     }
 
@@ -463,6 +636,7 @@ impl WriteBack {
         log: &PartitionLog,
         progress: &FlushProgress,
         freed_files: u64,
+        defers: bool,
         cx: &WriteBackContext<'_>,
     ) -> FlushAction {
         if !log.lock.admits(Holder::WriteBack) || cx.removals.dirs.contains(&log.dir()) {
@@ -470,13 +644,13 @@ impl WriteBack {
         }
 
         let durable = cx.journal.durable_sequence();
-        let small_plan = match log.plan_write_back(durable, cx.io.block as u64) {
+        let batches_max = if defers { deferral::batches_max(cx.journal) } else { usize::MAX };
+        let small_plan = match log.plan_write_back(durable, cx.io.block as u64, batches_max) {
             Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
                 return FlushAction::Write(plan);
             }
-            Some(plan) if !log.placement.ranges.is_empty() || (log.placement.wants_dir && !log.has_dir) => {
-                return FlushAction::Write(plan);
-            }
+            // The limit on its batches may have kept it small, and more remains.
+            Some(plan) if defers && log.unflushed().nth(batches_max).is_some() => return FlushAction::Write(plan),
             plan => plan,
         };
         if cleaner_awaits_seal(log) {
@@ -519,60 +693,85 @@ impl WriteBack {
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
         for batch in carried {
-            // Replay accepts an offset gap only before a sparse entry.
-            let has_gaps = p.segments[p.segment_of(batch.segment)].has_gaps;
-            let entry = NewEntry {
-                kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
-                level: Durability::Fsync,
-                topic_id: p.topic_id().0,
-                partition: p.index(),
-                leader_epoch: batch.leader_epoch,
-                base_offset: batch.base_offset,
-                last_offset: batch.last_offset,
-                segment_base_offset: batch.segment,
-                payload_crc: batch.crc,
-            };
-            let placed = cx.journal.append(entry, &p.tail.pieces(&batch));
-            sequence = placed.sequence;
-            p.tail.relocate(batch.base_offset, placed.ordinal);
-            self.track(placed.ordinal, id);
+            let location = carry_batch(p, &batch, cx.journal);
+            sequence = location.sequence;
+            self.track(location.ordinal, id);
         }
         sequence
     }
 
-    /// Starts writing `plan`, unless the segment's index files must be read first. The partition is then requeued.
-    fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
+    /// Starts writing `plan`, unless the segment's index files must be read first. The partition is then requeued. Returns
+    /// false if it must wait for the journal or for its backlog.
+    fn begin_write_back(
+        &mut self,
+        id: PartitionId,
+        plan: WriteBackPlan,
+        defers: bool,
+        cx: &mut WriteBackContext<'_>,
+    ) -> bool {
         let p = &mut cx.partitions[id];
-        let lock = cx.slots.acquire(p, Holder::WriteBack);
-        let dir = p.dir();
-
         let segment = &p.segments[p.segment_of(plan.segment)];
         let (offset_entries, time_entries) = index_files::entries_below(segment, &plan);
         let writes_index = plan.seal.is_some() || offset_entries >= INDEX_ENTRIES_BUFFERED;
         if writes_index && !segment.index_loaded {
-            let steps = index_files::read_steps(&dir, segment, cx.io.ids);
-            return self.submit(WriteBackJob::LoadIndex { lock, segment: plan.segment }, steps, cx);
+            let steps = index_files::read_steps(&p.dir(), segment, cx.io.ids);
+            let lock = cx.slots.acquire(p, Holder::WriteBack);
+            self.submit(WriteBackJob::LoadIndex { lock, segment: plan.segment }, steps, cx);
+            return true;
         }
 
-        let preallocates =
-            plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none() && p.placement.ranges.is_empty();
-        let allocate = if preallocates { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
-        let indexed = writes_index.then_some((offset_entries, time_entries));
-        let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
+        let deferred = match defers.then(|| self.deferrals.journal(p, &plan, cx.journal)) {
+            Some(Ok(deferred)) => Some(deferred),
+            None => None,
+            Some(Err(_)) if p.backlog.is_empty() => None,
+            Some(Err(DeferError::ListTooLarge)) => {
+                // The only way forward is a direct write.
+                self.copier.request(id, Offset::MAX);
+                return false;
+            }
+            Some(Err(DeferError::JournalFull)) if cx.journal.is_preparing() => return false,
+            Some(Err(DeferError::JournalFull)) => {
+                // Only a checkpoint frees journal files, so this pass must end without the log.
+                self.is_incomplete = true;
+                return true;
+            }
+        };
 
-        let bytes = p.unplaced(&plan).iter().map(|range| range.end - range.start).sum();
-        let write = SegmentWrite { lock, plan, indexed: indexed.unwrap_or_default(), bytes };
+        let destination = match (deferred, plan.seal) {
+            (Some(_), _) => Destination::Backlog,
+            (None, Some(_)) => Destination::Segment { allocate: None },
+            (None, None) => {
+                Destination::Segment { allocate: preallocation(p, plan.from..plan.to, cx.disk.available, cx.io.block) }
+            }
+        };
+        let indexed = writes_index.then_some((offset_entries, time_entries));
+        let mut steps = write_back_steps(p, &plan, indexed, destination, cx.io.ids);
+
+        let lock = cx.slots.acquire(p, Holder::WriteBack);
+        let write = SegmentWrite { lock, plan, indexed: indexed.unwrap_or_default(), deferred };
         if steps.is_empty() {
             cx.slots.release_slot();
-            return self.written_back(write, cx);
+            self.files_written(write, cx);
+            return true;
         }
 
         let syncfs = self.syncfs.begin();
         if syncfs {
             strip_syncs(&mut steps);
         }
-        let first_sync = first_sync(&steps);
-        self.submit(WriteBackJob::WriteBack { write, syncfs, first_sync }, steps, cx);
+        self.submit(WriteBackJob::WriteBack { write, syncfs }, steps, cx);
+        true
+    }
+
+    /// Handles the completion of an operation of the copier.
+    pub(crate) fn handle_copy_completion(
+        &mut self,
+        now: Instant,
+        op: OpId,
+        result: IoResult,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<(), StorageError> {
+        self.copier.handle_completion(now, op, result, &mut cx.for_copier())
     }
 
     /// Handles the completion of an operation. Fails unless its error, if any, is one that may pass.
@@ -599,29 +798,35 @@ impl WriteBack {
                 cx.slots.release(lock, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
-            (WriteBackJob::WriteBack { write, syncfs: true, .. }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: true }, Ok(_)) => {
                 cx.slots.release_slot();
                 self.syncfs.ended(Some(write));
             }
-            (WriteBackJob::WriteBack { write, syncfs: false, .. }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: false }, Ok(_)) => {
                 cx.slots.release_slot();
-                self.written_back(write, cx);
+                self.files_written(write, cx);
             }
             (WriteBackJob::Syncfs { written }, Ok(_)) => {
                 self.syncfs.synced();
                 for write in written {
-                    self.written_back(write, cx);
+                    self.files_written(write, cx);
                 }
             }
-            (WriteBackJob::Finalize { lock, .. }, Ok(_)) => {
+            (WriteBackJob::Finalize { lock }, Ok(_)) => {
                 if let Some(p) = cx.partitions.get_mut(lock.partition()) {
                     p.has_dir = true;
                 }
                 cx.slots.release(lock, cx.partitions, cx.removals);
             }
-            (WriteBackJob::Checkpoint { first_ordinal }, Ok(_)) => {
+            (WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal }, Ok(_)) => {
                 self.out_of_space = false;
-                self.checkpoint_written(first_ordinal, cx);
+                self.checkpoint_written(first_ordinal, backlog_ordinal, cx);
+
+                self.was_incomplete = core::mem::take(&mut self.is_incomplete);
+                if self.was_incomplete {
+                    self.checkpoint_wanted = true;
+                    self.retry_at = Some(now.monotonic + INCOMPLETE_RETRY_DELAY);
+                }
             }
         }
         Ok(())
@@ -636,7 +841,7 @@ impl WriteBack {
         error: &IoError,
         cx: &mut WriteBackContext<'_>,
     ) -> Result<(), StorageError> {
-        if !is_retriable(error) || may_have_dropped_runs(&job, error, cx.partitions) {
+        if !is_retriable(error) {
             return Err(StorageError::Io(error.clone()));
         }
 
@@ -653,14 +858,14 @@ impl WriteBack {
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
 
         if is_path_taken
-            && let WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, .. }
-            | WriteBackJob::Finalize { lock, .. } = &job
+            && let WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, .. } | WriteBackJob::Finalize { lock } =
+                &job
         {
             self.handle_path_taken(now, lock.partition(), error, cx);
         }
 
         match job {
-            WriteBackJob::WriteBack { write, syncfs, .. } => {
+            WriteBackJob::WriteBack { write, syncfs } => {
                 if syncfs {
                     self.syncfs.ended(None);
                 }
@@ -673,13 +878,13 @@ impl WriteBack {
                     self.requeue(write.lock, true, cx);
                 }
             }
-            WriteBackJob::Finalize { lock, .. } => {
+            WriteBackJob::Finalize { lock } => {
                 let id = lock.partition();
                 Self::mark_partial_dir(id, error.step > 0, cx);
                 self.to_finalize.push_back(id);
                 cx.slots.release(lock, cx.partitions, cx.removals);
             }
-            WriteBackJob::Checkpoint { first_ordinal } => {
+            WriteBackJob::Checkpoint { first_ordinal, .. } => {
                 self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
             }
             WriteBackJob::LoadIndex { .. } => {}
@@ -721,18 +926,30 @@ impl WriteBack {
         }
     }
 
+    /// Continues a write-back whose files are durable.
+    fn files_written(&mut self, write: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+        if write.deferred.is_some() { self.deferrals.push(write) } else { self.written_back(write, cx) }
+    }
+
     /// Advances a partition's flush point after its write-back became durable.
-    fn written_back(&mut self, SegmentWrite { lock, plan, indexed, .. }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+    fn written_back(&mut self, write: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+        let SegmentWrite { lock, plan, indexed, deferred } = write;
         self.out_of_space = false;
         let id = lock.partition();
         unlock(lock, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
 
-        let had_placed = !p.placement.ranges.is_empty();
-        let size_limit = p.placement.ranges.position_after_gaps(plan.segment, plan.from, WRITE_BACK_BYTES_MAX);
-        let was_cut_short = plan.seal.is_some() || plan.to + cx.io.block as u64 > size_limit;
+        assert!(deferred.is_some() || p.backlog.is_empty(), "a segment file has no holes");
+        cx.tails.update(p, |log, _| {
+            apply_write_back(log, &plan, indexed);
+            if let Some(JournaledSpan { span, .. }) = deferred {
+                log.backlog.push(span);
+            }
+        });
+        if deferred.is_some() {
+            cx.io.actions.push(Action::Mark(Mark::WriteBackDeferred));
+        }
 
-        cx.tails.update(p, |log, _| apply_write_back(log, &plan, indexed));
         cx.tails.handle_written_back(p);
         if indexed != (0, 0) || plan.seal.is_some() {
             cx.reads.index_written(id, plan.segment);
@@ -743,9 +960,7 @@ impl WriteBack {
             let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let is_stopping = self.stop != Shutdown::Running;
             let is_awaited = p.is_truncating() || cleaner_awaits_seal(p);
-            // Data that was placed meanwhile is left to the next pass, or this one might never end.
-            let has_more =
-                if had_placed { was_cut_short } else { cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 8 };
+            let has_more = cx.tails.dirty_bytes() > self.pass_bytes / 2;
             if blocks_release || is_stopping || is_awaited || has_more {
                 self.queue.push_back(id);
             }
@@ -757,20 +972,24 @@ impl WriteBack {
         let first_ordinal = Self::first_needed_ordinal(cx).min(target);
         let generation = self.generation + 1;
         for p in cx.partitions.iter_mut() {
-            p.compaction.checkpoint_begun(p.flushed.segment);
+            p.compaction.checkpoint_begun(p.written_point().segment);
         }
 
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
-        let content = Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions }.to_bytes();
-        self.placed.begin_checkpoint(content.len());
+        let backlog_ordinal = cx.tails.backlog().first_ordinal().unwrap_or(first_ordinal);
+        let backlog_files = cx.journal.slots_of(backlog_ordinal..first_ordinal);
+        let metadata_offset = status.metadata_offset;
+        let content = Checkpoint { metadata_offset, journal_end, partitions, backlog_files }.to_bytes();
+        self.pass_bytes = pass_bytes(cx.tails.limit(), content.len());
+
         let version = checkpoint::KIND.version;
         let incarnation = self.incarnation;
         let slot = Slot { version, generation, first_ordinal, incarnation, content };
         let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
 
         self.pass = Pass::Checkpointing;
-        self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
+        self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal }, steps, cx);
     }
 
     /// Returns the ordinal of the oldest journal file that has an unflushed batch, or else of the newest file.
@@ -780,24 +999,23 @@ impl WriteBack {
     }
 
     /// Ends the pass by releasing the journal files that the durable checkpoint does not need.
-    fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
+    fn checkpoint_written(&mut self, first_ordinal: u64, backlog_ordinal: u64, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
-        self.placed.checkpoint_written();
         for log in cx.partitions.iter_mut() {
             log.compaction.checkpoint_written();
         }
 
         cx.journal.set_checkpoint_generation(self.generation);
-        cx.journal.release(first_ordinal);
+        cx.journal.release_except_backlog(first_ordinal, backlog_ordinal);
         while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
             self.by_journal_file.pop_front();
         }
 
         // The data that this pass left dirty must not start the next one at once.
-        let limit = cx.tails.limit() as u64;
-        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes() + limit / 16);
+        self.dirty_trigger = self.pass_bytes.max(cx.tails.dirty_bytes() + self.pass_bytes / 4);
         self.pass = Pass::Idle;
+        self.assess_backlog(cx);
     }
 
     fn poll_shutdown(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
@@ -839,6 +1057,11 @@ impl WriteBack {
                 break;
             }
 
+            // Shutdown does not wait for the backlog, nor for a log that the last pass left out.
+            if !p.backlog.is_empty() || p.flushed.segment != p.active().base_offset {
+                continue;
+            }
+
             let lock = cx.slots.acquire(p, Holder::WriteBack);
             let active = p.active();
             if !active.index_loaded {
@@ -850,11 +1073,11 @@ impl WriteBack {
             }
 
             let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
-            self.submit(WriteBackJob::Finalize { lock, first_sync: first_sync(&steps) }, steps, cx);
+            self.submit(WriteBackJob::Finalize { lock }, steps, cx);
         }
 
         let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
-        if is_written && status.may_close && cx.removals.is_idle() {
+        if is_written && status.may_close && self.copier.is_idle() && cx.removals.is_idle() {
             self.stop = Shutdown::Closing;
         }
     }
@@ -898,26 +1121,34 @@ fn cleaner_awaits_seal(p: &PartitionLog) -> bool {
     p.flushed.segment < p.compaction.round_end.min(p.active().base_offset)
 }
 
-/// Returns the index of the first sync of a file. In an existing directory, that file is the segment.
-fn first_sync(steps: &[Step]) -> Option<usize> {
-    steps.iter().position(|step| matches!(step, Step::Sync { .. }))
-}
-
-/// Returns whether `job` failed to sync buffered runs. The kernel may then drop their pages, and a retry would succeed
-/// without writing them.
-fn may_have_dropped_runs(job: &WriteBackJob, error: &IoError, partitions: &LogTable) -> bool {
-    match job {
-        WriteBackJob::WriteBack { write: SegmentWrite { lock, .. }, first_sync, .. }
-        | WriteBackJob::Finalize { lock, first_sync } => {
-            *first_sync == Some(error.step)
-                && partitions.get(lock.partition()).is_some_and(PartitionLog::has_unflushed_buffered_runs)
-        }
-        WriteBackJob::Syncfs { .. } => partitions.iter().any(PartitionLog::has_unflushed_buffered_runs),
-        WriteBackJob::LoadIndex { .. } | WriteBackJob::Checkpoint { .. } => false,
+/// Returns the input after which a pass is due, given the sizes of the tail cache and of the last checkpoint.
+fn pass_bytes(tail_bytes: usize, checkpoint_len: usize) -> u64 {
+    let tail_bytes = tail_bytes as u64;
+    let usual = PASS_BYTES.min(tail_bytes / 4);
+    if tail_bytes < PASS_BYTES {
+        // A small cache has no room for a longer pass.
+        return usual;
     }
+    (PASS_CHECKPOINTS * checkpoint_len as u64).clamp(usual, tail_bytes / 2)
 }
 
-/// Returns whether a failed operation may succeed later.
-pub(crate) fn is_retriable(error: &IoError) -> bool {
-    is_transient(error) || error.errno == EEXIST
+/// Appends an unflushed batch to the journal again, which must have room for it.
+pub(crate) fn carry_batch(log: &mut PartitionLog, batch: &Batch, journal: &mut Journal) -> EntryLocation {
+    // Replay accepts an offset gap only before a sparse entry.
+    let has_gaps = log.segments[log.segment_of(batch.segment)].has_gaps;
+    let entry = NewEntry {
+        kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
+        level: Durability::Fsync,
+        topic_id: log.topic_id().0,
+        partition: log.index(),
+        leader_epoch: batch.leader_epoch,
+        base_offset: batch.base_offset,
+        last_offset: batch.last_offset,
+        segment_base_offset: batch.segment,
+        payload_crc: batch.crc,
+    };
+
+    let location = journal.append(entry, &log.tail.pieces(batch));
+    log.tail.relocate(batch.base_offset, location);
+    location
 }

@@ -5,7 +5,10 @@
 
 #![expect(missing_docs, reason = "the gungraun macros generate public items")]
 
+mod cold_read;
+
 use bytes::Bytes;
+use cold_read::ColdRead;
 use corelog_base::config::TopicConfig;
 use corelog_base::types::ConnectionId;
 use corelog_metadata::ids::{BrokerId, LeaderEpoch, PartitionIndex};
@@ -185,7 +188,7 @@ fn validate_batch(records: Vec<u8>) -> (Vec<u8>, Validated) {
 }
 
 #[library_benchmark]
-#[bench::of_100_batches(args = (100), setup = validated)]
+#[bench::of_100_batches(args = (100, 10), setup = validated)]
 fn append((mut logs, id, records, validated, batches): Appending) -> Appending {
     let (batch, _) = RecordBatch::split_from(&records).expect("valid batch");
     for _ in 0..batches {
@@ -197,10 +200,21 @@ fn append((mut logs, id, records, validated, batches): Appending) -> Appending {
 /// Log store, partition, batch, validation result and number of appends.
 type Appending = (LogStore, PartitionId, Vec<u8>, Validated, usize);
 
-fn validated(batches: usize) -> Appending {
+// Batches of 63 kB are written from the tail cache without a copy.
+#[library_benchmark]
+#[bench::of_10_batches(args = (10, 300), setup = validated)]
+fn append_large((mut logs, id, records, validated, batches): Appending) -> Appending {
+    let (batch, _) = RecordBatch::split_from(&records).expect("valid batch");
+    for _ in 0..batches {
+        logs.append(START, id, &batch, &validated, Reserve::Denied).expect("append succeeds");
+    }
+    (logs, id, records, validated, batches)
+}
+
+fn validated(batches: usize, records: usize) -> Appending {
     let mut logs = logs();
     let id = logs.create(TOPIC, "hot", 0, LeaderEpoch(0), TopicConfig::default());
-    let records = batch(10);
+    let records = batch(records);
     let (_, validated) = validate(&records, &rules()).expect("valid batch");
     (logs, id, records, validated, batches)
 }
@@ -467,6 +481,20 @@ fn everything_is_read(mut broker: Broker) {
 }
 
 #[library_benchmark]
+#[bench::of_16_batches(args = (false), setup = ColdRead::new, teardown = ColdRead::check)]
+fn read_from_segment(mut read: ColdRead) -> ColdRead {
+    read.run();
+    read
+}
+
+#[library_benchmark]
+#[bench::of_16_batches(args = (true), setup = ColdRead::new, teardown = ColdRead::check)]
+fn read_from_backlog(mut read: ColdRead) -> ColdRead {
+    read.run();
+    read
+}
+
+#[library_benchmark]
 #[bench::of_100_partitions(setup = before_commit, teardown = all_are_committed)]
 fn offset_commit((mut broker, request): (Broker, Vec<Event>)) -> Broker {
     broker.serve(request);
@@ -562,6 +590,7 @@ library_benchmark_group!(
         decode_produce,
         validate_batch,
         append,
+        append_large,
         group_commit,
         produce,
         produce_with_acls,
@@ -573,6 +602,8 @@ library_benchmark_group!(
         transaction,
         decode_fetch,
         fetch_from_tail,
+        read_from_segment,
+        read_from_backlog,
         encode,
         offset_commit,
         join

@@ -206,7 +206,13 @@ pub(crate) fn opened(connection: ConnectionId) -> Event {
 /// Creates an empty log store.
 #[must_use]
 pub fn logs() -> LogStore {
-    let (mut parts, _) = recover(&mut NullDisk, config(), &options()).expect("an empty directory can be started from");
+    logs_on(&mut NullDisk, config())
+}
+
+/// Creates an empty log store on an empty `disk`.
+#[must_use]
+pub fn logs_on(disk: &mut impl Disk, config: BrokerConfig) -> LogStore {
+    let (mut parts, _) = recover(disk, config, &options()).expect("an empty directory can be started from");
     let (_, mut logs) = parts.logs.pop().expect("one shard was asked for");
     logs.set_free_bytes(Volume { total_bytes: DISK_BYTES, free_bytes: DISK_BYTES }, DISK_BYTES, &mut Vec::new());
     logs

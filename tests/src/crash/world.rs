@@ -19,8 +19,8 @@ use crate::sim::random::Random;
 const CORES_MAX: usize = 3;
 const CHECKS_PER_FULL_READ: usize = 20;
 const SYNCFS_THRESHOLD: &str = "corelog.syncfs.partitions.min";
-const PLACEMENT: &str = "corelog.direct.placement";
-/// The segment size of the producers' topic. Only the runs after a segment's first one can be placed.
+const WRITE_BACK: &str = "corelog.write.back";
+/// The segment size of the producers' topic. A segment spans several journal files.
 const TOPIC_SEGMENT_BYTES: &str = "131072";
 
 /// Returns options with a journal and segments small enough to roll constantly.
@@ -48,7 +48,7 @@ fn sized(journal_bytes: u32, files: u32, message_bytes: u32, segment_bytes: u32)
         .set("log.segment.bytes", &segment_bytes.to_string())
         .set("log.cleaner.backoff.ms", "20")
         .set(SYNCFS_THRESHOLD, "3")
-        .set(PLACEMENT, "always")
+        .set(WRITE_BACK, "required")
         .set("offsets.topic.num.partitions", "2")
 }
 
@@ -238,7 +238,7 @@ impl World {
 
     /// Checks the broker's state before and after retrying unacknowledged batches. Periodically rereads the whole log.
     ///
-    /// Also picks whether the next run places records directly, and whether its write-back mostly uses `syncfs`.
+    /// Also picks whether the next run defers its write-back, and whether its write-back mostly uses `syncfs`.
     ///
     /// # Panics
     /// If an invariant is violated.
@@ -255,8 +255,8 @@ impl World {
             self.check_all(&mut client);
         }
         let threshold = *self.random.one_of(&["3", "1000"]);
-        let placement = *self.random.one_of(&["always", "always", "never"]);
-        self.broker.change_options(|options| options.set(SYNCFS_THRESHOLD, threshold).set(PLACEMENT, placement));
+        let write_back = *self.random.one_of(&["required", "required", "spare"]);
+        self.broker.change_options(|options| options.set(SYNCFS_THRESHOLD, threshold).set(WRITE_BACK, write_back));
     }
 
     /// Restarts the broker cleanly, checks everything and returns the record count.

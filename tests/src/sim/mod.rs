@@ -3,6 +3,7 @@
 //! The same seed and calls produce the same run. [`world`] simulates a broker or a cluster with disks, network and
 //! clients; [`node`] is a broker that a test drives step by step.
 
+pub mod backlogs;
 mod bucket;
 pub mod clock;
 mod copies;

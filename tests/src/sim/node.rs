@@ -24,6 +24,7 @@ use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::ids::TopicId;
 use corelog_wire::message::{Message, Request};
 
+use super::backlogs::Backlogs;
 use super::disk::{Advance, FaultDisk};
 use super::random::Random;
 
@@ -147,6 +148,11 @@ impl Node {
     pub fn logs_of(&self, topic: TopicId, partition: i32) -> &LogStore {
         let owner = self.shard().topology().owner(topic, partition);
         self.machines[usize::from(owner.0)].as_shard().expect("a shard owns the partition").logs()
+    }
+
+    /// Returns the backlogs of all shards.
+    pub fn backlogs(&self) -> Backlogs {
+        Backlogs::of(self.shards().map(Shard::logs))
     }
 
     /// Returns the peak number of disk chains in flight.

@@ -3,7 +3,7 @@
 //! The plan is generated before the run, so a failure can be shrunk by removing clients and faults ([`Plan::without`])
 //! while keeping the rest.
 
-mod auto_placement;
+mod backlog;
 mod cluster;
 mod compaction;
 mod conditional;
@@ -12,7 +12,7 @@ mod fault_free;
 mod forced_quorum;
 mod limited_disk;
 mod minority;
-mod placement;
+mod overload;
 mod producers;
 mod queues;
 mod scenarios;
@@ -169,6 +169,8 @@ pub enum Trigger {
     Writing(&'static str),
     /// At the end of a disk stall, which exposes acknowledgements that did not wait for the disk.
     AfterDiskStall(Duration),
+    /// As soon as a checkpoint retains journal files for a backlog. Only [`Scenario::Overload`] watches for that.
+    Backlog,
 }
 
 /// A scheduled fault.
@@ -363,7 +365,7 @@ impl Plan {
             .with_some_consumer_protocol()
             .with_optional_acls()
             .with_some_epoch_producers()
-            .with_some_placement()
+            .with_some_backlog()
     }
 
     fn without_transactions(seed: u64) -> Self {

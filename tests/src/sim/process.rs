@@ -30,8 +30,8 @@ pub(super) struct Core {
     pub(super) connections: usize,
     /// Memory of the log tails that recovery loaded, or 0 once the shard has been within its budget.
     pub(super) recovered_tail_bytes: usize,
-    /// Whether the shard's policy allowed placement after the last iteration.
-    pub(super) is_placing: bool,
+    /// Whether the shard had a backlog after the last iteration.
+    pub(super) has_backlog: bool,
     idle_polls: u32,
     /// The shard's deadline as of the last iteration.
     deadline_us: Option<u64>,
@@ -58,7 +58,7 @@ impl Process {
             stalled_until: 0,
             has_stopped: false,
             connections: 0,
-            is_placing: false,
+            has_backlog: false,
             idle_polls: 0,
             deadline_us: None,
         };

@@ -45,6 +45,9 @@ pub fn mark_label(mark: Mark) -> &'static str {
         Mark::TransactionTimedOut => "transaction: timed out",
         Mark::TransactionIndexRebuilt => "transaction: index rebuilt",
         Mark::JournalFileRetired => "journal: file retired",
+        Mark::WriteBackDeferred => "backlog: write-back deferred",
+        Mark::BacklogRead => "backlog: read",
+        Mark::BacklogWritten => "backlog: written",
         Mark::ReplicaMoved => "log directories: replica moved",
         Mark::FollowerAtProducerLimit => "producers: only the follower is full",
         Mark::MarkerStatesEvicted => "producers: states of markers evicted",
@@ -60,7 +63,10 @@ const FULL_COVERAGE_SEEDS: u64 = 200;
 pub const CLUSTER_COVERAGE_SEEDS: u64 = 30;
 
 /// The marks that cluster plans must reach, each with the number of seeds from which it is required.
-const CLUSTER_MARKS: [(Mark, u64); 5] = [
+const CLUSTER_MARKS: [(Mark, u64); 8] = [
+    (Mark::WriteBackDeferred, CLUSTER_COVERAGE_SEEDS),
+    (Mark::BacklogRead, CLUSTER_COVERAGE_SEEDS),
+    (Mark::BacklogWritten, CLUSTER_COVERAGE_SEEDS),
     (Mark::DivergedLogTruncated, CLUSTER_COVERAGE_SEEDS),
     (Mark::LaggingFollowerRemoved, CLUSTER_COVERAGE_SEEDS),
     (Mark::LogReset, FULL_COVERAGE_SEEDS),
@@ -175,7 +181,7 @@ fn required_of_cluster(seeds: u64) -> Vec<String> {
 
     let mut labels: Vec<_> = labels.into_iter().map(str::to_owned).collect();
     if seeds >= CLUSTER_COVERAGE_SEEDS {
-        labels.push(format!("recovery: {}", RecoveryEvent::PlacedRecords));
+        labels.push(format!("recovery: {}", RecoveryEvent::Backlog));
     }
     labels
 }
@@ -187,6 +193,7 @@ fn required_of_node(seeds: u64) -> Vec<String> {
     }
     let mut labels = Fault::KINDS[..Fault::SINGLE_NODE_KINDS].to_vec();
     labels.extend([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED]);
+    labels.extend([Mark::WriteBackDeferred, Mark::BacklogRead, Mark::BacklogWritten].map(mark_label));
     labels.extend(queues(&ServerStats::default()).map(|(label, _)| label));
 
     let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));

@@ -5,7 +5,6 @@
 //! Invariant: nothing reads a real clock, uses unseeded randomness or depends on hash map order, so a plan produces the
 //! same events on every machine. [`World::hash`] covers all of them.
 
-mod auto_placement;
 mod broker;
 mod clients;
 mod cluster;
@@ -14,6 +13,7 @@ mod forced_quorum;
 mod latency;
 mod limited_disk;
 mod minority;
+mod overload;
 mod peers;
 mod probe;
 mod sasl;
@@ -33,6 +33,7 @@ use peers::PeerNetwork;
 use sasl::SaslState;
 use store::Store;
 
+use super::backlogs::Backlogs;
 use super::clock::Clock;
 use super::disk::FaultDisk;
 use super::history::{History, ShutdownKind};
@@ -176,6 +177,8 @@ struct Node {
     incarnations: u32,
     /// How the previous process ended.
     last_shutdown: ShutdownKind,
+    /// The backlogs at the last clean shutdown.
+    backlogs: Backlogs,
     shards: u32,
     /// Number of power cuts to inject into the next recovery.
     recovery_power_cuts: u32,
@@ -189,6 +192,8 @@ struct Node {
     full_until: u64,
     /// Path fragment and index of a fault that triggers when a matching file is opened.
     crash_trigger: Option<(&'static str, usize)>,
+    /// The index of the restart fault that waits for a backlog.
+    backlog_trigger: Option<usize>,
 }
 
 /// The state of one simulation run.
@@ -232,6 +237,7 @@ impl World {
             is_enabled: node.is_initial,
             is_wiped: false,
             wipes: 0,
+            backlogs: Backlogs::default(),
             accepts_loss: false,
             powered_off_until: 0,
             cut_from_clients_until: 0,
@@ -246,6 +252,7 @@ impl World {
             disk_timer: Timer::default(),
             full_until: 0,
             crash_trigger: None,
+            backlog_trigger: None,
         };
         Self {
             now_us: 0,
@@ -306,8 +313,8 @@ impl World {
         if self.plan.scenario == Some(Scenario::LimitedDisk) {
             self.check_io_scheduling();
         }
-        if self.plan.scenario == Some(Scenario::AutoPlacement) {
-            self.check_auto_placement();
+        if self.plan.scenario == Some(Scenario::Overload) {
+            self.check_overload();
         }
         self.heal();
     }

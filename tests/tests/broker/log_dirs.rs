@@ -123,9 +123,8 @@ fn partial_restore_stops_startup() {
             assert_eq!(client.produce_to_all("small", PARTITIONS, &batch).unwrap(), [ErrorCode::NONE; 6])
         });
     };
-    // With one core, the second directory has segments but no journal. If timing led to direct placement, the check of the
-    // placed ranges would refuse the start first, with another message.
-    let options = |dirs| options(root.path(), dirs).cores(1).set("corelog.direct.placement", "never");
+    // With one core, the second directory has segments but no journal. Without a backlog, they hold all records after a stop.
+    let options = |dirs| options(root.path(), dirs).cores(1).set("corelog.journal.backlog.max.bytes", "0");
     let mut broker = options("ab").start();
     fill(&broker, "t");
     assert!(broker.stop().success());

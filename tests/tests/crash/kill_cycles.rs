@@ -45,18 +45,18 @@ fn kills_without_io_uring() {
     corelog_harness::without_io_uring(|| run(world::tiny(), 3));
 }
 
-/// Shows that the load of the crash tests is placed, with both backends.
+/// Shows that the load of the crash tests leaves a backlog in the journal, with both backends.
 #[test]
-fn kills_after_direct_placement() {
+fn kills_with_a_backlog() {
     let run = || {
         let mut world = World::new(world::tiny().metrics().start(), 6);
         let mut clients = world.clients().unwrap();
-        let has_placed = |line: &str| line.starts_with("corelog_shard_placed_bytes") && !line.ends_with(" 0");
-        while !shard_metrics(world.broker.metrics()).unwrap().lines().any(has_placed) {
-            assert!(world.acknowledged() < 100_000, "no records were placed");
+        let has_backlog = |line: &str| line.starts_with("corelog_shard_backlog_bytes") && !line.ends_with(" 0");
+        while !shard_metrics(world.broker.metrics()).unwrap().lines().any(has_backlog) {
+            assert!(world.acknowledged() < 100_000, "no write-back was deferred");
             world.load(&mut clients, 60).unwrap();
         }
-        println!("placed after {} records", world.acknowledged());
+        println!("backlog after {} records", world.acknowledged());
 
         world.broker.kill();
         world.drain_after_crash(&mut clients);

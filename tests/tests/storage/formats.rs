@@ -30,8 +30,9 @@ const PLAIN: (TopicId, &str) = (TopicId([1; 16]), "plain");
 const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
-/// All fixtures, oldest first.
-const FIXTURES: [&str; 2] = ["v3-stopped", "v3-killed"];
+/// The fixtures of earlier formats, oldest first.
+const OLD_FIXTURES: [&str; 2] = ["v3-stopped", "v3-killed"];
+const CURRENT_FIXTURES: [&str; 2] = ["v5-stopped", "v5-killed"];
 
 fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
@@ -249,7 +250,7 @@ pub(crate) fn save_if_requested(disk: &FaultDisk, name: &str) {
 #[test]
 fn current_format_round_trips() {
     let disks = write();
-    for (disk, name) in disks.iter().zip(FIXTURES) {
+    for (disk, name) in disks.iter().zip(CURRENT_FIXTURES) {
         for part in ["shard-0/checkpoint-", "metadata/snapshot-", "metadata/journal-", ".log", ".index", ".timeindex"] {
             assert!(disk.paths().iter().any(|path| path.contains(part)), "{name} has a {part}: {:?}", disk.paths());
         }
@@ -260,7 +261,7 @@ fn current_format_round_trips() {
 
 #[test]
 fn fixtures_open() {
-    for name in FIXTURES {
+    for name in OLD_FIXTURES.into_iter().chain(CURRENT_FIXTURES) {
         verify(load_fixture(name));
     }
 }

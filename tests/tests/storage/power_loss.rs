@@ -5,6 +5,7 @@
 //! `CORELOG_SEEDS=n` runs n scripts and checks every boundary instead of a sample. To reproduce a failure, select the
 //! script with `CORELOG_SEED` and the boundary with `CORELOG_CUT`.
 
+mod backlog;
 mod backpressure;
 mod compaction;
 mod faults;
@@ -13,7 +14,6 @@ mod indexes;
 mod journal_shrinking;
 mod log_dirs;
 mod model;
-mod placement;
 mod replicas;
 mod resharding;
 mod stale_dir;
@@ -32,7 +32,7 @@ use corelog_shard::recovery::RecoveryEvent;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
-use model::{NodeModel, Shutdown, config, placing_config};
+use model::{NodeModel, Shutdown, config, is_backlog_limited, with_backlog};
 use world::{World, interrupted_recoveries};
 
 /// A crashed disk and its expected contents.
@@ -247,19 +247,18 @@ fn power_loss_on_two_shards() {
 }
 
 #[test]
-fn power_loss_with_placement() {
+fn power_loss_with_backlog() {
     let scripts = env_number("CORELOG_SEEDS");
-    let stride = if scripts.is_some() { 1 } else { by_tier(211, 53, 7) };
+    let stride = if scripts.is_some() { 1 } else { by_tier(211, 79, 7) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(by_tier(1, 2, 6)), |seed| seed..seed + 1);
     for seed in seeds {
-        let config = placing_config(512 << 10, 2 << 20);
-        let (world, report) = run_shards_with_crashes(1 + seed as u32 % 2, seed, stride, config, 80, 45_000);
+        let config = with_backlog(config(64 << 10, 1 << 20), seed);
+        let (world, report) = run_shards_with_crashes(1 + seed as u32 % 2, seed, stride, config, 80, 14_000);
         let coverage = &world.coverage;
         println!("script {seed}: {report:?}\n{coverage:?}");
-        assert!(coverage.direct_runs > 20 && coverage.buffered_runs > 20 && coverage.removed_segments);
-        for event in [RecoveryEvent::PlacedRecords, RecoveryEvent::TornPlacement] {
-            assert!(env_number("CORELOG_CUT").is_some() || report.recovery_events.contains(&event), "{event}");
-        }
+        assert!(coverage.deferrals > 10 && coverage.backlog_reads > 0 && coverage.removed_segments);
+        assert!(coverage.backlog_writes > 0 || !is_backlog_limited(seed), "the backlog was not copied");
+        assert!(env_number("CORELOG_CUT").is_some() || report.recovery_events.contains(&RecoveryEvent::Backlog));
     }
 }
 

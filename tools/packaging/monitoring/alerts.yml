@@ -85,6 +85,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of free disk space."
+      - alert: CorelogBacklogGrowing
+        expr: |-
+          sum by (job, instance) (delta(corelog_shard_backlog_bytes{job=~"corelog.*"}[10m])) > 0
+          and sum by (job, instance) (corelog_shard_backlog_bytes{job=~"corelog.*"})
+            > max by (job, instance) (corelog_volume_free_bytes{job=~"corelog.*"}) / 2
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The journal backlog of {{ $labels.instance }} is growing, and exceeds half of the free disk space."
       - alert: CorelogLogDirectoryOffline
         expr: kafka_log_logmanager_offlinelogdirectorycount{job=~"corelog.*"} > 0
         labels: { severity: critical }

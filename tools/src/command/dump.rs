@@ -13,7 +13,8 @@ use crate::output::notice;
 #[command(after_help = format!(
     "Supports journal files, checkpoints, superblocks, metadata snapshots and the files of a partition\n\
      directory: .log, .index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint, partition.metadata.\n\
-     Files are opened read-only. If the broker is running, writes in progress may appear incomplete.\n\n\
+     Files are opened read-only. If the broker is running, writes in progress may appear incomplete.\n\
+     Records that are not written back yet are only in the journal files of their shard.\n\n\
      Examples:\n  \
        corelog dump corelog-data/topics/orders-0/*\n  \
        corelog dump --records corelog-data/topics/orders-0/00000000000000000000.log\n  \

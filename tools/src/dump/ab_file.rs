@@ -84,6 +84,12 @@ pub(super) fn dump_checkpoint(
         }
     }
 
+    let spans = content.partitions.iter().flat_map(|partition| &partition.backlog);
+    let backlog_bytes: u64 = spans.map(|span| u64::from(span.to.saturating_sub(span.from))).sum();
+    if backlog_bytes > 0 {
+        report
+            .line(format_args!("  backlog of {backlog_bytes} bytes, which are in the journal instead of segments"))?;
+    }
     report.line(format_args!(
         "  {} partitions, metadata applied up to offset {}",
         content.partitions.len(),
@@ -118,6 +124,12 @@ fn show_partition(partition: &PartitionCheckpoint, report: &mut Report<'_>) -> R
             segment.len,
             segment.next_offset - 1,
             segment.max_timestamp_ms
+        ))?;
+    }
+    for span in &partition.backlog {
+        report.line(format_args!(
+            "    backlog: bytes {} to {} of segment {} are in the journal",
+            span.from, span.to, span.segment
         ))?;
     }
     if partition.first_dirty > Offset(0) {

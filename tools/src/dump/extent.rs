@@ -3,18 +3,21 @@
 //! The shard checkpoint is authoritative. Without one, as for copied files, every segment except the last in its
 //! directory is assumed to be sealed.
 
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use corelog_base::types::Offset;
 use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use corelog_storage::compaction::Replacement;
-use corelog_storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
+use corelog_storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind, FILE_HEADER_LEN, FileHeader};
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::log::aborted::AbortedSummary;
 use corelog_storage::paths::{parse_cleaned_name, parse_name};
 use corelog_storage::superblock::BLOCK_MIN;
 
-use super::ab_file::newest_checkpoint;
+use super::ab_file::{first_ordinal_needed, newest_checkpoint};
 use crate::data_dir::entries_with_prefix;
 
 /// The part of a segment that must be valid.
@@ -24,6 +27,8 @@ pub(super) enum Extent {
     Sealed { len: u64, cleaned: bool },
     /// Being written back: complete batches up to `batches_end`, then a partial batch up to `position`.
     Flushed { batches_end: u64, position: u64, has_gaps: bool },
+    /// The bytes `from..to` are in the journal's backlog. The file is valid only below `from`, and may be missing if that is 0.
+    Deferred { from: u64, to: u64, has_gaps: bool },
     /// Not referenced by the checkpoint, so nothing needs to be valid.
     Unknown,
     /// No checkpoint, but a later segment exists, so the whole file must be valid.
@@ -38,8 +43,21 @@ impl Extent {
         match *self {
             Self::Sealed { len, .. } | Self::Earlier { len } => position < len,
             Self::Flushed { batches_end, .. } => position < batches_end,
+            Self::Deferred { from, .. } => position < from,
             Self::Unknown | Self::Last => false,
         }
+    }
+
+    /// Returns the number of bytes to read of a file with `len` bytes.
+    pub(super) fn readable_len(&self, len: u64) -> u64 {
+        if let Self::Deferred { from, .. } = *self { from.min(len) } else { len }
+    }
+
+    /// Returns whether the segment's indexes may have entries for batches that are only in the journal.
+    ///
+    /// A write-back pass that defers the records writes their index entries before its checkpoint.
+    pub(super) fn may_continue_in_journal(&self) -> bool {
+        matches!(self, Self::Deferred { .. } | Self::Flushed { .. } | Self::Unknown)
     }
 
     /// Describes a mismatch between the file length and the checkpoint.
@@ -48,7 +66,7 @@ impl Extent {
             Self::Sealed { len: expected, .. } if expected != len => {
                 Some(format!("the checkpoint expects {expected} bytes, the file has {len}"))
             }
-            Self::Flushed { position, .. } if position > len => {
+            Self::Flushed { position, .. } | Self::Deferred { from: position, .. } if position > len => {
                 Some(format!("the checkpoint expects at least {position} bytes, the file has {len}"))
             }
             _ => None,
@@ -57,7 +75,12 @@ impl Extent {
 
     /// Returns whether compaction may have left offset gaps.
     pub(super) fn may_have_gaps(&self) -> bool {
-        !matches!(self, Self::Sealed { cleaned: false, .. } | Self::Flushed { has_gaps: false, .. })
+        !matches!(
+            self,
+            Self::Sealed { cleaned: false, .. }
+                | Self::Flushed { has_gaps: false, .. }
+                | Self::Deferred { has_gaps: false, .. }
+        )
     }
 
     pub(super) fn explain(&self) -> String {
@@ -65,6 +88,11 @@ impl Extent {
             Self::Sealed { len, cleaned: true } => format!("cleaned segment of {len} bytes"),
             Self::Sealed { len, cleaned: false } => format!("sealed segment of {len} bytes"),
             Self::Flushed { position, .. } => format!("active segment, checkpointed up to byte {position}"),
+            Self::Deferred { from, to, .. } => {
+                format!(
+                    "bytes {from} to {to} of the segment are not written back; they are in the shard's journal files"
+                )
+            }
             Self::Unknown => "not in the checkpoint: not yet flushed, or orphaned".to_owned(),
             Self::Earlier { .. } => "no checkpoint; assumed sealed because a later segment exists".to_owned(),
             Self::Last => "no checkpoint; the flushed position is unknown".to_owned(),
@@ -100,12 +128,18 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
 
         // Read the journal only if the file's length may be the result of a truncation.
         let is_unchanged = partition.sealed.iter().any(|segment| segment.base_offset == base && segment.len == len)
-            || (partition.flushed_segment == base && partition.flushed_position <= len);
+            || (partition.flushed_segment == base && partition.flushed_position <= len)
+            || backlog_of(partition, base).is_some_and(|backlog| backlog.start <= len);
         let truncated = if is_unchanged { None } else { newest_state(&shard, partition, checkpoint.journal_end) };
         let partition = truncated.as_ref().unwrap_or(partition);
 
         if let Some(number) = number {
             return Some(compaction_output(&shard, partition, base, number));
+        }
+        if let Some(backlog) = backlog_of(partition, base) {
+            let sealed = partition.sealed.iter().find(|segment| segment.base_offset == base);
+            let has_gaps = sealed.map_or(partition.has_gaps, |sealed| sealed.has_gaps);
+            return Some(Extent::Deferred { from: backlog.start, to: backlog.end, has_gaps });
         }
         if partition.flushed_segment == base {
             return Some(Extent::Flushed {
@@ -121,6 +155,14 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
         }
     }
     has_checkpoint.then_some(Extent::Unknown)
+}
+
+/// Returns the bytes of the segment at `base` that are in the backlog.
+fn backlog_of(partition: &PartitionCheckpoint, base: Offset) -> Option<Range<u64>> {
+    let spans = || partition.backlog.iter().filter(|span| span.segment == base);
+    let from = spans().map(|span| span.from).min()?;
+    let to = spans().map(|span| span.to).max()?;
+    Some(u64::from(from)..u64::from(to))
 }
 
 /// Returns the extent of replacement `number` of the segment at `base`.
@@ -182,14 +224,20 @@ fn newest_state(shard: &Path, partition: &PartitionCheckpoint, journal_end: (u64
     PartitionCheckpoint::decode(payload).ok()
 }
 
-/// Returns the partition's matching entries and their payloads, in no particular order.
+/// Returns the partition's matching entries and their payloads from the files that recovery replays, in no particular order.
 fn journal_entries(
     shard: &Path,
     partition: &PartitionCheckpoint,
     is_match: impl Fn(&EntryHeader) -> bool,
 ) -> Vec<(EntryHeader, Vec<u8>)> {
+    let first_replayed = first_ordinal_needed(shard).unwrap_or(0);
     let mut found = Vec::new();
     for file in entries_with_prefix(shard, "journal-") {
+        // The files of a backlog can take most of the disk.
+        if ordinal_of(&file).is_some_and(|ordinal| ordinal < first_replayed) {
+            continue;
+        }
+
         let Ok(bytes) = std::fs::read(file) else { continue };
         for part in inspect(&bytes, BLOCK_MIN) {
             let Part::Entry(offset, entry) = part else { continue };
@@ -204,6 +252,13 @@ fn journal_entries(
         }
     }
     found
+}
+
+/// Returns the ordinal in a journal file's header.
+fn ordinal_of(path: &Path) -> Option<u64> {
+    let mut start = [0; FILE_HEADER_LEN];
+    File::open(path).ok()?.read_exact_at(&mut start, 0).ok()?;
+    Some(FileHeader::decode(&start).ok()?.ordinal)
 }
 
 fn is_last(dir: &Path, base: Offset) -> bool {

@@ -1,6 +1,7 @@
 //! Dumps the sparse segment indexes: `.index` (offset to position) and `.timeindex` (timestamp to offset).
 //!
-//! Entries are verified against the segment if it exists. A corrupt index slows reads but loses no records.
+//! Entries are verified against the segment if it exists, except those for batches that are only in the journal. A corrupt
+//! index slows reads but loses no records.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use corelog_wire::record_batch::RecordBatch;
 
-use super::extent::{base_offset, segment_of};
+use super::extent::{Extent, base_offset, extent_of, segment_of};
 use super::segment::read_batch;
 use super::{DumpError, Options, Report};
 
@@ -26,10 +27,31 @@ struct Batch {
     max_timestamp: i64,
 }
 
-/// Returns the readable batches of the index's segment, or `None` if the segment is missing.
-fn read_batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
-    let Ok(file) = File::open(segment_of(path)) else { return Ok(None) };
-    let len = file.metadata().map_err(DumpError::Unreadable)?.len();
+/// The readable batches of a segment file.
+struct Segment {
+    batches: Vec<Batch>,
+    /// The position after the last batch.
+    end: u64,
+    /// Whether further batches may be in the journal.
+    is_partial: bool,
+}
+
+impl Segment {
+    /// Returns whether an entry for `position` can be verified.
+    fn covers_position(&self, position: u64) -> bool {
+        !self.is_partial || position < self.end
+    }
+
+    /// Returns whether an entry for `offset` can be verified.
+    fn covers_offset(&self, offset: i64) -> bool {
+        !self.is_partial || self.batches.last().is_some_and(|last| offset <= last.last_offset)
+    }
+}
+
+/// Reads the segment file at `path`. Returns `None` if it is missing.
+fn read_segment(path: &Path, extent: &Extent) -> Result<Option<Segment>, DumpError> {
+    let Ok(file) = File::open(path) else { return Ok(None) };
+    let len = extent.readable_len(file.metadata().map_err(DumpError::Unreadable)?.len());
 
     let mut position = 0;
     let mut found = Vec::new();
@@ -44,7 +66,7 @@ fn read_batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
         });
         position += batch.size() as u64;
     }
-    Ok(Some(found))
+    Ok(Some(Segment { batches: found, end: position, is_partial: extent.may_continue_in_journal() }))
 }
 
 /// Reads the index entries, without the preallocated zeros that follow them.
@@ -69,18 +91,24 @@ fn read_entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'
     Ok(bytes)
 }
 
-/// Returns the base offset and the segment's batches, printing a note if either is unavailable.
-fn context(path: &Path, report: &mut Report<'_>) -> Result<(i64, Option<Vec<Batch>>), DumpError> {
-    let batches = read_batches(path)?;
-    if batches.is_none() {
+/// Returns the base offset and the segment, printing a note if either is unavailable.
+fn context(path: &Path, report: &mut Report<'_>) -> Result<(i64, Option<Segment>), DumpError> {
+    let base = base_offset(path);
+    let segment_path = segment_of(path);
+    let segment_len = segment_path.metadata().map_or(0, |metadata| metadata.len());
+    let extent = extent_of(&segment_path, segment_len, base);
+
+    let segment = read_segment(&segment_path, &extent)?;
+    if matches!(extent, Extent::Deferred { .. }) {
+        report.line(format_args!("  {}; checking only the order of their entries", extent.explain()))?;
+    } else if segment.is_none() {
         report.line(format_args!("  segment not found; checking only the order of entries"))?;
     }
 
-    let base = base_offset(path);
     if base.is_none() {
         report.line(format_args!("  no base offset in the file name; offsets are relative"))?;
     }
-    Ok((base.map_or(0, |base| base.0), batches))
+    Ok((base.map_or(0, |base| base.0), segment))
 }
 
 /// Dumps an `.index` file.
@@ -91,7 +119,7 @@ pub(super) fn dump_offsets(
     options: Options,
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
-    let (base, batches) = context(path, report)?;
+    let (base, segment) = context(path, report)?;
     let bytes = read_entries(file, len, OFFSET_ENTRY_BYTES, report)?;
 
     let mut last: Option<(i64, u64)> = None;
@@ -105,7 +133,10 @@ pub(super) fn dump_offsets(
 
         if last.is_some_and(|(last_offset, last_position)| offset <= last_offset || position <= last_position) {
             report.fault(at, format_args!("offset {offset} at {position} is out of order"))?;
-        } else if let Some(batches) = &batches {
+        } else if let Some(segment) = &segment
+            && segment.covers_position(position)
+        {
+            let batches = &segment.batches;
             let found = batches.binary_search_by_key(&position, |batch| batch.position).map(|index| batches[index]);
             match found {
                 Err(_) => report.fault(at, format_args!("no batch of the segment begins at position {position}"))?,
@@ -132,7 +163,7 @@ pub(super) fn dump_times(
     options: Options,
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
-    let (base, batches) = context(path, report)?;
+    let (base, segment) = context(path, report)?;
     let bytes = read_entries(file, len, TIME_ENTRY_BYTES, report)?;
 
     let mut last: Option<(i64, i64)> = None;
@@ -146,7 +177,10 @@ pub(super) fn dump_times(
 
         if last.is_some_and(|(last_timestamp, last_offset)| timestamp <= last_timestamp || offset < last_offset) {
             report.fault(at, format_args!("timestamp {timestamp} at {offset} is out of order"))?;
-        } else if let Some(batches) = &batches {
+        } else if let Some(segment) = &segment
+            && segment.covers_offset(offset)
+        {
+            let batches = &segment.batches;
             let index = batches.partition_point(|batch| batch.last_offset < offset);
             match batches.get(index).filter(|batch| batch.base_offset <= offset) {
                 None => report.fault(at, format_args!("the segment has no offset {offset}"))?,

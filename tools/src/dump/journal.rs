@@ -2,8 +2,9 @@
 //!
 //! Every commit and file header records the highest sequence known to be durable. An invalid commit at or below the
 //! highest such mark in any file of the journal is corruption. Above it, it is a torn write left by a crash. Files that
-//! the checkpoint no longer needs may contain anything.
+//! the checkpoint needs neither for replay nor for the backlog may contain anything.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -14,7 +15,7 @@ use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::superblock::BLOCK_MIN;
 use corelog_wire::record_batch::RecordBatch;
 
-use super::ab_file::first_ordinal_needed;
+use super::ab_file::{first_ordinal_needed, newest_checkpoint};
 use super::segment::show_records;
 use super::{DumpError, Options, Report};
 use crate::data_dir::entries_with_prefix;
@@ -41,6 +42,7 @@ pub(super) fn dump(
     let mut cursor = Cursor { next: first_sequence(header, &parts), commit: 0..0, sequence: 0 };
     // Finding the mark reads all files of the journal, so it waits for the first invalid part.
     let mut mark = None;
+    let mut has_backlog = None;
     let mut commits = 0_u64;
     let mut entries = 0_u64;
 
@@ -61,6 +63,7 @@ pub(super) fn dump(
                     ))?;
                 } else if let (Some(header), Some(first)) = (header, first_needed)
                     && header.ordinal < first
+                    && !*has_backlog.get_or_insert_with(|| may_hold_backlog(path, &parts))
                 {
                     report.line(format_args!(
                         "  invalid data at byte {at} ({reason}), but the file is obsolete: replay starts at \
@@ -84,6 +87,20 @@ pub(super) fn dump(
         report.fault(len, format_args!("file is truncated; other journal files have {expected} bytes"))?;
     }
     report.line(format_args!("  {commits} commits with {entries} entries, {len} bytes"))
+}
+
+/// Returns whether the file at `path` has records of a segment with a backlog in the shard's checkpoint.
+fn may_hold_backlog(path: &Path, parts: &[Part]) -> bool {
+    let Some(checkpoint) = path.parent().and_then(newest_checkpoint) else { return false };
+    let mut segments = BTreeSet::new();
+    for partition in &checkpoint.partitions {
+        segments.extend(partition.backlog.iter().map(|span| (partition.topic_id, partition.index, span.segment)));
+    }
+
+    parts.iter().any(|part| {
+        let Part::Entry(_, entry) = part else { return false };
+        segments.contains(&(entry.topic_id, entry.partition, entry.segment_base_offset))
+    })
 }
 
 /// Returns the sequence of a file's first commit. Without a header, it is inferred from the recognizable commits.

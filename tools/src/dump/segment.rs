@@ -2,7 +2,7 @@
 //!
 //! Verifies each batch's length, CRC, offset continuity and leader epoch order. The [`Extent`] determines how much of
 //! the file must be valid: all of a sealed segment, but the active segment only up to the checkpointed position, since
-//! the journal holds the rest.
+//! the journal holds the rest. A segment with a backlog is read only up to the start of that backlog.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -86,9 +86,16 @@ pub(super) fn dump(
     let mut scan =
         Scan { position: 0, next_offset, first_offset: None, leader_epoch: -1, may_have_gaps, batches: 0, records: 0 };
     let mut buffer = Vec::new();
-    while scan.position < len {
-        if let Err(error) = read_batch(file, len, scan.position, &mut buffer)? {
+    let readable = extent.readable_len(len);
+    while scan.position < readable {
+        if let Err(error) = read_batch(file, readable, scan.position, &mut buffer)? {
             let size = if let MalformedBatch::Incomplete(size) = error { size } else { HEADER_LEN };
+            if let (Extent::Deferred { from, to, .. }, MalformedBatch::Incomplete(_)) = (extent, &error)
+                && (from + 1..=to).contains(&(scan.position + size as u64))
+            {
+                report.line(format_args!("  the batch at byte {} continues in the journal", scan.position))?;
+                break;
+            }
             report_unreadable(file, len, scan.position, size as u64, &extent, &error.to_string(), report)?;
             break;
         }
@@ -275,7 +282,7 @@ pub(super) fn show_records(
         Err(error) => return report.fault(position, format_args!("{error}")),
     };
 
-    for record in batch.records(&payload) {
+    for record in batch.records(&payload).with_any_offsets() {
         let record = match record {
             Ok(record) => record,
             Err(error) => return report.fault(position, format_args!("{error}")),

@@ -122,6 +122,7 @@ impl DataDir {
             offset_of_max_timestamp: Offset(3),
             created_ms: 4,
             sealed: vec![sealed],
+            backlog: Vec::new(),
             epochs: vec![(2, Offset(0))],
             producers: Vec::new(),
             cleanings: 0,
@@ -134,7 +135,13 @@ impl DataDir {
                 ..Default::default()
             },
         };
-        let content = Checkpoint { metadata_offset: 5, journal_end: (1, 0), partitions: vec![partition] }.to_bytes();
+        let content = Checkpoint {
+            metadata_offset: 5,
+            journal_end: (1, 0),
+            partitions: vec![partition],
+            backlog_files: Vec::new(),
+        }
+        .to_bytes();
         let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
         let bytes = checkpoint::KIND.encode(&copy, 4096);
         self.write(&checkpoint::KIND.path("shard-0", generation), &bytes)

@@ -87,7 +87,15 @@ const CRATES: &[(&str, &[&str])] = &[
     ("perf", &["wire/client"]),
     (
         "perf/regression",
-        &["wire", "replication/metadata", "engine/base", "engine/storage", "replication/control", "engine/shard"],
+        &[
+            "wire",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "engine/shard",
+            "tests/disk",
+        ],
     ),
     (
         "tools",

@@ -1,5 +1,7 @@
 //! Records inside a batch, borrowed from its uncompressed bytes.
 
+use core::ops::Range;
+
 use super::varint::{Malformed, read_varint, read_varlong};
 use super::walk::RECORD_LEN_MIN;
 use super::{RecordBatch, RecordFault, RecordsError, TimestampType, advance_sequence};
@@ -59,8 +61,8 @@ impl<'a> Iterator for Headers<'a> {
 
 impl ExactSizeIterator for Headers<'_> {}
 
-/// An iterator over a batch's records that stops after the first error. Validates record structure and rejects trailing
-/// bytes, but does not check offset deltas.
+/// An iterator over a batch's records that stops after the first error. Validates record structure, rejects trailing
+/// bytes, and checks that offsets increase within the batch's range.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],
@@ -70,6 +72,8 @@ pub struct Records<'a> {
     base_timestamp: i64,
     append_time: Option<i64>,
     base_sequence: i32,
+    /// The offset deltas that the next record may have, or `None` for any.
+    offset_deltas: Option<Range<i64>>,
     failed: bool,
 }
 
@@ -86,8 +90,15 @@ impl<'a> Records<'a> {
                 TimestampType::LogAppendTime => Some(batch.max_timestamp()),
             },
             base_sequence: batch.base_sequence(),
+            offset_deltas: Some(0..i64::from(batch.last_offset_delta()) + 1),
             failed: false,
         }
+    }
+
+    /// Accepts offsets that are out of order or outside the batch, as Kafka's consumers do.
+    #[must_use]
+    pub fn with_any_offsets(self) -> Self {
+        Self { offset_deltas: None, ..self }
     }
 
     fn read(&mut self) -> Result<Record<'a>, RecordFault> {
@@ -99,7 +110,7 @@ impl<'a> Records<'a> {
         self.read_body(&mut body).map_err(wrong_length)
     }
 
-    fn read_body(&self, body: &mut &'a [u8]) -> Result<Record<'a>, RecordFault> {
+    fn read_body(&mut self, body: &mut &'a [u8]) -> Result<Record<'a>, RecordFault> {
         let body_len = body.len();
         let attributes = take(body, 1)?[0] as i8;
         let (timestamp_delta, len) = read_varlong(body)?;
@@ -117,6 +128,12 @@ impl<'a> Records<'a> {
         }
         if !body.is_empty() {
             return Err(RecordFault::BodyLength(body_len as i32));
+        }
+        if let Some(deltas) = &mut self.offset_deltas {
+            if !deltas.contains(&i64::from(offset_delta)) {
+                return Err(RecordFault::OffsetDelta(offset_delta));
+            }
+            deltas.start = i64::from(offset_delta) + 1;
         }
         Ok(Record {
             attributes,

@@ -278,7 +278,7 @@ fn timestamp_lookup_in_every_codec() {
         }
         assert_eq!(find_max_timestamp(&batch, 0, MIB), Ok(Some((103, 30))));
         if compression != Compression::None {
-            assert!(find_max_timestamp(&batch, 0, 20).is_err(), "the record count cannot fit the limit");
+            assert_eq!(find_max_timestamp(&batch, 0, 20), Ok(Some((100, 30))), "the record count exceeds the limit");
         }
         for (from, at_10, at_30, max) in [
             (i64::MIN, Some((100, 10)), Some((103, 30)), Some((103, 30))),
@@ -388,4 +388,52 @@ fn timestamp_search_stops_at_the_decompression_limit() {
     let find = |timestamp, from| find_offset_by_timestamp(&batch, timestamp, from, 250_000).unwrap();
     assert_eq!([find(20, 0), find(40, 0), find(0, 3), find(0, 4)], [Some((1, 20)), Some((2, 40)), Some((3, 40)), None]);
     assert_eq!(find_max_timestamp(&batch, 0, 250_000), Ok(Some((2, 40))));
+}
+
+/// Returns a batch at offsets 100 to 102 with timestamps 10 to 30, whose second record has this offset delta.
+fn with_second_offset_delta(delta: i8) -> Vec<u8> {
+    let good = plain(&[10, 20, 30]).base_offset(100).build();
+    let mut payload = parse(&good).payload().to_vec();
+
+    // The delta follows the length, the attributes and the timestamp delta. All are single bytes in zigzag encoding.
+    let second = 1 + usize::from(payload[0] / 2);
+    payload[second + 3] = ((delta << 1) ^ (delta >> 7)) as u8;
+    with_payload(&good, &payload)
+}
+
+#[test]
+fn records_iterator_rejects_unordered_offsets() {
+    for delta in [-1, 0, 3] {
+        let bytes = with_second_offset_delta(delta);
+        let batch = parse(&bytes);
+        let records = || batch.records(batch.payload());
+
+        let expected = RecordsError { index: Some(1), fault: RecordFault::OffsetDelta(delta.into()) };
+        assert_eq!(records().find_map(Result::err), Some(expected));
+        let offsets: Vec<_> = records().with_any_offsets().map(|record| record.unwrap().offset).collect();
+        assert_eq!(offsets, [100, 100 + i64::from(delta), 102]);
+    }
+}
+
+#[test]
+fn timestamp_search_stops_at_a_malformed_record() {
+    for delta in [-1, 0, 3] {
+        let bytes = with_second_offset_delta(delta);
+        let batch = parse(&bytes);
+        assert_eq!(find_offset_by_timestamp(&batch, 10, 0, MIB), Ok(Some((100, 10))));
+        assert_eq!(find_offset_by_timestamp(&batch, 20, 0, MIB), Ok(Some((101, 30))));
+        assert_eq!(find_max_timestamp(&batch, 0, MIB), Ok(Some((101, 30))));
+    }
+
+    for compression in Compression::ALL {
+        let good = plain(&[10, 20, 30]).base_offset(100).compression(compression, None).build();
+        let bytes = with_payload(&good, b"nonsense");
+        assert_eq!(find_offset_by_timestamp(&parse(&bytes), 20, 0, MIB), Ok(Some((100, 30))), "{compression}");
+        assert_eq!(find_max_timestamp(&parse(&bytes), 101, MIB), Ok(Some((101, 30))), "{compression}");
+    }
+
+    // With a wrong checksum, it is corruption.
+    let mut bytes = with_second_offset_delta(0);
+    bytes[CRC_AT] ^= 1;
+    assert!(find_max_timestamp(&parse(&bytes), 0, MIB).is_err());
 }

@@ -94,8 +94,8 @@ pub struct Validated {
     pub last_offset_delta: i32,
     /// The largest record timestamp, the append time with LogAppendTime, or [`NO_TIMESTAMP`].
     pub max_timestamp: i64,
-    /// The offset delta of the first record with the max timestamp (KIP-734), or the last offset delta if the records
-    /// were not scanned.
+    /// The offset delta of the first record with the max timestamp (KIP-734). If the records were not scanned, it is
+    /// the lower bound 0.
     pub offset_delta_of_max_timestamp: i32,
     /// The value for [`super::HeaderPatch::timestamp`]. Set with LogAppendTime, or if the header's max timestamp is
     /// wrong.
@@ -377,7 +377,7 @@ fn check_records(
     } else {
         let max = batch.max_timestamp();
         let min = if max == NO_TIMESTAMP { i64::MAX } else { max };
-        TimestampSummary { max, offset_delta_of_max: batch.last_offset_delta(), min }
+        TimestampSummary { max, offset_delta_of_max: 0, min }
     };
 
     let bounds = TimestampBounds::new(rules);

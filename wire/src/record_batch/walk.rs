@@ -28,7 +28,7 @@ pub enum RecordFault {
     HeaderCount(i32),
     #[error("Invalid record size: the contents do not match the declared {0} bytes")]
     BodyLength(i32),
-    /// Checked only on produce.
+    /// Outside of produce, only that offsets increase within the batch's range is checked.
     #[error("Offset delta {0} does not match the record's index")]
     OffsetDelta(i32),
     /// Checked only on produce.

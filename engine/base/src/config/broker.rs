@@ -161,8 +161,13 @@ pub struct ReplicationConfig {
 pub struct JournalConfig {
     /// The length of a journal file in bytes.
     pub file_bytes: u64,
-    /// Maximum number of files in a shard's journal.
+    /// Maximum number of files in a shard's journal that recovery replays.
     pub files_max: usize,
+    /// `corelog.journal.backlog.max.bytes`, per shard. `u64::MAX` leaves disk space as the limit, and 0 disables the backlog.
+    pub backlog_bytes_max: u64,
+    /// Maximum number of journal files that are kept only for the backlog. They stay open, so the runtime derives it from
+    /// the open file limit. [`BrokerConfig::for_shard`] divides it among the shards.
+    pub backlog_files_max: usize,
     /// Least time for which a shard's journal keeps unneeded files above `files_max`.
     pub shrink_delay: Micros,
     /// Size of a metadata log file.
@@ -223,21 +228,21 @@ pub enum SegmentReads {
     Splice,
 }
 
-/// When commits write records to their segments instead of the journal (`corelog.direct.placement`).
+/// When records are written from the journal to their segment files (`corelog.write.back`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlacementPolicy {
-    /// While the shard writes much or its device is congested.
-    Auto,
-    /// Whenever a commit has enough bytes for a partition.
-    Always,
-    /// All records pass through the journal.
-    Never,
+pub enum WriteBackPolicy {
+    /// Whenever the device has spare bandwidth.
+    Spare,
+    /// Only when something needs the files, so that records with a short retention are written once.
+    Required,
 }
 
 /// The journal needs one active file, one under write-back and one spare.
 const JOURNAL_FILE_COUNT_MIN: u64 = 3;
 /// Journal files are named with four decimal digits.
 const JOURNAL_FILE_COUNT_MAX: u64 = 9_999;
+/// Per shard. Leaves file names for the files that recovery replays.
+const BACKLOG_FILES_MAX: usize = 8_000;
 const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
 /// The fragments of a batch of this many file sizes fit into the largest ring, even at the smallest file size.
@@ -302,10 +307,8 @@ pub struct BrokerConfig {
     pub cleaner: CleanerConfig,
     /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
-    /// `corelog.direct.placement`.
-    pub placement: PlacementPolicy,
-    /// Segment files that may be kept open for direct placement. The runtime derives it from the open file limit.
-    pub placement_files_max: usize,
+    /// `corelog.write.back`.
+    pub write_back: WriteBackPolicy,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
@@ -399,8 +402,7 @@ impl Default for BrokerConfig {
                 bytes_per_second: 0,
             },
             segment_reads: SegmentReads::Splice,
-            placement: PlacementPolicy::Auto,
-            placement_files_max: 128,
+            write_back: WriteBackPolicy::Spare,
             scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
             connection_move_requests: 0,
             syncfs_partitions_min: 0,
@@ -425,6 +427,8 @@ impl Default for BrokerConfig {
             journal: JournalConfig {
                 file_bytes: 1,
                 files_max: 0,
+                backlog_bytes_max: u64::MAX,
+                backlog_files_max: 1024,
                 shrink_delay: Micros(0),
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,
@@ -615,11 +619,11 @@ impl BrokerConfig {
     #[must_use]
     pub fn for_shard(mut self, shards: u32) -> Self {
         assert!(shards > 0, "a node has at least one shard");
+        self.journal.backlog_files_max = (self.journal.backlog_files_max / shards as usize).min(BACKLOG_FILES_MAX);
         if shards == 1 {
             return self;
         }
         self.memory = self.memory.per_shard(u64::from(shards));
-        self.placement_files_max /= shards as usize;
         self.derive();
         self
     }

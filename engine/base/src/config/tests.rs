@@ -300,6 +300,23 @@ fn keys_of_absent_listeners_are_listed_as_unused() {
 }
 
 #[test]
+fn write_back_and_backlog_keys() {
+    let mut config = BrokerConfig::default();
+    assert_eq!((config.write_back, config.journal.backlog_bytes_max), (WriteBackPolicy::Spare, u64::MAX));
+
+    config.set("corelog.write.back", "required").unwrap();
+    config.set("corelog.journal.backlog.max.bytes", "0").unwrap();
+    assert_eq!((config.write_back, config.journal.backlog_bytes_max), (WriteBackPolicy::Required, 0));
+
+    // A file of 0.3.0 may have this key.
+    config.set("corelog.direct.placement", "always").unwrap();
+
+    config.journal.backlog_files_max = 10_000;
+    assert_eq!(config.clone().for_shard(1).journal.backlog_files_max, 8_000);
+    assert_eq!(config.for_shard(2).journal.backlog_files_max, 5_000);
+}
+
+#[test]
 fn ignored_keys_are_accepted_and_listed() {
     let config = configured(&[
         ("process.roles", "broker,controller"),

@@ -207,6 +207,8 @@ pub struct TopicConfig {
     pub is_conditional: bool,
     /// `corelog.key.partitioner`.
     pub key_partitioning: KeyPartitioning,
+    /// `corelog.produce.validation` is `header`. See [`Self::validates_header_only`].
+    pub trusts_producers: bool,
     /// `corelog.durability`.
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
@@ -269,6 +271,7 @@ impl TopicConfig {
             follower_throttled: ThrottledReplicas::None,
             is_conditional: false,
             key_partitioning: KeyPartitioning::Unset,
+            trusts_producers: false,
             durability: Durability::Fsync,
             is_migrating: false,
             tiering: TieringConfig::default(),
@@ -308,6 +311,25 @@ impl TopicConfig {
             Compression::None | Compression::Snappy | Compression::Lz4 => None,
         };
         Some((to, level))
+    }
+
+    /// Returns whether a produced batch with this codec is stored without reading its records. That needs
+    /// `corelog.produce.validation=header`, and no other config that depends on the records.
+    #[must_use]
+    #[inline]
+    pub fn validates_header_only(&self, compression: Compression) -> bool {
+        if !self.trusts_producers {
+            return false;
+        }
+
+        let reads_keys = self.cleanup_policy.compact
+            || !matches!(self.key_partitioning, KeyPartitioning::Unset | KeyPartitioning::None);
+        let reads_headers = self.is_conditional || self.is_schedule();
+        // The batch header has only the largest timestamp.
+        let limits_age = !self.log_append_time && self.timestamp_before_max_ms != i64::MAX;
+        let limits_size = self.max_decompressed_record_bytes < DECOMPRESSED_RECORD_BYTES_MAX as usize;
+        let recompresses = self.target_compression(compression).is_some();
+        !(reads_keys || reads_headers || limits_age || limits_size || recompresses)
     }
 
     /// Returns the enforced batch size limit: `max.message.bytes`, capped by [`TopicBounds`].

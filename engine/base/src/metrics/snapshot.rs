@@ -290,9 +290,9 @@ pub struct LogStats {
     pub scrub: ScrubStats,
     /// Segment files that are open for reads and responses.
     pub open_segments: u64,
-    /// Journal files in use.
+    /// Journal files that recovery would replay.
     pub journal_files_used: u64,
-    /// Maximum number of journal files.
+    /// Maximum number of journal files that recovery replays.
     pub journal_files_max: u64,
     /// Journal space in use.
     pub journal_used_bytes: u64,
@@ -300,8 +300,16 @@ pub struct LogStats {
     pub journal_file_bytes: u64,
     /// Bytes submitted to disk by journal commits.
     pub journal_written_bytes: u64,
-    /// Bytes that commits wrote to segments instead of the journal.
-    pub placed_bytes: u64,
+    /// Size of the backlog: records whose write-back was deferred, and which are read from the journal.
+    pub backlog_bytes: u64,
+    /// Journal files that are kept only for the backlog.
+    pub backlog_files: u64,
+    /// Bytes copied from the journal to segments.
+    pub backlog_written_bytes: u64,
+    /// Bytes read from the journal for readers.
+    pub backlog_read_bytes: u64,
+    /// Least time between two commits, in microseconds; 0 unless the device is congested.
+    pub commit_interval_us: u64,
     /// Journal bytes buffered or being written.
     pub journal_unwritten_bytes: u64,
     /// Whether produce requests are rejected for lack of disk space.

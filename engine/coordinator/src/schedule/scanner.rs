@@ -142,7 +142,7 @@ impl Scanner {
         // An imported batch may have offsets that are out of order.
         let mut next = first.0.max(batch.base_offset());
         let mut valid = 0;
-        for record in batch.records(&payload).map_while(Result::ok) {
+        for record in batch.records(&payload).with_any_offsets().map_while(Result::ok) {
             if record.offset < first.0 {
                 valid += 1;
             } else if (next..batch.next_offset()).contains(&record.offset) {

@@ -513,6 +513,16 @@ impl TestBroker {
         true
     }
 
+    /// Runs the control plane's next disk operation, or else an iteration. Those of the shards stay pending.
+    pub(crate) fn step_control_plane(&mut self) {
+        let Some(at) = self.pending_io.iter().position(|(op, _)| op.shard() == self.control_id()) else {
+            return self.tick();
+        };
+        let (op, steps) = self.pending_io.remove(at).expect("found above");
+        let result = run_chain(&mut self.disk, steps);
+        self.event(Event::Completed { op, result });
+    }
+
     /// Delivers `event` and the completions of all pending disk operations in a single iteration.
     pub(crate) fn commit_with(&mut self, event: Event) {
         let mut actions = Vec::new();

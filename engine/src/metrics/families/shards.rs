@@ -37,8 +37,11 @@ const COUNTERS: &[ShardFamily] = &[
     ("corelog_shard_journal_written_bytes", "Bytes submitted to disk by journal commits.", |reactor| {
         reactor.shard.logs.journal_written_bytes
     }),
-    ("corelog_shard_placed_bytes", "Bytes that commits wrote to segments instead of the journal.", |reactor| {
-        reactor.shard.logs.placed_bytes
+    ("corelog_shard_backlog_written_bytes", "Bytes of the backlog copied from the journal to segments.", |reactor| {
+        reactor.shard.logs.backlog_written_bytes
+    }),
+    ("corelog_shard_backlog_read_bytes", "Bytes of the backlog read from the journal for readers.", |reactor| {
+        reactor.shard.logs.backlog_read_bytes
     }),
     ("corelog_shard_tail_hits", "Reads served from the tail cache.", |reactor| reactor.shard.logs.counts.tail_hits),
     ("corelog_shard_tail_misses", "Reads served from segment files.", |reactor| reactor.shard.logs.counts.tail_misses),
@@ -118,16 +121,26 @@ const GAUGES: &[ShardFamily] = &[
         "Closed segments of tiered partitions that await their upload.",
         |reactor| reactor.shard.tiering.lag_bytes,
     ),
-    ("corelog_shard_journal_files_used", "Journal files in use.", |reactor| reactor.shard.logs.journal_files_used),
-    ("corelog_shard_journal_files_max", "Maximum number of journal files.", |reactor| {
+    ("corelog_shard_journal_files_used", "Journal files that recovery would replay.", |reactor| {
+        reactor.shard.logs.journal_files_used
+    }),
+    ("corelog_shard_journal_files_max", "Maximum number of journal files that recovery replays.", |reactor| {
         reactor.shard.logs.journal_files_max
     }),
-    ("corelog_shard_journal_used_bytes", "Journal space in use.", |reactor| reactor.shard.logs.journal_used_bytes),
-    ("corelog_shard_journal_capacity_bytes", "Maximum journal size.", |reactor| {
+    ("corelog_shard_journal_used_bytes", "Journal space in use, without the backlog.", |reactor| {
+        reactor.shard.logs.journal_used_bytes
+    }),
+    ("corelog_shard_journal_capacity_bytes", "Maximum journal size, without the backlog.", |reactor| {
         reactor.shard.logs.journal_files_max * reactor.shard.logs.journal_file_bytes
     }),
     ("corelog_shard_journal_unwritten_bytes", "Journal bytes buffered or being written.", |reactor| {
         reactor.shard.logs.journal_unwritten_bytes
+    }),
+    ("corelog_shard_backlog_bytes", "Records in the journal whose write-back to segments was deferred.", |reactor| {
+        reactor.shard.logs.backlog_bytes
+    }),
+    ("corelog_shard_backlog_files", "Journal files that are kept only for the backlog.", |reactor| {
+        reactor.shard.logs.backlog_files
     }),
     ("corelog_shard_dirty_bytes", "Bytes awaiting write-back to segments.", |reactor| reactor.shard.logs.dirty_bytes),
     ("corelog_shard_write_back_jobs", "Write-back, checkpoint and deletion jobs in flight.", |reactor| {
@@ -183,6 +196,13 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.counter("corelog_shard_commit_stall_seconds", "Time for which the disk stalled commits.")?;
     for (shard, reactor) in page.snapshots() {
         family.sample_f64(&[("shard", &shard.to_string())], reactor.shard.logs.commit_stall_us as f64 / 1e6)?;
+    }
+    let mut family = out.gauge(
+        "corelog_shard_commit_interval_seconds",
+        "Least time between commits; 0 unless the disk is congested.",
+    )?;
+    for (shard, reactor) in page.snapshots() {
+        family.sample_f64(&[("shard", &shard.to_string())], reactor.shard.logs.commit_interval_us as f64 / 1e6)?;
     }
     for (name, help, value) in COUNTERS {
         let mut family = out.counter(name, help)?;

@@ -110,7 +110,8 @@ pub(super) fn filter(
     let set_horizon_ms = context.now_ms.saturating_add(context.delete_retention_ms);
     let new_horizon_ms = (expires && horizon_ms.is_none()).then_some(set_horizon_ms);
     if kept.iter().all(|retain| *retain) && new_horizon_ms.is_none() {
-        return Ok(FilteredBatch::Unchanged(newest));
+        // Reads compare the time index with the header, which may differ from the records if only it was validated.
+        return Ok(FilteredBatch::Unchanged(MaxTimestamp { timestamp_ms: batch.max_timestamp(), ..newest }));
     }
 
     let mut compacted = CompactedBatchBuilder::new(batch, new_horizon_ms.or(horizon_ms));

@@ -25,7 +25,7 @@ use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::read::ReadContext;
 use crate::submit::opened_files;
-use crate::writeback::is_retriable;
+use crate::writeback::steps::is_retriable;
 use crate::{Durability, PartitionId, StorageError};
 
 /// Decompression limit: the limit for produced batches, plus timestamp deltas widened by an earlier compaction.

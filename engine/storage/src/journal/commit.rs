@@ -75,8 +75,6 @@ pub(super) struct PendingCommit {
     /// Zero-copy blocks, each with its insertion point in `buffer`.
     borrowed: SmallVec<[(usize, Bytes); 1]>,
     borrowed_len: usize,
-    /// Space for entries that are added when the commit is sealed, a multiple of the entry alignment.
-    pub(super) reserved: usize,
     /// Offset of the commit header in `buffer`: one block if a file header precedes it, else 0.
     header_at: usize,
     /// Maximum length of the buffer plus the zero-copy blocks.
@@ -95,7 +93,7 @@ pub(super) struct PendingCommit {
     pub(super) durable: bool,
     /// Whether an acknowledgement waits for the write.
     pub(super) awaited: bool,
-    /// Submission deadline if no acknowledgement waits.
+    /// The time until which the submission waits for more entries.
     pub(super) linger_deadline: Option<Instant>,
 }
 
@@ -138,7 +136,6 @@ impl PendingCommit {
             capacity,
             borrowed: SmallVec::new(),
             borrowed_len: 0,
-            reserved: 0,
             header_at,
             block,
             entries: 0,
@@ -165,7 +162,7 @@ impl PendingCommit {
 
     /// Returns whether an entry of `len` bytes fits, `copied` of which go into the buffer.
     pub(super) fn fits(&self, len: usize, copied: usize) -> bool {
-        let start = self.next() + self.reserved;
+        let start = self.next();
         start + len <= self.len_max && start - self.borrowed_len + copied <= self.capacity
     }
 
@@ -176,19 +173,19 @@ impl PendingCommit {
         self.awaited |= level != Durability::Memory;
     }
 
-    /// Copies an entry in. It must fit.
+    /// Copies an entry in, and returns the position of its payload in the file. It must fit.
     #[inline(always)]
-    pub(super) fn push(&mut self, header: &EntryHeader, payload: &[&[u8]]) {
+    pub(super) fn push(&mut self, header: &EntryHeader, payload: &[&[u8]]) -> u32 {
         let start = self.push_header(header);
         for piece in payload {
             self.buffer.extend_from_slice(piece);
         }
-        self.end_entry(start, header);
+        self.end_entry(start, header)
     }
 
     /// Appends a batch located at `position` in its segment, copying only partial blocks. The pieces of `batch` must be
-    /// block-aligned as in the segment.
-    pub(super) fn push_zero_copy(&mut self, header: EntryHeader, position: u64, batch: &[Bytes]) {
+    /// block-aligned as in the segment. Returns the position of the payload in the file.
+    pub(super) fn push_zero_copy(&mut self, header: EntryHeader, position: u64, batch: &[Bytes]) -> u32 {
         let start = self.next() + ENTRY_HEADER_LEN;
         // Pad so that the payload and `position` are congruent modulo the block size.
         let gap = (position as usize).wrapping_sub(start) % self.block;
@@ -207,7 +204,7 @@ impl PendingCommit {
             }
             self.buffer.extend_from_slice(&rest[whole..]);
         }
-        self.end_entry(start, &header);
+        self.end_entry(start, &header)
     }
 
     /// Starts an entry and returns its offset.
@@ -222,17 +219,18 @@ impl PendingCommit {
     }
 
     #[inline]
-    fn end_entry(&mut self, start: usize, header: &EntryHeader) {
+    fn end_entry(&mut self, start: usize, header: &EntryHeader) -> u32 {
         let payload = start + ENTRY_HEADER_LEN + header.gap as usize;
         self.entries += 1;
         assert_eq!(self.len(), payload + header.payload_len as usize, "payload length mismatch");
         let fits = self.len() <= self.len_max && self.buffer.len() <= self.capacity;
         assert!(fits, "entry overflows the commit");
+        (self.offset + payload as u64) as u32
     }
 
-    /// Returns the size on disk, with the reserved space and without the file header.
+    /// Returns the size on disk, without the file header.
     pub(super) fn blocks_len(&self) -> u64 {
-        (self.len() + self.reserved - self.header_at).next_multiple_of(self.block) as u64
+        (self.len() - self.header_at).next_multiple_of(self.block) as u64
     }
 
     /// Returns the size of the write, including any file header.
@@ -241,7 +239,7 @@ impl PendingCommit {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries == 0 && self.reserved == 0
+        self.entries == 0
     }
 
     /// Whether the file header goes into the same write.

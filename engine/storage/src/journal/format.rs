@@ -34,7 +34,7 @@ pub const FLAG_CLOSING: u16 = 1;
 pub const COUNT_MAX: u64 = 1 << 62;
 
 /// The first bytes of a record batch, which its own checksum does not cover.
-const BATCH_PREFIX_LEN: usize = 21;
+pub(super) const BATCH_PREFIX_LEN: usize = 21;
 
 /// The type of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,10 +107,12 @@ pub enum EntryKind {
     FirstSparseFragment,
     /// The next bytes of a split batch. The batch's length field tells which fragment is the last.
     NextFragment,
-    /// Record batches that the commit wrote to their segment. See [`super::reference`].
+    /// Only from release 0.3.0: record batches that the commit wrote to their segment. See [`super::reference`].
     Reference,
-    /// No payload. Recovery found the log to end at the base offset, so earlier entries from there on are void.
+    /// Only from release 0.3.0: the partition's earlier entries are void from the base offset on. No payload.
     LogEnd,
+    /// The [`super::Extent`]s of the batches of a deferred write. The base offset is that of its span.
+    Extents,
     /// Entries of the metadata quorum's log, in the encoding of `replication`.
     RaftEntries,
     /// Term, vote and commit of the metadata quorum, in the encoding of `replication`.
@@ -134,6 +136,7 @@ impl EntryKind {
             Self::NextFragment => 12,
             Self::Reference => 13,
             Self::LogEnd => 14,
+            Self::Extents => 15,
             Self::RaftEntries => 16,
             Self::RaftHardState => 17,
         }
@@ -155,6 +158,7 @@ impl EntryKind {
             12 => Some(Self::NextFragment),
             13 => Some(Self::Reference),
             14 => Some(Self::LogEnd),
+            15 => Some(Self::Extents),
             16 => Some(Self::RaftEntries),
             17 => Some(Self::RaftHardState),
             _ => None,
@@ -599,7 +603,7 @@ mod tests {
         fn entry_header()(
             kind in prop::sample::select(&[EntryKind::Records, EntryKind::CarriedRecords, EntryKind::LogStart,
                 EntryKind::SparseRecords, EntryKind::Truncate, EntryKind::Reset, EntryKind::Create, EntryKind::Drop,
-                EntryKind::Replaced, EntryKind::Reference, EntryKind::LogEnd, EntryKind::RaftEntries,
+                EntryKind::Replaced, EntryKind::Reference, EntryKind::LogEnd, EntryKind::Extents, EntryKind::RaftEntries,
                 EntryKind::RaftHardState][..]),
             level in prop::sample::select(&[Durability::Fsync, Durability::Write, Durability::Memory][..]),
             numbers in any::<[u32; 3]>(), longs in any::<[u64; 2]>(), topic_id in any::<[u8; 16]>(),

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::extent::{Content, Extent};
 use super::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN};
 use super::{EntryHeader, EntryKind, Geometry, Journal, NewEntry, SLOTS_MAX};
 
@@ -46,7 +47,7 @@ impl Geometry {
 
 impl Journal {
     /// Appends a batch of `len` bytes as fragments, without copying. `slices` returns the bytes between two positions in
-    /// the segment, where the batch is at `position`. Returns the sequence of the last commit.
+    /// the segment, where the batch is at `position`. Returns the sequence of the last commit, and the fragments.
     ///
     /// The caller must first check [`Self::has_capacity_for_batch`].
     #[cold]
@@ -55,22 +56,42 @@ impl Journal {
         entry: &NewEntry,
         (position, len): (u64, usize),
         slices: impl Fn(u64, u64) -> Vec<Bytes>,
-    ) -> u64 {
+    ) -> (u64, Vec<Extent>) {
         let end = position + len as u64;
         let step = self.geometry().fragment_bytes();
         let is_sparse = entry.kind == EntryKind::SparseRecords;
         let mut kind = if is_sparse { EntryKind::FirstSparseFragment } else { EntryKind::FirstFragment };
 
         let mut sequence = 0;
+        let mut fragments = Vec::new();
         for from in (position..end).step_by(step) {
-            let pieces = slices(from, end.min(from + step as u64));
-            let payload_crc = pieces.iter().fold(0, |crc, piece| crc32c::crc32c_append(crc, piece));
-            sequence = self.reserve_fragment().sequence;
-            self.push_zero_copy(&NewEntry { kind, payload_crc, ..*entry }, from, &pieces);
+            let to = end.min(from + step as u64);
+            let pieces = slices(from, to);
+            let checksum = pieces.iter().fold(0, |crc, piece| crc32c::crc32c_append(crc, piece));
+
+            let reserved = self.reserve_fragment();
+            let position = self.push_zero_copy(&NewEntry { kind, payload_crc: checksum, ..*entry }, from, &pieces);
+            sequence = reserved.sequence;
             kind = EntryKind::NextFragment;
+
+            let content = if to == end { Content::LastFragment } else { Content::Fragment };
+            fragments.push(Extent { ordinal: reserved.ordinal, position, len: (to - from) as u32, checksum, content });
         }
-        sequence
+        (sequence, fragments)
     }
+}
+
+/// A batch that was joined from its fragments.
+#[derive(Debug)]
+pub struct WholeBatch {
+    /// The header of the equivalent whole entry.
+    pub header: EntryHeader,
+    /// The batch.
+    pub payload: Bytes,
+    /// The ordinal of the file with its first fragment.
+    pub ordinal: u64,
+    /// The places of its parts.
+    pub fragments: Vec<Extent>,
 }
 
 /// Joins the fragments that a scan delivers.
@@ -79,13 +100,15 @@ pub struct Reassembly {
     /// The header and file ordinal of the incomplete batch's first fragment.
     first: Option<(EntryHeader, u64)>,
     pieces: Vec<Bytes>,
+    fragments: Vec<Extent>,
     len: usize,
 }
 
 impl Reassembly {
-    /// Adds a fragment from file `ordinal`. After the last one of an intact batch, returns the equivalent whole entry and
-    /// the ordinal at which it starts.
-    pub fn add(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) -> Option<(EntryHeader, Bytes, u64)> {
+    /// Adds a fragment from `position` of file `ordinal`. Returns the batch after its last one, if it is intact.
+    pub fn add(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64, position: u32) -> Option<WholeBatch> {
+        let EntryHeader { payload_len: len, payload_crc: checksum, .. } = *header;
+        let fragment = Extent { ordinal, position, len, checksum, content: Content::Fragment };
         if header.kind != EntryKind::NextFragment {
             *self = Self { first: Some((*header, ordinal)), ..Self::default() };
         }
@@ -100,17 +123,21 @@ impl Reassembly {
 
         self.len += payload.len();
         self.pieces.push(payload);
+        self.fragments.push(fragment);
         let batch_len = LENGTH_END + be_u32_at(&self.pieces[0], LENGTH_END - 4)? as usize;
         if self.len < batch_len {
             return None;
         }
 
-        let batch = Bytes::from(core::mem::take(self).pieces.concat());
+        let Self { pieces, mut fragments, .. } = core::mem::take(self);
+        fragments.last_mut()?.content = Content::LastFragment;
+
+        let batch = Bytes::from(pieces.concat());
         let kind = if first.kind == EntryKind::FirstFragment { EntryKind::Records } else { EntryKind::SparseRecords };
         let payload_len = u32::try_from(batch.len()).ok()?;
         let payload_crc = be_u32_at(&batch, CRC_AT)?;
         let whole = EntryHeader { kind, payload_len, payload_crc, ..*header };
-        whole.matches_payload(&batch).then_some((whole, batch, ordinal))
+        whole.matches_payload(&batch).then_some(WholeBatch { header: whole, payload: batch, ordinal, fragments })
     }
 }
 

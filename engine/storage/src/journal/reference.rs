@@ -1,4 +1,4 @@
-//! The payload of an [`EntryKind::Reference`] entry, and the verification of the segment range that it refers to.
+//! Reads the [`EntryKind::Reference`] entries of release 0.3.0, whose commits wrote large batches to their segments.
 //!
 //! A reference has the header of each batch, so it determines every byte of the range: the headers directly, and the
 //! records through the CRCs in them. The crate's README specifies the format.
@@ -6,57 +6,21 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use corelog_base::io::{Disk, FileId, IoError};
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_wire::record_batch::HEADER_LEN;
 
 use super::reader::FileReader;
 use super::{EntryHeader, EntryKind};
-use crate::log::placed::PlacementMode;
 use crate::log::segment::{SEGMENT_BYTES_MAX, can_span};
 
-/// Length of the fields before the batch headers, in bytes.
-const PREFIX_LEN: usize = 16;
 /// A batch's length field counts the bytes after this position.
 const LENGTH_END: u64 = 12;
 /// Further reads of a range that fails verification.
 const READ_RETRIES: usize = 2;
 /// Maximum total size of the batches of one reference.
-pub(crate) const RUN_BYTES_MAX: usize = 16 << 20;
-
-/// Returns the largest payload of a reference to `batches` batches.
-pub(super) fn payload_len_max(batches: usize, mode: PlacementMode, block: usize) -> usize {
-    let remainder = match mode {
-        PlacementMode::Direct => block,
-        PlacementMode::Buffered => 0,
-    };
-    PREFIX_LEN + batches * HEADER_LEN + remainder
-}
-
-/// Encodes a reference to the batches with `headers`, the first of which is at `position` of its segment.
-///
-/// `head` is the part of the first block before `position`. `remainder` is the end of the batches, if it is not written
-/// to the segment.
-pub(super) fn encode<'a>(
-    mode: PlacementMode,
-    position: u64,
-    head: &[u8],
-    headers: impl ExactSizeIterator<Item = &'a [u8; HEADER_LEN]>,
-    remainder: &[u8],
-) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(PREFIX_LEN + headers.len() * HEADER_LEN + remainder.len());
-    payload.put_u32_le(u32::try_from(position).expect("a batch starts within the first 4 GiB of its segment"));
-    payload.put_u32_le(headers.len() as u32);
-    payload.put_u32_le(crc32c::crc32c(head));
-    payload.put_u32_le(u32::from(mode == PlacementMode::Buffered));
-
-    for header in headers {
-        payload.put_slice(header);
-    }
-    payload.put_slice(remainder);
-    payload
-}
+const RUN_BYTES_MAX: usize = 16 << 20;
 
 /// A batch that a [`Reference`] describes.
 #[derive(Clone, Debug)]
@@ -111,8 +75,6 @@ impl ReferencedBatch {
 /// Consecutive batches that a commit wrote to their segment instead of the journal.
 #[derive(Clone, Debug)]
 pub struct Reference {
-    /// How they were written.
-    pub mode: PlacementMode,
     /// At least one batch.
     pub batches: Vec<ReferencedBatch>,
     /// The bytes of the segment that the commit wrote.
@@ -127,9 +89,9 @@ impl Reference {
         let start = u64::from(payload.try_get_u32_le().ok()?);
         let count = payload.try_get_u32_le().ok()? as usize;
         let head_crc = payload.try_get_u32_le().ok()?;
-        let mode = match payload.try_get_u32_le().ok()? {
-            0 => PlacementMode::Direct,
-            1 => PlacementMode::Buffered,
+        let is_buffered = match payload.try_get_u32_le().ok()? {
+            0 => false,
+            1 => true,
             _ => return None,
         };
         if count == 0 || payload.len() / HEADER_LEN < count {
@@ -149,13 +111,15 @@ impl Reference {
             batches.push(batch);
         }
 
-        let written = mode.written_range(start..end, block);
+        // A direct write left its last partial block to the journal.
+        let block = block as u64;
+        let written = start - start % block..if is_buffered { end } else { end - end % block };
         let is_consistent = next_offset - 1 == entry.last_offset
             && can_span(entry.segment_base_offset, entry.base_offset)
             && end <= SEGMENT_BYTES_MAX.min(start + RUN_BYTES_MAX as u64)
             && written.end > start
             && written.end + payload.len() as u64 == end;
-        is_consistent.then_some(Self { mode, batches, written, head_crc, remainder: payload })
+        is_consistent.then_some(Self { batches, written, head_crc, remainder: payload })
     }
 
     /// Checks `data`, which the segment has in the written range. It is shorter than that if the file is.
@@ -237,7 +201,8 @@ mod tests {
 
     const BLOCK: usize = 512;
     const POSITION: usize = 600;
-    const MODES: [PlacementMode; 2] = [PlacementMode::Direct, PlacementMode::Buffered];
+    /// Whether a run is buffered.
+    const MODES: [bool; 2] = [false, true];
     const ENTRY: EntryHeader = EntryHeader {
         kind: EntryKind::Reference,
         level: Durability::Fsync,
@@ -264,12 +229,17 @@ mod tests {
     }
 
     /// Returns a reference's payload, and the bytes that its commit writes to the segment.
-    fn encoded(mode: PlacementMode) -> (Bytes, Bytes) {
+    fn encoded(is_buffered: bool) -> (Bytes, Bytes) {
         let batches = batches();
         let segment = [vec![9; POSITION], batches.concat()].concat();
-        let end = mode.written_range(POSITION as u64..segment.len() as u64, BLOCK).end as usize;
-        let headers = batches.iter().map(|batch| batch.first_chunk().unwrap());
-        let payload = encode(mode, POSITION as u64, &segment[BLOCK..POSITION], headers, &segment[end..]);
+        let end = if is_buffered { segment.len() } else { segment.len() / BLOCK * BLOCK };
+
+        let head_crc = crc32c::crc32c(&segment[BLOCK..POSITION]);
+        let mut payload = [POSITION as u32, 3, head_crc, u32::from(is_buffered)].map(u32::to_le_bytes).concat();
+        for batch in &batches {
+            payload.extend_from_slice(&batch[..HEADER_LEN]);
+        }
+        payload.extend_from_slice(&segment[end..]);
         (payload.into(), Bytes::copy_from_slice(&segment[BLOCK..end]))
     }
 
@@ -285,7 +255,7 @@ mod tests {
             let (payload, written) = encoded(mode);
             let reference = Reference::decode(&ENTRY, payload, BLOCK).unwrap();
             let run = reference.verify(&written);
-            assert!(run.is_intact && reference.mode == mode);
+            assert!(run.is_intact);
             assert_eq!(run.batches, batches().map(|batch| Some(batch.into())));
         }
     }

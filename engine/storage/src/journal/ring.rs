@@ -1,7 +1,7 @@
 //! Journal file allocation and recycling.
 //!
-//! A file is used only after it is prepared: allocated, zero-filled and synced, along with its directory. It becomes
-//! free again once it is released *and* a commit in a later file is durable.
+//! A file is used only after it is prepared: allocated and synced, along with its directory. It becomes free again once it
+//! is released, the backlog does not need it, *and* a commit in a later file is durable. Files are freed oldest first.
 //!
 //! A free file that the ring no longer needs is *retired*: shortened to its header block. It is not removed, because the
 //! file counts in the other headers and in the superblock would then report it as lost. Such a file is always either of
@@ -9,6 +9,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
@@ -19,7 +20,7 @@ use smallvec::smallvec;
 
 use super::demand::{Demand, PeakDemand};
 use super::format::RetiredHeader;
-use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY};
+use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY, SLOTS_MAX};
 
 /// Size of each write when zero-filling a file.
 const ZERO_FILL_BYTES: usize = 1 << 20;
@@ -82,6 +83,13 @@ pub(super) struct Ring {
     in_use: VecDeque<FileUse>,
     /// Files with a lower ordinal are covered by a durable checkpoint.
     released_below: u64,
+    /// The released files from this ordinal on are kept for that checkpoint's backlog.
+    retained_from: u64,
+    /// Files in addition to `files_max` that the ring may have for the backlog.
+    extension: usize,
+    /// Whether the ring may have files that only a backlog needed, and whether to retire those at once.
+    was_extended: bool,
+    is_short_of_space: bool,
     preparing: Option<Preparing>,
     /// A preparation has just failed. The next poll, which knows the time, turns this into `prepare_retry_at`.
     out_of_space: bool,
@@ -97,8 +105,9 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free.
-    pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, released_below: u64) -> Self {
+    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free. `backlog`
+    /// has the ordinals of the files that are kept only for the backlog, up to the first one that recovery has scanned.
+    pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, backlog: Range<u64>) -> Self {
         assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
 
         let mut free = VecDeque::new();
@@ -114,7 +123,11 @@ impl Ring {
             counted: 0,
             free,
             in_use,
-            released_below,
+            released_below: backlog.end,
+            retained_from: backlog.start,
+            extension: 0,
+            was_extended: !backlog.is_empty(),
+            is_short_of_space: false,
             preparing: None,
             out_of_space: false,
             prepare_retry_at: Instant::ZERO,
@@ -140,7 +153,7 @@ impl Ring {
     /// reserve.
     pub(super) fn spare(&self) -> usize {
         let last = self.in_use.len().saturating_sub(1);
-        let released = self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count();
+        let released = self.in_use.iter().take(last).take_while(|used| used.ordinal < self.retained_from).count();
         (self.free.len() + released).saturating_sub(self.extra_reserve)
     }
 
@@ -159,15 +172,14 @@ impl Ring {
     /// Grows the ring until it can have `files` free besides the active file and the reserve. Returns false if that
     /// needs more than `available` bytes, or if the last attempt to add a file failed.
     pub(super) fn request_free(&mut self, files: usize, available: u64) -> bool {
-        let missing = (files + 2).saturating_sub(self.ready()) as u64;
+        let missing = (files + 2 + self.backlog_files()).saturating_sub(self.ready()) as u64;
         if missing * self.geometry.file_len > available {
             return false;
         }
 
         self.requested = self.requested.max(files);
         self.demand.record(Demand { reserve: 0, batch: files });
-        let last_attempt_failed = self.out_of_space || self.prepare_retry_at != Instant::ZERO;
-        missing == 0 || !last_attempt_failed
+        missing == 0 || !self.has_failed_to_grow()
     }
 
     /// Returns whether a fragmented batch waits for files.
@@ -187,7 +199,59 @@ impl Ring {
 
     /// The first file in use that was not released.
     pub(super) fn first_needed(&self) -> Option<u64> {
-        self.in_use.iter().map(|used| used.ordinal).find(|&ordinal| ordinal >= self.released_below)
+        self.in_use.get(self.index_of(self.released_below)).map(|used| used.ordinal)
+    }
+
+    /// Returns the index of the first file in use with at least this ordinal.
+    fn index_of(&self, ordinal: u64) -> usize {
+        self.in_use.partition_point(|used| used.ordinal < ordinal)
+    }
+
+    pub(super) fn released_below(&self) -> u64 {
+        self.released_below
+    }
+
+    pub(super) fn retained_from(&self) -> u64 {
+        self.retained_from
+    }
+
+    /// Returns the number of files that are kept only for the backlog.
+    #[inline]
+    pub(super) fn backlog_files(&self) -> usize {
+        if self.retained_from == self.released_below {
+            return 0;
+        }
+        self.index_of(self.released_below) - self.index_of(self.retained_from)
+    }
+
+    /// Iterates over the other files in use.
+    pub(super) fn replay_files(&self) -> impl Iterator<Item = &FileUse> {
+        self.in_use.iter().filter(|used| !(self.retained_from..self.released_below).contains(&used.ordinal))
+    }
+
+    /// Returns the open file with `ordinal`, if it is in use.
+    pub(super) fn file_of(&self, ordinal: u64) -> Option<FileId> {
+        let used = self.in_use.get(self.index_of(ordinal)).filter(|used| used.ordinal == ordinal)?;
+        match self.slots[used.slot as usize] {
+            Slot::Ready(file) => Some(file),
+            Slot::Missing | Slot::Unprepared(_) | Slot::Preparing(_) | Slot::Retired(_) => None,
+        }
+    }
+
+    /// See [`super::Journal::set_extension`].
+    pub(super) fn set_extension(&mut self, files: usize, is_short_of_space: bool) {
+        self.extension = files;
+        self.was_extended |= files > 0;
+        self.is_short_of_space = is_short_of_space;
+    }
+
+    /// Returns the number of files up to which the ring grows now, without the extra reserve.
+    fn limit(&self) -> usize {
+        (self.geometry.files_max + self.extension).min(SLOTS_MAX as usize - self.extra_reserve)
+    }
+
+    pub(super) fn has_failed_to_grow(&self) -> bool {
+        self.out_of_space || self.prepare_retry_at > Instant::ZERO
     }
 
     /// Assigns `ordinal` to a free file and returns its slot. Panics if none is free.
@@ -212,14 +276,15 @@ impl Ring {
         }
     }
 
-    /// Releases all files below `ordinal`.
-    pub(super) fn release(&mut self, ordinal: u64) {
+    /// Releases all files below `ordinal`, and keeps those from `backlog_ordinal` on for reading.
+    pub(super) fn release(&mut self, ordinal: u64, backlog_ordinal: u64) {
         self.released_below = self.released_below.max(ordinal);
+        self.retained_from = self.retained_from.max(backlog_ordinal.min(self.released_below));
     }
 
     /// Frees released files older than the one holding the last durable commit.
     pub(super) fn reclaim(&mut self, durable_ordinal: u64) {
-        let below = self.released_below.min(durable_ordinal);
+        let below = self.retained_from.min(durable_ordinal);
         while let Some(used) = self.in_use.pop_front_if(|used| used.ordinal < below) {
             self.free.push_back(used.slot);
         }
@@ -227,7 +292,13 @@ impl Ring {
 
     /// Starts preparing a file if only the reserve is left. The small metadata journal grows to full size eagerly,
     /// because startup must be able to write to it on a full disk.
-    pub(super) fn prepare_ahead(&mut self, now: Instant, ids: &mut Ids, actions: &mut Vec<Action>) {
+    pub(super) fn prepare_ahead(
+        &mut self,
+        now: Instant,
+        checkpoint_generation: u32,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) {
         if self.out_of_space {
             self.out_of_space = false;
             self.prepare_retry_at = now + PREPARE_RETRY;
@@ -240,7 +311,18 @@ impl Ring {
             self.extra_reserve += 1;
         }
 
-        if self.preparing.is_some() || now < self.prepare_retry_at || !self.needs_file() {
+        // Copying a backlog needs the space of the files that it frees.
+        if self.is_short_of_space && self.was_extended {
+            let demand = Demand { reserve: self.extra_reserve, batch: self.requested };
+            self.retire_above(demand, checkpoint_generation, ids, actions);
+        }
+
+        if self.preparing.is_some() || now < self.prepare_retry_at {
+            return;
+        }
+        if !self.needs_file() {
+            // Only another attempt would show that an earlier failure no longer applies.
+            self.prepare_retry_at = Instant::ZERO;
             return;
         }
 
@@ -266,8 +348,13 @@ impl Ring {
         let demand = Demand { reserve: self.extra_reserve_wanted, batch: self.requested };
         let Some(peak) = self.demand.advance(now, delay, demand) else { return };
         self.extra_reserve = self.extra_reserve.min(peak.reserve);
+        self.retire_above(peak, checkpoint_generation, ids, actions);
+    }
 
-        let needed = self.geometry.files_max.max(peak.batch + 2) + peak.reserve;
+    /// Starts retiring one file if the ring has more than `files_max`, the backlog and `demand` require.
+    fn retire_above(&mut self, demand: Demand, checkpoint_generation: u32, ids: &mut Ids, actions: &mut Vec<Action>) {
+        let for_backlog = self.extension.max(self.backlog_files());
+        let needed = self.geometry.files_max.max(demand.batch + 2) + demand.reserve + for_backlog;
         if self.preparing.is_some() || self.allocated() <= needed {
             return;
         }
@@ -316,7 +403,7 @@ impl Ring {
     /// Returns whether another file is both wanted and allowed.
     fn needs_file(&self) -> bool {
         let wants_reserve = self.extra_reserve < self.extra_reserve_wanted;
-        if wants_reserve && self.may_grow && self.ready() <= self.geometry.files_max {
+        if wants_reserve && self.may_grow && self.ready() <= self.limit() {
             return true;
         }
 
@@ -325,8 +412,8 @@ impl Ring {
             return false;
         }
 
-        let is_requested = self.requested > 0 && self.ready() < self.requested + 2;
-        is_requested || (self.ready() < self.geometry.files_max && self.may_prepare())
+        let is_requested = self.requested > 0 && self.ready() < self.requested + 2 + self.backlog_files();
+        is_requested || (self.ready() < self.limit() && self.may_prepare())
     }
 
     /// Returns whether a preparation, its cleanup or a retirement is in flight.
@@ -334,9 +421,9 @@ impl Ring {
         self.preparing.is_some()
     }
 
-    /// Returns the disk space needed to grow to `files_max`.
+    /// Returns the disk space needed to grow to the limit.
     pub(super) fn growth_bytes(&self) -> u64 {
-        (self.geometry.files_max + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
+        (self.limit() + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
@@ -362,10 +449,10 @@ impl Ring {
         self.may_grow = may_grow;
     }
 
-    /// Returns whether lack of disk space prevents preparing a needed file.
+    /// Returns whether lack of disk space, or a backlog at its limit, prevents preparing a needed file.
     pub(super) fn is_low_on_files(&self) -> bool {
-        let has_failed = self.out_of_space || self.prepare_retry_at > Instant::ZERO;
-        (has_failed || !self.may_prepare()) && self.spare() < 2
+        let is_at_limit = || self.backlog_files() > 0 && self.ready() >= self.limit();
+        self.spare() < 2 && (self.has_failed_to_grow() || !self.may_prepare() || is_at_limit())
     }
 
     /// Returns the time of the next preparation retry, if one is needed.
@@ -396,10 +483,11 @@ impl Ring {
         let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
         self.slots[slot as usize] = Slot::Ready(file);
         self.free.push_back(slot);
+        self.counted = self.slots();
         self.prepare_retry_at = Instant::ZERO;
     }
 
-    /// Records a failed preparation. The next attempt rewrites the whole file.
+    /// Records a failed preparation. The next attempt starts over.
     pub(super) fn abort_preparation(&mut self, slot: u32, opened: Option<FileId>) {
         self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Unprepared);
     }
@@ -429,11 +517,12 @@ impl Ring {
                 // The file holds nothing that is needed, and is rewritten before its next use.
                 self.slots[preparing.slot as usize] = Slot::Unprepared(preparing.file);
                 self.demand = PeakDemand::default();
+                self.was_extended = false;
                 let message = alloc::format!("cannot retire journal file {path}: {error}; retrying later");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
             (Task::Remove, Err(error)) => {
-                // Harmless: the next attempt rewrites the whole file.
+                // Harmless: the next attempt prepares that file.
                 let message = alloc::format!("cannot remove partial journal file {path}: {error}");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
@@ -472,9 +561,17 @@ impl Ring {
     }
 }
 
-/// Returns the steps that create, allocate, zero-fill and sync a file.
+/// Returns the steps that create, allocate and sync a file.
+///
+/// Filling a shard's file with zeros would double the writes of a growing journal, so only an old header is erased. The
+/// metadata journal is small, and its commits then never wait for the file system's own journal.
 fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool) -> Vec<Step> {
-    let piece = ZERO_FILL_BYTES.max(geometry.block).min(geometry.file_len as usize);
+    let zeroed_len = match geometry.kind {
+        JournalKind::Metadata => geometry.file_len,
+        JournalKind::Shard if is_open => geometry.block as u64,
+        JournalKind::Shard => 0,
+    };
+    let piece = ZERO_FILL_BYTES.min(zeroed_len as usize).max(geometry.block);
     let mut zeros = AlignedBuf::with_capacity_and_align(piece, geometry.block.max(ALIGN));
     zeros.pad_with_zeros_to(piece);
     let zeros = zeros.freeze();
@@ -488,8 +585,8 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
         // The file may have a retired header, which must stay until the full length is durable.
         steps.push(Step::Sync { file });
     }
-    for offset in (0..geometry.file_len).step_by(piece) {
-        let len = (geometry.file_len - offset).min(piece as u64) as usize;
+    for offset in (0..zeroed_len).step_by(piece) {
+        let len = (zeroed_len - offset).min(piece as u64) as usize;
         steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
     }
     steps.push(Step::Sync { file });

@@ -80,6 +80,8 @@ pub struct ScannedEntry<'a> {
     pub payload: Bytes,
     /// The ordinal of its file.
     pub ordinal: u64,
+    /// The byte position of its payload in that file.
+    pub position: u32,
     /// The metadata offset that the shard had applied when its commit was built.
     pub metadata_offset: u64,
 }
@@ -98,6 +100,9 @@ pub struct Files {
     files: Vec<Option<OpenFile>>,
     /// Expected number of files.
     expected_count: u32,
+    /// See [`Self::set_backlog`].
+    backlog_ordinal: u64,
+    backlog_files: Vec<(u64, u32)>,
 }
 
 /// A file with a valid header.
@@ -129,6 +134,9 @@ pub struct RecoveredJournal {
     /// Slot and commit bytes of each file with valid commits, by ordinal.
     pub(super) valid_files: BTreeMap<u64, (u32, u64)>,
     pub(super) first_needed: u64,
+    /// The ordinal from which files stay in use, and the slots of those before `first_needed`, by ordinal.
+    pub(super) retained_from: u64,
+    pub(super) backlog_files: BTreeMap<u64, u32>,
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
     pub(super) next_ordinal: u64,
@@ -178,7 +186,9 @@ impl Files {
         }
 
         let slots = found.last_key_value().map_or(0, |(&slot, _)| slot as usize + 1);
-        let mut this = Self { geometry, files: (0..slots).map(|_| None).collect(), expected_count: 0 };
+        let files = (0..slots).map(|_| None).collect();
+        let mut this =
+            Self { geometry, files, expected_count: 0, backlog_ordinal: u64::MAX, backlog_files: Vec::new() };
         for (slot, len) in found {
             let file = ids.file();
             let path = this.geometry.path(slot);
@@ -197,6 +207,13 @@ impl Files {
     /// Sets the file count from the superblock, so that the scan detects deleted files.
     pub fn set_expected_count(&mut self, expected_count: u32) {
         self.expected_count = expected_count.min(SLOTS_MAX);
+    }
+
+    /// Sets the oldest ordinal that a checkpoint's backlog needs, and the ordinal and slot of each file that is kept only
+    /// for it. The scan does not read these files, and reports those that are lost.
+    pub(crate) fn set_backlog(&mut self, first_ordinal: u64, files: Vec<(u64, u32)>) {
+        self.backlog_ordinal = first_ordinal;
+        self.backlog_files = files;
     }
 
     /// Returns the number of open files.
@@ -251,7 +268,7 @@ impl Files {
         assert!(first_needed > 0, "ordinals begin at 1");
         let Headers { readers, uses, retired } = self.headers(disk)?;
         let checkpoint_generation = retired.values().map(|header| header.checkpoint_generation).max().unwrap_or(0);
-        let scanner = Scanner {
+        let mut scanner = Scanner {
             disk,
             deliver,
             readers,
@@ -264,6 +281,8 @@ impl Files {
                 retired,
                 valid_files: BTreeMap::new(),
                 first_needed,
+                retained_from: self.backlog_ordinal.min(first_needed),
+                backlog_files: BTreeMap::new(),
                 end_crc: 0,
                 end_ordinal: 0,
                 end_incarnation: 0,
@@ -279,6 +298,7 @@ impl Files {
                 corruption: Vec::new(),
             },
         };
+        scanner.check_backlog_files(&self.backlog_files);
         scanner.run()
     }
 }
@@ -427,6 +447,40 @@ impl Scanner<'_> {
         }
     }
 
+    /// Keeps the backlog's files, given by ordinal and slot, and reports those that are gone.
+    fn check_backlog_files(&mut self, files: &[(u64, u32)]) {
+        let recovered = &mut self.recovered;
+        let mut ordinals = BTreeMap::new();
+        for (&ordinal, used) in &recovered.uses {
+            ordinals.insert(used.slot, ordinal);
+        }
+
+        for &(ordinal, slot) in files.iter().filter(|(ordinal, _)| *ordinal < recovered.first_needed) {
+            let file_len = recovered.geometry.file_len;
+            let is_whole =
+                recovered.files.get(slot as usize).copied().flatten().is_some_and(|open| open.len >= file_len);
+
+            // A corrupt header loses nothing, since every extent has its own checksum.
+            let is_reused = ordinals.get(&slot).is_some_and(|found| *found != ordinal);
+            if is_whole && !is_reused && !recovered.retired.contains_key(&slot) {
+                recovered.backlog_files.insert(ordinal, slot);
+                ordinals.insert(slot, ordinal);
+                continue;
+            }
+
+            recovered.corruption.push(Corruption {
+                path: recovered.geometry.path(slot),
+                bytes: 0..file_len,
+                sequences: 0..0,
+                lost: Vec::new(),
+                complete: false,
+                reason: String::from(
+                    "file of the backlog is missing, truncated or replaced (put it back if it was moved)",
+                ),
+            });
+        }
+    }
+
     /// Reports missing or truncated files from slot `first` on, given that `slots` files are expected.
     fn check_files(&mut self, first: u32, slots: u32) {
         let recovered = &mut self.recovered;
@@ -566,6 +620,7 @@ impl Scanner<'_> {
                     header: &entry.header,
                     payload: commit.bytes.slice(entry.payload()),
                     ordinal: at.ordinal,
+                    position: (at.offset + entry.payload().start as u64) as u32,
                     metadata_offset: commit.header.metadata_offset,
                 });
             }
@@ -632,6 +687,11 @@ impl Scanner<'_> {
         let mut found = Vec::new();
         for (slot, reader) in (0u32..).zip(&mut self.readers) {
             let Some(reader) = reader else { continue };
+
+            // The backlog may be far larger than the rest, and precedes the checkpoint.
+            if self.recovered.backlog_files.values().any(|retained| *retained == slot) {
+                continue;
+            }
 
             // Commits with a lower ordinal than the file's were written before it was recycled.
             let used = self.recovered.uses.values().find(|used| used.slot == slot);

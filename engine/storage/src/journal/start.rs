@@ -30,7 +30,8 @@ impl Journal {
 
         let in_use = recovered.select_files_in_use(disk)?;
         let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
-        let mut ring = Ring::new(recovered.geometry.clone(), recovered.slots(), in_use, recovered.first_needed);
+        let backlog = recovered.retained_from..recovered.first_needed;
+        let mut ring = Ring::new(recovered.geometry.clone(), recovered.slots(), in_use, backlog);
         let kind = recovered.geometry.kind;
 
         // Recreate missing files, or the next start would report them again.
@@ -91,6 +92,12 @@ impl RecoveredJournal {
         Ok(())
     }
 
+    /// Returns the open file with `ordinal`, unless it was recycled or lost.
+    pub(crate) fn file_of(&self, ordinal: u64) -> Option<FileId> {
+        let slot = self.backlog_files.get(&ordinal).or_else(|| Some(&self.valid_files.get(&ordinal)?.0))?;
+        self.files[*slot as usize].map(|open| open.file)
+    }
+
     /// Closes the files of a journal that will not be written any more.
     pub fn close(self, disk: &mut dyn Disk) {
         for open in self.files.into_iter().flatten() {
@@ -104,6 +111,9 @@ impl RecoveredJournal {
         let anchor = self.anchor_ordinal();
         let mut in_use: BTreeMap<u64, (u32, u64)> = self.valid_files.clone();
         in_use.retain(|&ordinal, _| ordinal >= self.first_needed || Some(ordinal) == anchor);
+        for (&ordinal, &slot) in &self.backlog_files {
+            in_use.entry(ordinal).or_insert((slot, 0));
+        }
 
         for (&ordinal, used) in &self.uses {
             let is_reachable = ordinal >= self.first_needed || anchor.is_some_and(|anchor| ordinal > anchor);
@@ -152,7 +162,8 @@ impl RecoveredJournal {
         let prepared = |slot: u32| {
             let long = self.files[slot as usize].is_some_and(|open| open.len >= self.geometry.file_len);
             let counted = self.valid_files.values().any(|&(counted, _)| counted == slot);
-            counted || (long && self.uses.values().any(|used| used.slot == slot))
+            let has_backlog = self.backlog_files.values().any(|&retained| retained == slot);
+            counted || has_backlog || (long && self.uses.values().any(|used| used.slot == slot))
         };
         // A longer file with a retired header still takes disk space, so it counts as unprepared.
         let is_retired = |slot: u32, len: u64| self.retired.contains_key(&slot) && len <= self.geometry.block as u64;

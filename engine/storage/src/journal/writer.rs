@@ -9,7 +9,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
@@ -22,8 +21,6 @@ use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
 use super::ring::Ring;
-use super::runs::{RunIntervals, Runs, SegmentFile, StagedBatch};
-use super::segment_io::SegmentIoQueue;
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
@@ -78,6 +75,8 @@ pub struct EntryLocation {
     pub sequence: u64,
     /// The ordinal of its file.
     pub ordinal: u64,
+    /// The byte position of its payload in that file; 0 while the entry is only reserved.
+    pub position: u32,
 }
 
 /// Recovered state from which the writer continues.
@@ -158,14 +157,9 @@ pub struct Journal {
     /// Commits that take no more entries and await submission.
     sealed: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
-    /// The batches of the open commit that may go to their segments.
-    runs: Runs,
-    segment_io: SegmentIoQueue,
-    /// Minimum time between commits with small runs, and the time of the last one.
-    run_intervals: RunIntervals,
-    last_run_commit: Instant,
-    /// The size of all placed batches since startup.
-    placed_bytes: u64,
+    /// Minimum time between commits that are not full, and the time of the last commit.
+    commit_interval: Micros,
+    last_commit: Instant,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
     /// The writes in flight, with the sequences of their commits.
@@ -211,11 +205,8 @@ impl Journal {
             position: None,
             sealed: VecDeque::new(),
             open: None,
-            runs: Runs::default(),
-            segment_io: SegmentIoQueue::default(),
-            run_intervals: RunIntervals::default(),
-            last_run_commit: Instant::ZERO,
-            placed_bytes: 0,
+            commit_interval: Micros::ZERO,
+            last_commit: Instant::ZERO,
             commits: VecDeque::new(),
             unwritten_bytes: 0,
             submitted_bytes: 0,
@@ -267,26 +258,14 @@ impl Journal {
         self.submitted_bytes
     }
 
-    /// Returns the bytes that commits have placed in segments since the start.
-    #[inline]
-    pub fn placed_bytes(&self) -> u64 {
-        self.placed_bytes
+    /// Returns the minimum time between commits that are not full.
+    pub(crate) fn commit_interval(&self) -> Micros {
+        self.commit_interval
     }
 
-    /// Returns the sequence of the open commit, or else of the next one.
-    pub(crate) fn open_sequence(&self) -> u64 {
-        self.open.as_ref().map_or(self.next_sequence, |open| open.sequence)
-    }
-
-    /// Sets the minimum time between commits with small runs.
-    pub(crate) fn set_run_intervals(&mut self, intervals: RunIntervals) {
-        self.run_intervals = intervals;
-    }
-
-    /// Returns the number of commits whose journal writes, or whose segment writes, are in flight.
-    #[inline]
-    fn commits_in_flight(&self) -> usize {
-        self.writes.len().max(self.segment_io.submitted())
+    /// Sets [`Self::commit_interval`].
+    pub(crate) fn set_commit_interval(&mut self, interval: Micros) {
+        self.commit_interval = interval;
     }
 
     /// Returns the bytes buffered or in flight.
@@ -294,15 +273,57 @@ impl Journal {
         self.unwritten_bytes
     }
 
-    /// The ordinal of the oldest file in use.
+    /// Returns the ordinal of the oldest file in use, apart from those of the backlog.
     pub fn oldest_ordinal(&self) -> Option<u64> {
-        self.ring.in_use().front().map(|used| used.ordinal)
+        self.ring.replay_files().next().map(|used| used.ordinal)
+    }
+
+    /// Returns the ordinal at which recovery would start its scan.
+    pub(crate) fn replay_ordinal(&self) -> u64 {
+        self.ring.released_below()
+    }
+
+    /// Returns the ordinal from which files are kept, for recovery or for the backlog.
+    pub(crate) fn retained_ordinal(&self) -> u64 {
+        self.ring.retained_from()
+    }
+
+    /// Returns the number of files that are kept only for the backlog.
+    pub(crate) fn backlog_files(&self) -> usize {
+        self.ring.backlog_files()
+    }
+
+    /// Returns the ordinal and slot of each file in use with an ordinal in `ordinals`.
+    pub(crate) fn slots_of(&self, ordinals: core::ops::Range<u64>) -> Vec<(u64, u32)> {
+        let files = self.ring.in_use().iter().filter(|used| ordinals.contains(&used.ordinal));
+        files.map(|used| (used.ordinal, used.slot)).collect()
+    }
+
+    /// Returns the open file with `ordinal`, unless it was recycled or lost.
+    pub(crate) fn file_of(&self, ordinal: u64) -> Option<FileId> {
+        self.ring.file_of(ordinal)
+    }
+
+    /// Lets the ring grow by `files` beyond `files_max`, for the backlog. With `is_short_of_space`, it retires the files that
+    /// a backlog has left without waiting for [`Self::shrink`].
+    pub(crate) fn set_extension(&mut self, files: usize, is_short_of_space: bool) {
+        self.ring.set_extension(files, is_short_of_space);
+    }
+
+    /// Returns whether the last attempt to add a file has failed.
+    pub(crate) fn has_failed_to_grow(&self) -> bool {
+        self.ring.has_failed_to_grow()
     }
 
     /// The ordinal of the newest file in use.
     #[inline]
     pub fn newest_ordinal(&self) -> Option<u64> {
         self.ring.in_use().back().map(|used| used.ordinal)
+    }
+
+    /// The ordinal of the file in use before the newest. A crash can leave a gap between them.
+    pub(crate) fn previous_ordinal(&self) -> Option<u64> {
+        self.ring.in_use().iter().nth_back(1).map(|used| used.ordinal)
     }
 
     /// Returns the ordinal of the next file. A checkpoint that needs no replay records it.
@@ -316,10 +337,10 @@ impl Journal {
         self.ring.slots().max(self.files_found)
     }
 
-    /// Returns the number of files in use.
+    /// Returns the number of files in use, apart from those of the backlog.
     #[inline]
     pub fn files_in_use(&self) -> usize {
-        self.ring.in_use().len()
+        self.ring.in_use().len() - self.ring.backlog_files()
     }
 
     /// Returns the number of free files.
@@ -327,9 +348,9 @@ impl Journal {
         self.ring.free()
     }
 
-    /// Returns the on-disk size of all sealed commits in the files in use.
+    /// Returns the on-disk size of all sealed commits in those files.
     pub fn bytes_in_use(&self) -> u64 {
-        self.ring.in_use().iter().map(|used| used.bytes).sum()
+        self.ring.replay_files().map(|used| used.bytes).sum()
     }
 
     /// Returns the journal's geometry.
@@ -341,15 +362,14 @@ impl Journal {
     /// Whether nothing waits to be written and nothing is in flight.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.open.is_none() && self.sealed.is_empty() && self.commits_in_flight() == 0 && self.syncing.is_none()
+        self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
     }
 
     /// Returns the progress of the group commit.
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
         let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
-        let has_runs = !self.runs.is_empty() || self.segment_io.submitted() > 0;
-        if has_runs || !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
+        if self.commit_interval > Micros::ZERO || !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
             return CommitPhase::Other;
         }
         match (self.commits.front(), self.writes.len()) {
@@ -503,9 +523,9 @@ impl Journal {
     pub(crate) fn append_inlined(&mut self, entry: NewEntry, payload: &[&[u8]]) -> EntryLocation {
         let len = payload.iter().map(|piece| piece.len()).sum::<usize>();
         assert!(len <= self.geometry.payload_max(), "an entry of {len} bytes does not fit into a journal file");
-        let placed = self.reserve(ENTRY_HEADER_LEN + len, ENTRY_HEADER_LEN + len);
-        self.push(&entry, len, |open, header| open.push(&header, payload));
-        placed
+        let reserved = self.reserve(ENTRY_HEADER_LEN + len, ENTRY_HEADER_LEN + len);
+        let position = self.push(&entry, len, |open, header| open.push(&header, payload));
+        EntryLocation { position, ..reserved }
     }
 
     /// Returns whether a batch of `len` bytes should use [`Self::reserve_zero_copy`] and [`Self::push_zero_copy`].
@@ -526,47 +546,20 @@ impl Journal {
     }
 
     /// Appends the reserved batch, located at `position` in its segment. Its pieces must be split at segment block
-    /// boundaries and must not change afterwards.
-    pub fn push_zero_copy(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) {
+    /// boundaries and must not change afterwards. Returns its position in the journal file.
+    pub fn push_zero_copy(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) -> u32 {
         let len = batch.iter().map(Bytes::len).sum::<usize>();
-        self.push(entry, len, |open, header| open.push_zero_copy(header, position, batch));
-    }
-
-    /// Reserves space for a batch of `len` bytes that may be placed in `target`. The caller must first check
-    /// [`Self::has_capacity`], and must call [`Self::stage`] before any other append.
-    pub(crate) fn reserve_staged(&mut self, len: usize, target: SegmentFile) -> EntryLocation {
-        let len = self.geometry.staged_len(len, target);
-        self.reserve(len, len)
-    }
-
-    /// Adds the reserved batch to its run. If that is now placed, returns the bytes of the segment that the commit writes.
-    pub(crate) fn stage(&mut self, target: SegmentFile, batch: StagedBatch) -> Option<Range<u64>> {
-        if self.failed {
-            return None;
-        }
-
-        let open = self.open.as_mut().expect("space was reserved");
-        open.require(batch.entry.level);
-        self.unwritten_bytes += (batch.range.end - batch.range.start) as usize;
-
-        let placed = self.runs.stage(target, batch, &self.geometry);
-        open.reserved = self.runs.journal_len;
-        placed
-    }
-
-    /// Makes the open commit sync a segment file after all writes so far. Returns the commit's sequence.
-    pub(crate) fn sync_with_open_commit(&mut self, file: FileId) -> u64 {
-        let sequence = self.open_sequence();
-        self.segment_io.of(sequence).syncs.push(file);
-        sequence
+        self.push(entry, len, |open, header| open.push_zero_copy(header, position, batch))
     }
 
     /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
     #[inline]
     fn reserve(&mut self, len: usize, copied: usize) -> EntryLocation {
         match &self.open {
-            _ if self.failed => EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal },
-            Some(open) if open.fits(len, copied) => EntryLocation { sequence: open.sequence, ordinal: open.ordinal },
+            _ if self.failed => EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal, position: 0 },
+            Some(open) if open.fits(len, copied) => {
+                EntryLocation { sequence: open.sequence, ordinal: open.ordinal, position: 0 }
+            }
             _ => self.reserve_in_new_commit(len, copied),
         }
     }
@@ -576,14 +569,15 @@ impl Journal {
         self.seal_open_commit();
         let block = self.geometry.block as u64;
         let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
+        let sequence = self.next_sequence;
         self.open_commit(place, len, copied);
-        EntryLocation { sequence: self.open_sequence(), ordinal: place.ordinal }
+        EntryLocation { sequence, ordinal: place.ordinal, position: 0 }
     }
 
     #[inline(always)]
-    fn push(&mut self, entry: &NewEntry, len: usize, push: impl FnOnce(&mut PendingCommit, EntryHeader)) {
+    fn push(&mut self, entry: &NewEntry, len: usize, push: impl FnOnce(&mut PendingCommit, EntryHeader) -> u32) -> u32 {
         if self.failed {
-            return;
+            return 0;
         }
 
         let open = self.open.as_mut().expect("space was reserved");
@@ -591,8 +585,9 @@ impl Journal {
         open.require(entry.level);
 
         let header = entry.header(len, open.sequence, self.incarnation);
-        push(open, header);
+        let position = push(open, header);
         self.unwritten_bytes += open.write_len() - before;
+        position
     }
 
     /// Locates a commit of `len` bytes, rolling to the next file unless `spare` bytes would remain.
@@ -626,33 +621,12 @@ impl Journal {
 
     /// Queues the open commit for submission.
     fn seal_open_commit(&mut self) {
-        if !self.runs.is_empty() {
-            self.seal_runs();
-        }
-
         let Some(open) = self.open.take() else { return };
         let at = self.position.as_mut().expect("an open commit has a position");
         assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
         at.offset += open.blocks_len();
         self.ring.add_bytes(open.ordinal, open.blocks_len());
         self.sealed.push_back(open);
-    }
-
-    /// Turns the runs of the open commit into entries and segment writes.
-    #[inline(never)]
-    fn seal_runs(&mut self) {
-        let runs = core::mem::take(&mut self.runs);
-        let open = self.open.as_mut().expect("runs belong to the open commit");
-        self.unwritten_bytes -= open.write_len() + runs.bytes;
-        open.reserved = 0;
-
-        let io = self.segment_io.of(open.sequence);
-        self.placed_bytes += runs.seal(self.geometry.block, io, |entry, payload| {
-            let len = payload.iter().map(|piece| piece.len()).sum();
-            open.push(&entry.header(len, open.sequence, self.incarnation), payload);
-        });
-
-        self.unwritten_bytes += open.write_len() + io.bytes;
     }
 
     /// Makes the next commit start a new file, so that the current one can be released.
@@ -672,20 +646,18 @@ impl Journal {
 
         // Even with nothing to write: producers may be blocked waiting for a file.
         if !self.closed {
-            self.ring.prepare_ahead(now, ids, actions);
+            self.ring.prepare_ahead(now, self.checkpoint_generation, ids, actions);
         }
 
-        while self.commits_in_flight() < self.geometry.depth {
+        while self.writes.len() < self.geometry.depth {
             if self.sealed.is_empty() {
                 if self.open.is_none() || self.should_gather(now) {
                     break;
                 }
-                if !self.runs.is_empty() {
-                    self.last_run_commit = now;
-                }
                 self.seal_open_commit();
             }
             let Some(pending) = self.sealed.pop_front() else { break };
+            self.last_commit = now;
             self.submit(pending, metadata_offset, ids, actions);
         }
     }
@@ -693,27 +665,21 @@ impl Journal {
     /// Returns whether the open commit should wait for more entries.
     #[inline]
     fn should_gather(&mut self, now: Instant) -> bool {
-        let is_writing = self.commits_in_flight() > 0;
         let open = self.open.as_mut().expect("a commit is open");
-        let is_large = if self.runs.has_direct {
-            self.runs.are_large(&self.geometry)
-        } else {
-            open.write_len() + self.runs.bytes >= self.geometry.batch_bytes
-        };
-        if is_large {
+
+        // On a device that is short of operations, only a full commit goes early.
+        let is_spaced = self.commit_interval > Micros::ZERO;
+        if !is_spaced && open.write_len() >= self.geometry.batch_bytes {
             return false;
         }
 
         // Group commit: let a small commit grow until the writes in flight complete.
-        if is_writing {
+        if !self.writes.is_empty() {
             return true;
         }
-        if !self.runs.is_empty() {
-            let due_at = self.last_run_commit + self.runs.interval(self.run_intervals);
-            if now < due_at {
-                open.linger_deadline = Some(due_at);
-                return true;
-            }
+        if is_spaced && now < self.last_commit + self.commit_interval && !open.is_empty() {
+            open.linger_deadline = Some(self.last_commit + self.commit_interval);
+            return true;
         }
 
         // A commit on which no acknowledgement depends can linger.
@@ -751,7 +717,6 @@ impl Journal {
         let (memory, data, crc) = pending.finish(header, file_header);
         self.predecessor = crc;
 
-        self.segment_io.submit(sequence, ids, actions);
         let op = ids.op();
         let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
         actions.push(Action::Io { op, steps: smallvec![step] });
@@ -806,13 +771,6 @@ impl Journal {
             self.write_completed(sequence, result)?;
         } else if let Some(syncing) = self.syncing.take_if(|syncing| syncing.op == op) {
             self.sync_completed(&syncing, result)?;
-        } else if self.segment_io.owns(op) {
-            if let Err(error) = result {
-                self.failed = true;
-                let path = self.geometry.dir.clone();
-                return Err(JournalError { path, context: "committing to a segment of", error: error.clone() });
-            }
-            self.unwritten_bytes -= self.segment_io.handle_completion(op, ids, actions);
         } else if let Some(outcome) = self.ring.completed(op, result, ids, actions) {
             self.failed |= outcome.is_err();
             return outcome.map(|()| true);
@@ -868,7 +826,6 @@ impl Journal {
     fn advance(&mut self) {
         while let Some(commit) = self.commits.get((self.written - self.durable) as usize)
             && commit.state != CommitState::InFlight
-            && self.segment_io.is_complete(commit.sequence)
         {
             self.written = commit.sequence;
         }
@@ -939,8 +896,13 @@ impl Journal {
     /// Releases the files below `ordinal`. Call once the checkpoint covering them is durable. They are recycled when a
     /// later file holds a durable commit.
     pub fn release(&mut self, ordinal: u64) {
+        self.release_except_backlog(ordinal, ordinal);
+    }
+
+    /// Like [`Self::release`], but keeps the files from `backlog_ordinal` on for reading.
+    pub(crate) fn release_except_backlog(&mut self, ordinal: u64, backlog_ordinal: u64) {
         assert!(ordinal <= self.next_ordinal, "cannot release a future ordinal");
-        self.ring.release(ordinal);
+        self.ring.release(ordinal, backlog_ordinal);
         self.ring.reclaim(self.durable_ordinal);
     }
 
@@ -961,7 +923,7 @@ impl Journal {
         let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
         // An in-flight write triggers the next submission when it completes.
         let linger = match &self.open {
-            Some(open) if self.commits_in_flight() == 0 => open.linger_deadline,
+            Some(open) if self.writes.is_empty() => open.linger_deadline,
             _ => None,
         };
         Instant::earliest([self.closing_due(), prepare, linger])

@@ -51,7 +51,7 @@ impl Fixture {
             directory: 42,
             dir: "shard-0".to_string(),
         };
-        let ring = Ring::new(geometry.clone(), slots, VecDeque::new(), 1);
+        let ring = Ring::new(geometry.clone(), slots, VecDeque::new(), 1..1);
         let origin = StartState {
             incarnation: 1,
             end: 0,

@@ -9,24 +9,18 @@ use crate::PartitionId;
 /// A task that can hold a [`DirectoryLock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// Writes a segment, and holds the lock until that is durable.
+    /// Writes a segment from memory or from the backlog, and holds the lock until that is durable.
     WriteBack,
     /// Writes compacted output, or swaps it for its sources.
     Compaction,
     /// Writes a rebuilt offset, time or transaction index.
     IndexRepair,
-    /// Opens or shrinks a segment file for direct placement.
-    Placement,
-    /// Extends a segment file that is open for direct placement.
-    Allocation,
     /// A truncation, reset, assignment or drop, from its request to its end. The log has no appends or disk reads.
     Truncation,
     /// Its last part, from the journal entry on, which changes the files.
     TruncationCommit,
     /// A move to another log directory, from its turn to copy to its end.
     Move,
-    /// The part of a move after the flushed data is copied. Direct placement requests no file.
-    MoveDrain,
     /// The last part of a move, which copies the rest and switches the directories.
     MoveCommit,
 }
@@ -35,7 +29,6 @@ pub(crate) enum Holder {
 const WRITERS: u16 = Holder::WriteBack.bit()
     | Holder::Compaction.bit()
     | Holder::IndexRepair.bit()
-    | Holder::Placement.bit()
     | Holder::TruncationCommit.bit()
     | Holder::MoveCommit.bit();
 
@@ -48,15 +41,11 @@ impl Holder {
     #[inline]
     const fn waits_for(self) -> u16 {
         match self {
-            Self::IndexRepair | Self::Placement => WRITERS,
-            // These may cut, remove or move the file that is being extended.
-            Self::WriteBack | Self::TruncationCommit | Self::MoveCommit => WRITERS | Self::Allocation.bit(),
+            Self::WriteBack | Self::IndexRepair | Self::TruncationCommit | Self::MoveCommit => WRITERS,
             // Truncations and moves read the segments before they become writers.
             Self::Compaction => WRITERS | Self::Truncation.bit() | Self::Move.bit(),
-            // Only the active segment is extended, and a running write-back does not seal that one.
-            Self::Allocation => self.bit() | Self::TruncationCommit.bit() | Self::MoveCommit.bit(),
             // These start at once, and then wait for the running tasks. A truncation makes a move start over.
-            Self::Truncation | Self::Move | Self::MoveDrain => self.bit(),
+            Self::Truncation | Self::Move => self.bit(),
         }
     }
 }
@@ -145,7 +134,7 @@ mod tests {
     #[should_panic(expected = "MoveCommit must wait")]
     fn second_writer_panics() {
         let mut lock = DirectoryLock::new(PartitionId(0));
-        let _tokens = [Holder::Placement, Holder::MoveCommit].map(|holder| lock.acquire(holder));
+        let _tokens = [Holder::WriteBack, Holder::MoveCommit].map(|holder| lock.acquire(holder));
     }
 
     #[test]

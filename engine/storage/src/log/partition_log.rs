@@ -3,7 +3,8 @@
 //! Invariants:
 //! - log start <= durable end <= log end.
 //! - The flushed offset covers only batches that are durable in the journal.
-//! - Segment offset ranges are contiguous. The last segment is active; those before the flushed segment are sealed.
+//! - Segment offset ranges are contiguous. The last segment is active; those before the written point are sealed.
+//! - written point <= flush point. The bytes between them are the backlog, and those after them are in the tail.
 //! - `flushed_producers` is the producer state at the flushed offset, less producers that expired or were evicted. Its open
 //!   transactions are exact, because replay derives the aborted transactions from them.
 
@@ -11,7 +12,6 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::metrics::PartitionCounts;
@@ -21,10 +21,10 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
 use crate::log::aborted::{self, AbortedTransaction};
+use crate::log::backlog::{Backlog, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
 use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
-use crate::log::placed::PlacementState;
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
@@ -63,8 +63,8 @@ pub struct PartitionLog {
     pub(crate) segments: VecDeque<Segment>,
     /// Progress of write-back.
     pub(crate) flushed: FlushPoint,
-    /// The state of direct placement.
-    pub(crate) placement: PlacementState,
+    /// The flushed bytes that are not yet in the segment files.
+    pub(crate) backlog: Backlog,
     /// Recently appended batches.
     pub(crate) tail: Tail,
     /// Leader epochs with records.
@@ -270,6 +270,22 @@ impl PartitionLog {
         self.flushed
     }
 
+    /// Returns the flushed bytes that are still in the journal.
+    #[inline]
+    pub fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    /// Returns the point up to which the log is in its segment files. Without a backlog, that is the flush point.
+    #[inline]
+    pub fn written_point(&self) -> WrittenPoint {
+        let FlushPoint { segment, position, offset, offset_position, .. } = self.flushed;
+        self.backlog
+            .spans()
+            .front()
+            .map_or(WrittenPoint { segment, position, offset, offset_position }, WrittenPoint::before)
+    }
+
     /// Returns the batches that are in memory.
     #[inline]
     pub fn tail(&self) -> &Tail {
@@ -339,7 +355,7 @@ impl PartitionLog {
             durable_at: AckPoint::NOW,
             segments,
             flushed: FlushPoint::begin(Offset(0)),
-            placement: PlacementState::default(),
+            backlog: Backlog::default(),
             tail: Tail::new(block),
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
@@ -449,7 +465,7 @@ impl PartitionLog {
     /// Returns the sealed segment that starts at `base_offset`.
     pub(crate) fn sealed(&self, base_offset: Offset) -> Option<&Segment> {
         let segment = &self.segments[self.segment_of(base_offset)];
-        (segment.base_offset == base_offset && base_offset < self.flushed.segment).then_some(segment)
+        (segment.base_offset == base_offset && base_offset < self.written_point().segment).then_some(segment)
     }
 
     /// Returns the partition directory.
@@ -522,6 +538,7 @@ impl PartitionLog {
         let empty = self.segments.pop_back().expect("a partition has a segment");
         if self.flushed.segment == empty.base_offset {
             self.flushed = FlushPoint::begin(offset);
+            self.backlog.drop_segment(empty.base_offset);
         }
         self.segments.push_back(Segment::new(offset, now_ms));
     }
@@ -580,6 +597,7 @@ impl PartitionLog {
 
         if active.len == 0 {
             self.flushed = FlushPoint::begin(self.flushed.segment);
+            self.backlog.drop_segment(self.flushed.segment);
         } else {
             self.roll(0);
         }
@@ -600,12 +618,12 @@ impl PartitionLog {
         config.durability
     }
 
-    /// Appends a batch that was journaled at `placement`. Returns the number of tail chunks it filled.
+    /// Appends a batch that was journaled at `location`. Returns the number of tail chunks it filled.
     #[inline(always)]
     pub fn append(
         &mut self,
         batch: &NewBatch,
-        placement: JournalPlacement,
+        location: JournalLocation,
         pieces: &[&[u8]],
         now_ms: i64,
         pool: &mut ChunkPool,
@@ -626,10 +644,11 @@ impl PartitionLog {
             position: segment.len,
             size: batch.size,
             crc: batch.crc,
-            leader_epoch: placement.leader_epoch,
-            ordinal: placement.ordinal,
-            sequence: placement.sequence,
-            level: placement.level,
+            leader_epoch: location.leader_epoch,
+            ordinal: location.ordinal,
+            journal_position: location.position,
+            sequence: location.sequence,
+            level: location.level,
             max_timestamp_ms: batch.max_timestamp_ms,
             offset_of_max_timestamp,
             producer: batch.producer,
@@ -647,7 +666,7 @@ impl PartitionLog {
 
         if let Some(producer) = batch.producer
             && let Some(ended) =
-                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.last_write)
+                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, location.last_write)
         {
             self.unstable_markers.push(last_offset, ended.first_unstable);
             if let Some(aborted) = ended.aborted {
@@ -656,8 +675,8 @@ impl PartitionLog {
             }
         }
 
-        self.epochs.append(placement.leader_epoch, base_offset);
-        self.durable_at = self.durable_at.and(AckPoint::of(placement.sequence, placement.level));
+        self.epochs.append(location.leader_epoch, base_offset);
+        self.durable_at = self.durable_at.and(AckPoint::of(location.sequence, location.level));
         self.log_end = last_offset + 1;
         self.appended_ms = now_ms;
         self.tail.append(tail_batch, pieces, pool)
@@ -776,16 +795,22 @@ impl PartitionLog {
     }
 
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
-    pub(crate) fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
+    /// It ends after about `batches_max` batches, but not before it has a block.
+    pub(crate) fn plan_write_back(
+        &self,
+        durable_sequence: u64,
+        block: u64,
+        batches_max: usize,
+    ) -> Option<WriteBackPlan> {
         let FlushPoint { segment, position: from, .. } = self.flushed;
         let is_rolled = self.active().base_offset != segment;
 
         // Find the end of the segment's data that is durable in the journal, within the size limit of a job.
-        let limit = self.placement.ranges.position_after_gaps(segment, from, WRITE_BACK_BYTES_MAX);
+        let limit = from + WRITE_BACK_BYTES_MAX;
         let mut data_end = from;
         let mut covers_segment = true;
-        for batch in self.unflushed().take_while(|b| b.segment == segment) {
-            if batch.sequence > durable_sequence {
+        for (count, batch) in self.unflushed().take_while(|b| b.segment == segment).enumerate() {
+            if batch.sequence > durable_sequence || (count >= batches_max && data_end >= from + block) {
                 covers_segment = false;
                 break;
             }
@@ -819,28 +844,6 @@ impl PartitionLog {
         Some(WriteBackPlan { segment, from, to, seal: None, after })
     }
 
-    /// Returns the ranges of whole blocks that `plan` must write, because no commit has placed them.
-    pub(crate) fn unplaced(&self, plan: &WriteBackPlan) -> Vec<Range<u64>> {
-        let block = self.tail.block();
-        let mut gaps = self.placement.ranges.gaps(plan.segment, plan.from..plan.seal.unwrap_or(plan.to), block);
-        if let Some(last) = gaps.last_mut() {
-            last.end = last.end.next_multiple_of(block);
-        }
-        gaps
-    }
-
-    /// Records that commits may write to the active segment through the page cache.
-    pub(crate) fn mark_buffered(&mut self) {
-        self.segments.back_mut().expect("a partition has a segment").is_buffered = true;
-        self.placement.has_buffered_writes = true;
-    }
-
-    /// Returns whether the page cache may have the only written copy of some batches.
-    pub(crate) fn has_unflushed_buffered_runs(&self) -> bool {
-        let mut unsealed = self.segments.range(self.segment_of(self.flushed.segment)..);
-        !self.placement.ranges.is_empty() && unsealed.any(|segment| segment.is_buffered)
-    }
-
     /// Advances the flush point, and the producer state kept for it.
     pub(crate) fn written_back(&mut self, after: FlushPoint) {
         assert!(
@@ -862,7 +865,6 @@ impl PartitionLog {
             }
         }
         self.flushed = after;
-        self.placement.ranges.drop_flushed(&after);
     }
 
     /// Removes the producers that match `is_removed`, except those with an open transaction.
@@ -941,6 +943,7 @@ impl PartitionLog {
         if self.flushed.segment < first {
             self.written_back(FlushPoint::begin(first));
         }
+        self.backlog.drop_before(first);
         self.tail.drop_before(first, pool);
         self.epochs.drop_before(self.log_start);
         deleted
@@ -949,9 +952,11 @@ impl PartitionLog {
 
 /// The journal location and attributes of an appended batch.
 #[derive(Clone, Copy, Debug)]
-pub struct JournalPlacement {
+pub struct JournalLocation {
     /// Ordinal of the journal file.
     pub ordinal: u64,
+    /// See [`Batch::journal_position`].
+    pub position: u32,
     /// Commit sequence.
     pub sequence: u64,
     /// Durability required before the batch is acknowledged.
@@ -985,14 +990,15 @@ mod tests {
             crc: 0,
             producer,
         };
-        let placement = JournalPlacement {
+        let location = JournalLocation {
             ordinal: 1,
+            position: 1,
             sequence: 0,
             level: Durability::Memory,
             leader_epoch: LeaderEpoch(0),
             last_write: LastWrite::Unknown,
         };
-        p.append(&new, placement, &[&[0; 100]], now_ms, &mut ChunkPool::default());
+        p.append(&new, location, &[&[0; 100]], now_ms, &mut ChunkPool::default());
         p.durable_end = p.log_end;
     }
 
@@ -1027,7 +1033,7 @@ mod tests {
         p.remove_producers(|_| true);
         append(&mut p, 0, ProducerBatch::new(8, ProducerEpoch(0), 0, 0));
         p.roll(0);
-        let plan = p.plan_write_back(u64::MAX, 4_096).expect("a segment is complete");
+        let plan = p.plan_write_back(u64::MAX, 4_096, usize::MAX).expect("a segment is complete");
         p.written_back(plan.after);
         assert!(p.flushed_producers.iter().map(|(id, _)| id).eq([8]));
     }
@@ -1041,14 +1047,15 @@ mod tests {
             crc: 0,
             producer: None,
         };
-        let placement = JournalPlacement {
+        let location = JournalLocation {
             ordinal: 1,
+            position: 1,
             sequence: 0,
             level: Durability::Memory,
             leader_epoch: LeaderEpoch(0),
             last_write: LastWrite::Unknown,
         };
-        p.append(&new, placement, &[&alloc::vec![7; size as usize]], 0, &mut ChunkPool::default());
+        p.append(&new, location, &[&alloc::vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 
     /// Builds a partition flushed up to `position`, inside a batch that starts at `offset_position`.
@@ -1076,7 +1083,7 @@ mod tests {
         let mut p = flushed_within_a_batch(3, 3_000, 8_192);
         p.truncate_lost_batch();
         append_bytes(&mut p, 100);
-        let plan = p.plan_write_back(u64::MAX, 4_096).expect("the segment is sealed");
+        let plan = p.plan_write_back(u64::MAX, 4_096, usize::MAX).expect("the segment is sealed");
         assert_eq!((plan.segment, plan.seal, plan.from, plan.to), (Offset(0), Some(3_000), 8_192, 8_192));
         p.written_back(plan.after);
         assert_eq!((p.active().base_offset, p.flushed), (Offset(3), FlushPoint::begin(Offset(3))));

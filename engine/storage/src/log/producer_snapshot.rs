@@ -243,7 +243,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::log::partition_log::{JournalPlacement, NewBatch};
+    use crate::log::partition_log::{JournalLocation, NewBatch};
     use crate::log::producer_state::ProducerBatch;
     use crate::log::tail::ChunkPool;
     use crate::{Durability, FlushPoint, PartitionId};
@@ -266,7 +266,8 @@ mod tests {
             crc: 0,
             producer: ProducerBatch::new(id, ProducerEpoch(epoch), base_sequence, records - 1),
         };
-        let place = JournalPlacement {
+        let place = JournalLocation {
+            position: 1,
             ordinal: 1,
             sequence: 0,
             level: Durability::Memory,

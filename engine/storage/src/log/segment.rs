@@ -1,7 +1,7 @@
 //! In-memory metadata of a log segment.
 //!
 //! A segment is *sealed* once it is fully written back, truncated to its length and synced. Later segments are at least
-//! partly in the tail cache. The last one is *active* and receives appends.
+//! partly in the backlog or the tail cache. The last one is *active* and receives appends.
 
 use corelog_base::types::{Instant, Offset};
 
@@ -43,8 +43,6 @@ pub struct Segment {
     pub cleaned: u64,
     /// Whether it was replicated from a compacted log, with offset gaps.
     pub has_gaps: bool,
-    /// Whether commits may have written to it through the page cache.
-    pub is_buffered: bool,
     /// Wall-clock time of the first append. The reference for `segment.ms` if records have no timestamps.
     pub created_ms: i64,
     /// Index entries not yet written. Empty once sealed.
@@ -76,7 +74,6 @@ impl Segment {
             last_offset_of_max_batch: None,
             cleaned: 0,
             has_gaps: false,
-            is_buffered: false,
             created_ms: now_ms,
             index: SegmentIndex::default(),
             index_written: (0, 0),

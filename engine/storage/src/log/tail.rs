@@ -12,7 +12,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_wire::buffer::{ALIGN, AppendBuf};
+use corelog_wire::record_batch::HEADER_LEN;
 
+use crate::journal::EntryLocation;
+use crate::journal::extent::{Content, Extent, batch_checksum};
 use crate::log::aborted::AbortedTransaction;
 use crate::log::producer_state::ProducerBatch;
 use crate::{Durability, FlushPoint};
@@ -45,6 +48,8 @@ pub struct Batch {
     pub leader_epoch: LeaderEpoch,
     /// Ordinal of the journal file that holds it.
     pub ordinal: u64,
+    /// Its byte position in that file, or 0 if it is in fragments.
+    pub journal_position: u32,
     /// The journal commit that holds it.
     pub sequence: u64,
     /// Durability required for its acknowledgement.
@@ -156,6 +161,8 @@ pub struct Tail {
     chunks: VecDeque<Chunk>,
     /// The transactions aborted by cached markers.
     aborted: VecDeque<AbortedTransaction>,
+    /// The places in the journal of the cached batches that are in fragments, each with its base offset.
+    fragments: Vec<(Offset, Vec<Extent>)>,
     memory: usize,
 }
 
@@ -168,6 +175,7 @@ impl Tail {
             batches: VecDeque::new(),
             chunks: VecDeque::new(),
             aborted: VecDeque::new(),
+            fragments: Vec::new(),
             memory: 0,
         }
     }
@@ -224,12 +232,6 @@ impl Tail {
         self.chunks.back_mut().expect("one was pushed")
     }
 
-    /// Returns the block size in bytes.
-    #[inline]
-    pub(crate) fn block(&self) -> u64 {
-        self.block
-    }
-
     /// The batches, oldest first.
     #[inline]
     pub fn batches(&self) -> &VecDeque<Batch> {
@@ -247,17 +249,55 @@ impl Tail {
         self.aborted.range(self.aborted.partition_point(|aborted| aborted.last_offset < offset)..)
     }
 
-    /// Records that a batch was carried into the journal file `ordinal`.
-    pub fn relocate(&mut self, base_offset: Offset, ordinal: u64) {
+    /// Records that a batch was carried to `location`.
+    pub fn relocate(&mut self, base_offset: Offset, location: EntryLocation) {
         let at = self.find(base_offset);
         let batch = &mut self.batches[at];
-        assert!(batch.base_offset == base_offset && batch.ordinal < ordinal, "carrying moves a batch forward");
-        batch.ordinal = ordinal;
+        assert!(batch.base_offset == base_offset && batch.ordinal < location.ordinal, "carrying moves a batch forward");
+
+        // The journal has no earlier copy of a batch that release 0.3.0 wrote to its segment.
+        if batch.journal_position == 0 {
+            batch.sequence = location.sequence;
+        }
+        batch.ordinal = location.ordinal;
+        batch.journal_position = location.position;
     }
 
-    /// Records that the newest batch is complete only with journal commit `sequence`.
-    pub(crate) fn set_last_sequence(&mut self, sequence: u64) {
-        self.batches.back_mut().expect("a batch was appended").sequence = sequence;
+    /// Records the position of the newest batch in its journal file.
+    #[inline]
+    pub(crate) fn set_last_position(&mut self, position: u32) {
+        self.batches.back_mut().expect("a batch was appended").journal_position = position;
+    }
+
+    /// Records that the newest batch is in `fragments`, and is complete only with journal commit `sequence`.
+    pub(crate) fn set_last_fragments(&mut self, sequence: u64, fragments: Vec<Extent>) {
+        let batch = self.batches.back_mut().expect("a batch was appended");
+        batch.sequence = sequence;
+        self.fragments.push((batch.base_offset, fragments));
+    }
+
+    /// Appends the places of a batch in the journal to an encoded list.
+    pub(crate) fn list_extents(&self, batch: &Batch, list: &mut Vec<u8>) {
+        if batch.journal_position == 0 {
+            let found = self.fragments.iter().find(|(base_offset, _)| *base_offset == batch.base_offset);
+            for fragment in &found.expect("a batch without a position is in fragments").1 {
+                fragment.encode(list);
+            }
+            return;
+        }
+
+        // The header may span two chunks.
+        let mut header = [0; HEADER_LEN];
+        let mut filled = 0;
+        for piece in self.pieces(batch) {
+            let len = piece.len().min(HEADER_LEN - filled);
+            header[filled..filled + len].copy_from_slice(&piece[..len]);
+            filled += len;
+        }
+
+        let Batch { ordinal, journal_position: position, size: len, .. } = *batch;
+        Extent { ordinal, position, len, checksum: batch_checksum(&header, batch.crc), content: Content::Batch }
+            .encode(list);
     }
 
     /// The first offset that is in memory, or `None` when nothing is.
@@ -422,6 +462,8 @@ impl Tail {
             self.memory -= size_of::<AbortedTransaction>();
         }
 
+        self.fragments.retain(|(base_offset, _)| *base_offset >= first);
+
         if self.aborted.len() < self.aborted.capacity() / 4 {
             self.aborted.shrink_to(self.aborted.len() * 2);
         }
@@ -484,6 +526,7 @@ mod tests {
             crc: 0,
             leader_epoch: LeaderEpoch(0),
             ordinal: 0,
+            journal_position: 1,
             sequence: 0,
             level: Durability::Fsync,
             max_timestamp_ms: -1,

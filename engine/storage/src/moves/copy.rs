@@ -1,12 +1,13 @@
 //! Copies the files of a growing log to its future directory, oldest segment first.
 //!
-//! Flushed blocks and sealed segments never change, so they need no lock. The rest of the unsealed segments, and the other
+//! Written blocks and sealed segments never change, so they need no lock. The rest of the unsealed segments, and the other
 //! files of those, are copied under the lock. Everything is read twice, because the source is removed, and a bad read
 //! would then be permanent. Batches are not verified: the scrubber and reads do that, as in the source.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::cmp::Ordering;
 
 use bytes::Bytes;
 use corelog_base::io::{EIO, ENOENT, EWOULDBLOCK, IoError, IoResult, OpenMode, Step};
@@ -61,11 +62,12 @@ pub(super) struct FileCopier {
 
 /// Returns the length of the part of a segment's file that write-back will not write again.
 fn written_len(log: &PartitionLog, segment: &Segment) -> u64 {
-    if segment.base_offset < log.flushed.segment {
-        return segment.len;
+    let written = log.written_point();
+    match segment.base_offset.cmp(&written.segment) {
+        Ordering::Less => segment.len,
+        Ordering::Equal => written.position,
+        Ordering::Greater => 0,
     }
-    let flushed = if segment.base_offset == log.flushed.segment { log.flushed.position } else { 0 };
-    flushed.max(log.placement.ranges.end_of(segment.base_offset))
 }
 
 impl FileCopier {
@@ -99,18 +101,18 @@ impl FileCopier {
         }
 
         while let Some(segment) = self.seek(log) {
-            let is_final = is_locked || segment.base_offset < log.flushed.segment;
+            let is_sealed = segment.base_offset < log.written_point().segment;
+            let is_final = is_locked || is_sealed;
             let end = match self.file {
-                0 if is_final => written_len(log, segment),
+                0 => written_len(log, segment),
                 _ if is_final => u64::MAX,
-                0 if segment.base_offset == log.flushed.segment => log.flushed.position,
                 _ => 0,
             };
             if !is_final && self.position >= end {
                 self.step = CopyStep::Idle;
                 return None;
             }
-            if end == 0 && segment.base_offset >= log.flushed.segment {
+            if end == 0 && !is_sealed {
                 // Write-back will create the file.
                 self.next_file();
                 continue;

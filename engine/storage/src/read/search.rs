@@ -16,7 +16,7 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 use crate::FoundOffset;
 use crate::log::partition_log::PartitionLog;
 use crate::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
-use crate::read::{Purpose, ReadJob, ReadStage, on_disk_len, read_len};
+use crate::read::{Purpose, ReadJob, ReadStage, flushed_len, read_len};
 
 /// The result of scanning one buffer.
 pub(super) enum ScanResult {
@@ -101,7 +101,7 @@ impl<'a> BufferScan<'a> {
         };
 
         // A read covers whole blocks, and is short if the file is truncated.
-        let end = on_disk_len(log, job.segment);
+        let end = flushed_len(log, job.segment);
         let skip = (position % block as u64) as usize;
         let readable = (end.saturating_sub(position) as usize).min(data.len().saturating_sub(skip));
         let bytes = &data[skip.min(data.len())..][..readable];
@@ -381,7 +381,8 @@ pub(crate) fn check_batch(
 #[cold]
 fn corruption_message(p: &PartitionLog, segment: Offset, position: u64, reason: &impl Display) -> String {
     let path = p.segment_path(segment);
-    format!("{path} is corrupt: batch at byte {position}: {reason}")
+    let copy = if p.backlog.contains(segment, position) { "the journal's copy of " } else { "" };
+    format!("{copy}{path} is corrupt: batch at byte {position}: {reason}")
 }
 
 #[cfg(test)]
@@ -444,6 +445,7 @@ pub(super) mod tests {
             assigned_at: 0,
             high_watermark_hint: Offset(0),
             transactions: Default::default(),
+            backlog: Vec::new(),
         };
         let id = TopicId(saved.topic_id);
         let mut partition =
@@ -468,7 +470,7 @@ pub(super) mod tests {
             let ReadStage::Data { position, len, .. } = job.stage else { panic!("there is no index stage here") };
             let block = BLOCK as u64;
             let from = position - position % block;
-            let to = (position + len).min(on_disk_len(p, Offset(0))).next_multiple_of(block);
+            let to = (position + len).min(flushed_len(p, Offset(0))).next_multiple_of(block);
             let cut = |at: u64| (at as usize).min(file.len());
             let data = Bytes::copy_from_slice(&file[cut(from)..cut(to)]);
             match advance(p, &mut job, &data, BLOCK) {

@@ -20,8 +20,8 @@ use super::offline::OfflineReplicas;
 use super::partition_dirs::UnclaimedDirs;
 use super::relayout::LayoutChange;
 use super::restore::{StoreBuilder, remove_orphaned_files};
-use super::salvage::Salvage;
 use super::shard_files::{ShardFiles, geometry, open_old_shards, open_shards, read_shards};
+use super::upgrade::refuse_references;
 use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, start_error};
 use crate::journal::{Files, Geometry, JournalKind};
 use crate::paths::TOPICS;
@@ -99,7 +99,8 @@ impl DataDirectory {
     /// `ids` has the allocator of each shard.
     ///
     /// # Errors
-    /// Another process uses the directory, only a part of it was restored from a backup, or an I/O error.
+    /// Another process uses the directory, only a part of it was restored from a backup, release 0.3.0 must recover it first,
+    /// or an I/O error.
     pub fn lock(
         &mut self,
         recovery: &mut Recovery<'_>,
@@ -107,6 +108,11 @@ impl DataDirectory {
         metadata_files: &Files,
         ids: &mut [Ids],
     ) -> Result<(), StartError> {
+        if self.superblock.may_have_incomplete_references() {
+            let files = open_old_shards(recovery, &self.dirs, self.layout, &self.superblock, config)?;
+            refuse_references(recovery, files.into_iter().map(|shard| (shard.dir, shard.files)).collect())?;
+        }
+
         self.files = if self.is_layout_outdated() {
             open_old_shards(recovery, &self.dirs, self.layout, &self.superblock, config)?
         } else {
@@ -142,7 +148,6 @@ impl DataDirectory {
         mark_topics(recovery, self.topics_marker.take())?;
 
         recovery.read_repair_marker()?;
-        recovery.salvage = Salvage::find(recovery.disk)?;
         if remove_other_layouts(recovery, &self.dirs, &self.offline, self.layout)? {
             recovery.report.events.insert(RecoveryEvent::OrphanedLayout);
         }
@@ -213,9 +218,6 @@ impl DataDirectory {
         remove_orphaned_files(recovery, logs)?;
         restart_moves(recovery, &self.dirs, config, logs)?;
         refill(recovery, self.replacements, config, logs);
-        if self.offline.current.is_empty() {
-            recovery.salvage.remove_unused(recovery.disk)?;
-        }
         Ok(self.superblock)
     }
 

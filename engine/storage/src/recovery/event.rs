@@ -17,10 +17,8 @@ pub enum RecoveryEvent {
     Records,
     /// Replayed records had been carried forward from a recycled journal file.
     CarriedRecords,
-    /// A journal referred to records that their commit had written to a segment.
-    PlacedRecords,
-    /// Such records were incomplete, and not known to have been durable.
-    TornPlacement,
+    /// A checkpoint had records that are only in the journal.
+    Backlog,
     /// A journal had a newer log start offset than the checkpoint.
     LogStart,
     /// A journal had a segment replacement newer than the checkpoint.
@@ -41,15 +39,14 @@ pub enum RecoveryEvent {
 
 impl RecoveryEvent {
     /// All variants.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 15] = [
         Self::NewDirectory,
         Self::InvalidSuperblockCopy,
         Self::InvalidSlot,
         Self::TornJournal,
         Self::Records,
         Self::CarriedRecords,
-        Self::PlacedRecords,
-        Self::TornPlacement,
+        Self::Backlog,
         Self::LogStart,
         Self::Replacement,
         Self::CleanedSegment,
@@ -67,7 +64,7 @@ impl RecoveryEvent {
             Self::NewDirectory
             | Self::Records
             | Self::CarriedRecords
-            | Self::PlacedRecords
+            | Self::Backlog
             | Self::LogStart
             | Self::Replacement
             | Self::CleanedSegment
@@ -77,7 +74,6 @@ impl RecoveryEvent {
             Self::InvalidSuperblockCopy
             | Self::InvalidSlot
             | Self::TornJournal
-            | Self::TornPlacement
             | Self::ShardCountChanged
             | Self::OrphanedLayout => false,
         }
@@ -93,8 +89,7 @@ impl RecoveryEvent {
             Self::TornJournal => "a torn journal tail",
             Self::Records => "records to replay",
             Self::CarriedRecords => "carried records to replay",
-            Self::PlacedRecords => "placed records to replay",
-            Self::TornPlacement => "a torn segment write",
+            Self::Backlog => "a backlog in the journal",
             Self::LogStart => "a log start offset to replay",
             Self::Replacement => "a segment replacement to replay",
             Self::CleanedSegment => "temporary compacted segments",

@@ -18,13 +18,12 @@ use corelog_metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, salvage, start_error};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ab_file::read_file;
 use crate::log::partition_log::PartitionLog;
-use crate::log::placed::PlacedRanges;
 use crate::log::tail::ChunkPool;
+use crate::paths;
 use crate::paths::{DELETED_SUFFIX, TOPICS};
-use crate::{FlushPoint, paths};
 
 /// Partition directories not yet matched to a partition.
 pub(super) struct UnclaimedDirs {
@@ -142,18 +141,12 @@ impl UnclaimedDirs {
                 return Ok(false);
             }
 
-            // Write-back must create the directory again, and write the batches that commits had placed in it.
-            let has_placed_batches = !p.placement.ranges.is_empty();
-            p.placement.ranges = PlacedRanges::default();
+            // Write-back must create the directory again.
             p.has_dir = false;
             p.has_partial_dir = exists;
 
             let log_start_moved = skip_lost_segments(recovery, p, &path, exists, self.missing)?;
             if log_start_moved && exists {
-                if has_placed_batches {
-                    salvage::save(recovery, p, p.log_start())?;
-                }
-
                 // Preserve the intact earlier segments for the operator.
                 self.quarantine(recovery, path)?;
                 p.has_partial_dir = false;
@@ -261,18 +254,18 @@ fn is_known_obsolete(recovery: &mut Recovery<'_>, path: &str) -> Result<bool, St
     }
 }
 
-/// Checks that the segment that write-back will append to exists and reaches the flushed position. Its absence would be
+/// Checks that the segment that write-back will append to exists and reaches the written point. Its absence would be
 /// fatal later, and appending to a shorter one, such as an older copy, would leave a hole.
 fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
-    if p.flushed().position == 0 || written_end(p) <= p.log_start() {
+    if p.written_point().position == 0 || written_end(p) <= p.log_start() {
         return Ok(true);
     }
 
     // A segment that lost a partly flushed batch is sealed before that batch.
-    let needed_len = p.flushed().position.min(p.segments()[p.segment_of(p.flushed().segment)].len);
+    let needed_len = p.written_point().position.min(p.segments()[p.segment_of(p.written_point().segment)].len);
 
     let file = recovery.ids.file();
-    let path = paths::file(dir, p.flushed().segment, "log");
+    let path = paths::file(dir, p.written_point().segment, "log");
     let open = Step::Open { file, path: path.clone(), mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(recovery.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= needed_len),
@@ -283,9 +276,9 @@ fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) 
 
 /// Returns the end offset of the last segment that has data on disk.
 fn written_end(p: &PartitionLog) -> Offset {
-    match p.flushed().position {
-        0 => p.flushed().segment,
-        _ => p.segments()[p.segment_of(p.flushed().segment)].next_offset,
+    match p.written_point().position {
+        0 => p.written_point().segment,
+        _ => p.segments()[p.segment_of(p.written_point().segment)].next_offset,
     }
 }
 
@@ -299,12 +292,14 @@ fn skip_lost_segments(
     missing: usize,
 ) -> Result<bool, StartError> {
     let lost_end = written_end(p);
-    if p.flushed() == FlushPoint::begin(p.segments()[0].base_offset) || lost_end <= p.log_start() {
+    let has_no_files = lost_end == p.segments()[0].base_offset;
+    if has_no_files || lost_end <= p.log_start() {
         // The contents can be rebuilt from the journal, or were already deleted.
         return Ok(false);
     }
 
-    let missing_path = if dir_exists { paths::file(path, p.flushed().segment, "log") } else { String::from(path) };
+    let missing_path =
+        if dir_exists { paths::file(path, p.written_point().segment, "log") } else { String::from(path) };
     let state = if dir_exists && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
         "truncated or older than the checkpoint"
     } else {

@@ -30,6 +30,7 @@ use super::shard_files::{RecoveredShard, ShardFiles, open_old_shards, prepare_sh
 use super::{Recovery, StartError, start_error};
 use crate::PartitionId;
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
+use crate::journal::RecoveredJournal;
 use crate::log::partition_log::PartitionLog;
 use crate::log_dirs::LogDirs;
 use crate::offline::{HeldLayout, OfflineState};
@@ -62,8 +63,9 @@ impl LayoutChange<'_> {
 
         let partitions: usize = moved.iter().map(Vec::len).sum();
         for (topology, partitions) in new.topologies().zip(moved) {
+            let journal_end = (recovery.incarnation, 0);
             let checkpoint =
-                Checkpoint { metadata_offset: image.offset().0, journal_end: (recovery.incarnation, 0), partitions };
+                Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort(recovery, &error))?;
         }
@@ -221,8 +223,10 @@ impl Flusher<'_> {
                     let needs_segments = replay.as_ref().is_some_and(|replay| replay.needs_segments(key));
                     let lacks_segments =
                         may_be_offline && needs_segments && !UnclaimedDirs::has_segments(recovery, &p)?;
-                    match &mut replay {
-                        Some(replay) if !lacks_segments => self.flush_partition(recovery, replay, p)?,
+                    match (&mut replay, &journal) {
+                        (Some(replay), Some(journal)) if !lacks_segments => {
+                            self.flush_partition(recovery, replay, journal, p)?
+                        }
                         _ if !partition.replicas.contains(&node) => {}
                         _ if dirs.is_replacing => lost.push(key),
                         _ => {
@@ -249,12 +253,17 @@ impl Flusher<'_> {
         &mut self,
         recovery: &mut Recovery<'_>,
         replay: &mut Replay,
+        journal: &RecoveredJournal,
         mut p: PartitionLog,
     ) -> Result<(), StartError> {
         replay.restore(&mut p, recovery)?;
         self.unclaimed.claim(recovery, &mut p)?;
-        flush(recovery.disk, &mut p, self.block, &mut recovery.ids)
+        let is_intact = flush(recovery.disk, &mut p, journal, self.block, &mut recovery.ids)
             .map_err(|error| self.change.abort(recovery, &error))?;
+        if !is_intact {
+            let message = format!("the journal's backlog of {} is corrupt, and acknowledged records are lost", p.dir());
+            recovery.accept_replica_loss(Scope::Log(&p), message)?;
+        }
 
         let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.change.new.shards };
         self.moved[usize::from(topology.owner(p.topic_id(), p.index()).0)].extend(PartitionCheckpoint::of(&p));

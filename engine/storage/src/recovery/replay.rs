@@ -6,6 +6,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -15,16 +16,15 @@ use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
-use super::entry::ReplayEntry;
-use super::placed::{self, DurabilityMarks, ReferenceEntry, Resolver};
 use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, salvage, start_error};
+use super::upgrade::{self, ReferencedBatch};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::compaction::Replacement;
-use crate::journal::fragments::Reassembly;
-use crate::journal::{EntryHeader, EntryKind};
-use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::log::placed::PlacementMode;
+use crate::journal::fragments::{Reassembly, WholeBatch};
+use crate::journal::reference::Reference;
+use crate::journal::{EntryHeader, EntryKind, Extent, ScannedEntry};
+use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::LastWrite;
 use crate::log::segment::can_span;
 use crate::log::tail::ChunkPool;
@@ -43,13 +43,29 @@ enum InvalidBatch {
     OffsetOutOfRange,
 }
 
+/// A batch that awaits replay.
+struct ReplayEntry {
+    header: EntryHeader,
+    payload: Bytes,
+    /// The ordinal of its journal file.
+    ordinal: u64,
+    source: Source,
+}
+
+/// The place of a batch's bytes on disk.
+enum Source {
+    /// This position of the journal file.
+    Position(u32),
+    Fragments(Vec<Extent>),
+    /// Its segment, from which the payload has yet to be read.
+    Reference(ReferencedBatch),
+}
+
 /// Checkpoint state and journal entries, grouped by partition.
 #[derive(Default)]
 pub(super) struct Replay {
     records: BTreeMap<(TopicId, i32), BTreeMap<Offset, ReplayEntry>>,
-    /// Reference entries, in offset order.
-    references: BTreeMap<(TopicId, i32), Vec<ReferenceEntry>>,
-    /// The partitions whose end an earlier recovery has discarded.
+    /// The partitions whose end a recovery of release 0.3.0 has discarded.
     shortened: BTreeSet<(TopicId, i32)>,
     log_starts: BTreeMap<(TopicId, i32), Offset>,
     /// Keyed by compaction number.
@@ -61,8 +77,6 @@ pub(super) struct Replay {
     truncated: BTreeMap<(TopicId, i32), Result<(), CheckpointError>>,
     fragments: Reassembly,
     block: usize,
-    /// Known once the whole journal is scanned.
-    pub(super) marks: DurabilityMarks,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
@@ -78,44 +92,33 @@ impl Replay {
         self.checkpointed.get(&(TopicId(entry.topic_id), entry.partition))
     }
 
-    pub(super) fn add_entry(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
+    pub(super) fn add_entry(&mut self, entry: ScannedEntry<'_>) {
         self.entries += 1;
-        self.apply_entry(header, payload, ordinal);
-    }
-
-    fn apply_entry(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
+        let ScannedEntry { header, payload, ordinal, position, .. } = entry;
         let key = (TopicId(header.topic_id), header.partition);
+
         match header.kind {
             EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {
-                // Skip flushed batches: the journal may be larger than memory.
-                let checkpointed = self.checkpointed(header);
-                if checkpointed.is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
-                    return;
-                }
-                let records = self.records.entry(key).or_default();
-                let mut entry = ReplayEntry::new(header, payload, ordinal);
-                if let Some(earlier) = records.get(&header.base_offset) {
-                    entry.sync_sequence = earlier.sync_sequence.or(entry.sync_sequence);
-                }
-                records.insert(header.base_offset, entry);
+                self.add_batch(ReplayEntry { header: *header, payload, ordinal, source: Source::Position(position) });
             }
             EntryKind::FirstFragment | EntryKind::FirstSparseFragment | EntryKind::NextFragment => {
-                if let Some((header, batch, ordinal)) = self.fragments.add(header, payload, ordinal) {
-                    self.apply_entry(&header, batch, ordinal);
+                if let Some(WholeBatch { header, payload, ordinal, fragments }) =
+                    self.fragments.add(header, payload, ordinal, position)
+                {
+                    self.add_batch(ReplayEntry { header, payload, ordinal, source: Source::Fragments(fragments) });
                 }
             }
             EntryKind::Reference => {
-                if self.checkpointed(header).is_none_or(|state| header.last_offset >= state.flushed_offset) {
-                    let entry = ReplayEntry::new(header, payload, ordinal);
-                    self.references.entry(key).or_default().push(ReferenceEntry { entry, void_from: Offset::MAX });
+                // The batches of an inconsistent reference are missing, like those of a corrupt entry.
+                let Some(reference) = Reference::decode(header, payload, self.block).map(Arc::new) else { return };
+                for (index, batch) in reference.batches.iter().enumerate() {
+                    let source = Source::Reference((Arc::clone(&reference), index));
+                    self.add_batch(ReplayEntry { header: batch.entry, payload: Bytes::new(), ordinal, source });
                 }
             }
             EntryKind::LogEnd => {
                 if let Some(records) = self.records.get_mut(&key) {
                     records.split_off(&header.base_offset);
-                }
-                for reference in self.references.get_mut(&key).into_iter().flatten() {
-                    reference.void_from = reference.void_from.min(header.base_offset);
                 }
                 self.shortened.insert(key);
             }
@@ -129,7 +132,6 @@ impl Replay {
             }
             EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
                 self.records.remove(&key);
-                self.references.remove(&key);
                 self.log_starts.remove(&key);
                 self.replacements.remove(&key);
 
@@ -145,8 +147,18 @@ impl Replay {
                     self.truncated.insert(key, decoded);
                 }
             }
-            EntryKind::RaftEntries | EntryKind::RaftHardState => {}
+            EntryKind::Extents | EntryKind::RaftEntries | EntryKind::RaftHardState => {}
         }
+    }
+
+    /// Adds a batch, which replaces an earlier copy of itself.
+    fn add_batch(&mut self, entry: ReplayEntry) {
+        // Skip flushed batches: the journal may be larger than memory.
+        let header = entry.header;
+        if self.checkpointed(&header).is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
+            return;
+        }
+        self.records.entry((TopicId(header.topic_id), header.partition)).or_default().insert(header.base_offset, entry);
     }
 
     /// Returns the partitions of `topic` that need a log: this node's replicas, and any other that still has state. Only
@@ -158,10 +170,7 @@ impl Replay {
         node: BrokerId,
     ) -> Vec<&'a PartitionAssignment> {
         let has_state = |key| {
-            self.checkpointed.contains_key(&key)
-                || self.records.contains_key(&key)
-                || self.references.contains_key(&key)
-                || self.truncated.contains_key(&key)
+            self.checkpointed.contains_key(&key) || self.records.contains_key(&key) || self.truncated.contains_key(&key)
         };
         let is_local = |p: &&PartitionAssignment| {
             topology.owns(topic.id(), p.index.0) && (p.replicas.contains(&node) || has_state((topic.id(), p.index.0)))
@@ -171,13 +180,17 @@ impl Replay {
 
     /// Returns the topics that have state in the checkpoint or the journal, with repetitions.
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
-        self.checkpointed.keys().chain(self.records.keys()).chain(self.references.keys()).map(|(topic, _)| *topic)
+        self.checkpointed.keys().chain(self.records.keys()).map(|(topic, _)| *topic)
     }
 
     /// Returns whether a partition has records that are only in its segments.
     pub(super) fn needs_segments(&self, key: (TopicId, i32)) -> bool {
-        let is_flushed = |state: &PartitionCheckpoint| state.flushed_position > 0 || !state.sealed.is_empty();
-        self.checkpointed.get(&key).is_some_and(is_flushed) || self.references.contains_key(&key)
+        let is_written = |state: &PartitionCheckpoint| {
+            let written = state.written_point();
+            written.position > 0 || state.sealed.first().is_some_and(|first| first.base_offset < written.segment)
+        };
+        let mut batches = self.records.get(&key).into_iter().flat_map(BTreeMap::values);
+        self.checkpointed.get(&key).is_some_and(is_written) || batches.any(ReplayEntry::is_referenced)
     }
 
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
@@ -185,22 +198,26 @@ impl Replay {
         !self.records.is_empty()
     }
 
-    /// Restores a newly constructed partition. If placed records were incomplete, returns the offset from which the
-    /// journal's entries are void. The caller must journal it before any append.
+    /// Restores a newly constructed partition. Returns the base offsets of the batches for which the journal has only a
+    /// reference. The caller must journal them, or write them back.
     pub(super) fn restore(
         &mut self,
         partition: &mut PartitionLog,
         recovery: &mut Recovery<'_>,
-    ) -> Result<Option<Offset>, StartError> {
+    ) -> Result<Vec<Offset>, StartError> {
         let key = (partition.topic_id(), partition.index());
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
 
+        let mut records = self.records.remove(&key).unwrap_or_default();
+        let referenced: Vec<Offset> =
+            records.iter().filter(|(_, entry)| entry.is_referenced()).map(|(offset, _)| *offset).collect();
+
         if let Some(decoded) = self.truncated.remove(&key) {
             decoded.map_err(|error| start_error(format!("{}: invalid journal entry: {error}", partition.dir())))?;
-            // A later compaction or placement proves that the truncation was completed.
-            if !self.replacements.contains_key(&key) && !self.references.contains_key(&key) {
+            // A later compaction or reference proves that the truncation was completed.
+            if !self.replacements.contains_key(&key) && referenced.is_empty() {
                 finish_truncation(partition, recovery)?;
             }
         }
@@ -217,49 +234,43 @@ impl Replay {
             recovery.report.events.insert(RecoveryEvent::LogStart);
         }
 
-        let mut records = self.records.remove(&key).unwrap_or_default();
-        let mut is_complete = true;
-        if let Some(references) = self.references.remove(&key) {
-            let resolver =
-                Resolver { partition, records: &mut records, log_start, marks: self.marks, block: self.block };
-            is_complete = resolver.resolve(references, recovery)?;
+        for offset in &referenced {
+            let entry = records.get_mut(offset).expect("the offsets are those of the records");
+            let Source::Reference(batch) = &entry.source else { continue };
+            match upgrade::read_batch(recovery, partition, batch, log_start, self.block)? {
+                Some(payload) => entry.payload = payload,
+                None => drop(records.remove(offset)),
+            }
         }
-        let first_moved = replay_records(partition, records, log_start, recovery)?;
-        let replayed_end = partition.log_end();
-        placed::check_unlocked(partition, recovery)?;
+        replay_records(partition, records, log_start, recovery)?;
 
-        // A log start offset is synced without the buffered records before it, and must not regress if they are lost.
-        let is_shortened = !is_complete || self.shortened.contains(&key);
-        if is_shortened && log_start > replayed_end {
+        // Release 0.3.0 synced a log start offset without the records before it. It must not regress if they were lost.
+        if self.shortened.contains(&key) && log_start > partition.log_end() {
             partition.restart_at(log_start, recovery.now_ms);
         }
 
         finish_replay(partition, log_start);
-        if let Some(offset) = first_moved {
-            salvage::save(recovery, partition, offset)?;
-        }
-        if is_complete {
-            return Ok(None);
-        }
-        placed::remove_lost_segments(partition, recovery)?;
-        Ok(Some(replayed_end))
+        Ok(referenced)
+    }
+}
+
+impl ReplayEntry {
+    fn is_referenced(&self) -> bool {
+        matches!(self.source, Source::Reference(_))
     }
 }
 
 /// Appends the journaled batches that follow the partition's log end. A gap below `log_start` is not a loss.
-///
-/// Returns the offset of the first referenced batch that is not intact at its place in the log. Only a loss causes that.
 fn replay_records(
     partition: &mut PartitionLog,
     records: BTreeMap<Offset, ReplayEntry>,
     log_start: Offset,
     recovery: &mut Recovery<'_>,
-) -> Result<Option<Offset>, StartError> {
+) -> Result<(), StartError> {
     let wall_ms = recovery.now_ms;
     // The time of the last append is unknown.
     partition.appended_ms = wall_ms;
 
-    let mut first_moved = None;
     for (base_offset, entry) in records {
         if base_offset < partition.log_end() {
             continue;
@@ -290,35 +301,13 @@ fn replay_records(
             break;
         }
 
-        let segment = entry.header.segment_base_offset;
-        let is_in_place =
-            entry.placed.is_some_and(|placed| mark_placed(partition, segment, placed.position, placed.mode));
-        if entry.is_referenced && !is_in_place && entry.header.last_offset >= log_start {
-            first_moved.get_or_insert(base_offset);
-        }
-
         recovery.report.replayed_bytes += entry.payload.len() as u64;
         recovery.report.events.insert(match entry.header.kind {
             EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
             _ => RecoveryEvent::Records,
         });
     }
-    Ok(first_moved)
-}
-
-/// Records that the newest batch was found intact at `position` of `segment`, where its commit had placed it.
-/// Returns false if that is no longer its place: after an accepted loss, the later batches move.
-fn mark_placed(log: &mut PartitionLog, segment: Offset, position: u64, mode: PlacementMode) -> bool {
-    let batch = log.tail.batches().back().expect("a batch was replayed");
-    if batch.segment != segment || batch.position != position {
-        return false;
-    }
-
-    log.placement.ranges.add(segment, mode.written_range(position..batch.end(), log.tail.block() as usize));
-    if mode == PlacementMode::Buffered {
-        log.mark_buffered();
-    }
-    true
+    Ok(())
 }
 
 /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.
@@ -391,8 +380,18 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
 
     let new = NewBatch::of(&batch);
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
-    let placement =
-        JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch, last_write: LastWrite::Unknown };
-    partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());
+    let position = if let Source::Position(position) = entry.source { position } else { 0 };
+    let location = JournalLocation {
+        ordinal: entry.ordinal,
+        position,
+        sequence,
+        level,
+        leader_epoch,
+        last_write: LastWrite::Unknown,
+    };
+    partition.append(&new, location, &[&entry.payload], now_ms, &mut ChunkPool::default());
+    if let Source::Fragments(fragments) = &entry.source {
+        partition.tail.set_last_fragments(sequence, fragments.clone());
+    }
     Ok(())
 }

@@ -74,12 +74,10 @@ impl StoreBuilder<'_> {
         let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
         for id in &all {
             unclaimed.locate(recovery, logs.partition_mut(*id))?;
-            let Some(log_end) = shard.replay.restore(logs.partition_mut(*id), recovery)? else { continue };
-            if !logs.write_log_end(*id, log_end) {
-                return Err(start_error("the journal has no space to record the ends of incomplete logs"));
+            let referenced = shard.replay.restore(logs.partition_mut(*id), recovery)?;
+            if !logs.journal_referenced(*id, &referenced) {
+                return Err(start_error("the journal has no space for the upgrade from 0.3.0; free disk space"));
             }
-            // Until a checkpoint, each start finds an accepted loss again.
-            logs.request_checkpoint();
         }
 
         unclaimed.count_missing(logs.iter());
@@ -137,8 +135,9 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         tail_bytes: (config.memory.tail - if config.remote.is_enabled { config.memory.remote } else { 0 }) as usize,
         read_bytes: config.memory.reads as usize,
         segment_reads: config.segment_reads,
-        placement: config.placement,
-        placement_files_max: config.placement_files_max,
+        write_back: config.write_back,
+        backlog_bytes_max: config.journal.backlog_bytes_max,
+        backlog_files_max: config.journal.backlog_files_max,
         scrub: config.scrub,
         retention_check_ms: config.expiration_check_interval_ms(),
         producer_expiration_ms: config.producer_id_expiration_ms,

@@ -16,7 +16,6 @@ use corelog_wire::ids::TopicId;
 use super::error::cause;
 use super::layout::Layout;
 use super::log_dirs::LogDirStates;
-use super::placed::DurabilityMarks;
 use super::recovery_point::RecoveryPoint;
 use super::repair::Scope;
 use super::replay::Replay;
@@ -191,7 +190,7 @@ pub(super) fn read_shards(
         }
 
         let journal_end = (recovery.incarnation, 0);
-        let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
+        let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, ..Checkpoint::default() };
         prepare_shard(recovery, topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
 
         let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut recovery.ids);
@@ -222,7 +221,7 @@ impl ShardFiles {
     /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted. The inner error
     /// means that no checkpoint is usable, in which case the files are closed.
     pub(super) fn read(
-        self,
+        mut self,
         recovery: &mut Recovery<'_>,
         layout: Layout,
         superblock: &Superblock,
@@ -236,7 +235,7 @@ impl ShardFiles {
             let checkpoint = point.slot.as_ref().map(Checkpoint::from_slot).transpose().map_err(start_error)?;
             Ok((point, checkpoint.unwrap_or_default()))
         });
-        let (recovery_point, checkpoint) = match read {
+        let (recovery_point, mut checkpoint) = match read {
             Ok(read) => read,
             Err(error) => {
                 self.files.close(recovery.disk);
@@ -244,13 +243,15 @@ impl ShardFiles {
             }
         };
 
+        if checkpoint.partitions.iter().any(|partition| !partition.backlog.is_empty()) {
+            recovery.report.events.insert(RecoveryEvent::Backlog);
+            self.files.set_backlog(checkpoint.backlog_ordinal(), core::mem::take(&mut checkpoint.backlog_files));
+        }
+
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint, superblock.contents().block as usize);
-        let journal = self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |found| {
-            replay.add_entry(found.header, found.payload, found.ordinal);
-        })?;
-        let clean_incarnation = superblock.contents().clean_incarnation;
-        replay.marks = DurabilityMarks { sequence: journal.marked_durable, clean_incarnation };
+        let journal =
+            self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |entry| replay.add_entry(entry))?;
 
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         let is_required = superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1);
@@ -316,12 +317,15 @@ fn check_corruption(
     recovery: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
     let is_redundant = |entry: &EntryHeader| {
-        let written_back = replay.checkpointed(entry).is_some_and(|p| match entry.kind {
+        // Only a checkpoint refers to an extent list.
+        let is_unused = entry.kind == EntryKind::Extents;
+        let written_back = replay.checkpointed(entry).map_or(is_unused, |p| match entry.kind {
             EntryKind::LogStart => p.log_start >= entry.base_offset,
             EntryKind::Replaced => p.cleanings >= entry.last_offset.0.unsigned_abs(),
             // Without such an entry, replay would restore the batches that it discarded.
             kind if kind.is_state() || kind == EntryKind::LogEnd => false,
-            _ => p.flushed_offset > entry.last_offset,
+            EntryKind::Extents => p.backlog.iter().all(|span| span.offset != entry.base_offset),
+            _ => p.written_point().offset > entry.last_offset,
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()
     };

@@ -39,7 +39,7 @@ impl Device {
         Self { shards, busy_until: AtomicU64::new(0), delay: AtomicU64::new(0), delayed_until: AtomicU64::new(0) }
     }
 
-    pub(super) fn shards(&self) -> u32 {
+    pub(crate) fn shards(&self) -> u32 {
         self.shards
     }
 
@@ -163,6 +163,12 @@ impl CommitLatency {
     #[inline]
     pub(super) fn stalled(&self) -> Micros {
         self.stalled
+    }
+
+    /// Returns whether the clock is too coarse to pace I/O.
+    #[inline]
+    pub(crate) fn is_clock_coarse(&self) -> bool {
+        self.is_clock_coarse
     }
 
     /// Returns the total time for which a commit of any shard was delayed.

@@ -13,6 +13,10 @@ const SHARD_RATE_MIN: u64 = 2 << 20;
 const RATE_MAX: u64 = 64 << 30;
 /// The delay that background work may add, in millionths of the time: 1%, to protect the 99th percentile.
 const DELAY_TOLERANCE: u64 = 10_000;
+/// A device that delays commits for more of the time than this, even at the lowest rate, has nothing to spare.
+const SATURATED_DELAY: u64 = 400_000;
+/// Optional work waits while the delay at the lowest rate is above this.
+const OPTIONAL_DELAY_MAX: u64 = 100_000;
 /// The rate grows by `growth / GROWTH_DIVISOR` per period.
 const GROWTH_DIVISOR: u64 = 128;
 const GROWTH_MAX: u64 = 32;
@@ -55,6 +59,16 @@ impl SpareRate {
         self.rate
     }
 
+    /// Returns whether the rate is at or near its lower bound.
+    pub(super) fn is_lowest(&self) -> bool {
+        self.rate <= self.rate_min + self.rate_min / 8
+    }
+
+    /// Returns whether the device has shown that it has time for work that need not be done.
+    pub(super) fn admits_optional_work(&self) -> bool {
+        !self.is_lowest() && self.baseline <= OPTIONAL_DELAY_MAX
+    }
+
     pub(super) fn record_demand(&mut self) {
         self.has_demand = true;
     }
@@ -70,7 +84,7 @@ impl SpareRate {
         let delay = total_delay.saturating_sub(self.delay_before).0.min(length).saturating_mul(1_000_000) / length;
 
         // Delay ends a period of growth at once. After a decrease, the device gets a whole period to recover.
-        let is_congested = delay > 2 * self.baseline + DELAY_TOLERANCE;
+        let is_congested = delay > 2 * self.baseline + DELAY_TOLERANCE || self.baseline > SATURATED_DELAY;
         let ends_early = is_congested && self.growth > 0;
         if !self.is_due(now) && !ends_early {
             return;
@@ -80,7 +94,7 @@ impl SpareRate {
 
         self.baseline -= self.baseline.saturating_sub(delay) / BASELINE_DIVISOR;
         self.baseline -= self.baseline / BASELINE_EXPIRY_DIVISOR;
-        if self.rate <= self.rate_min + self.rate_min / 8 {
+        if self.is_lowest() {
             self.baseline += delay.saturating_sub(self.baseline) / BASELINE_DIVISOR;
         }
 

@@ -16,7 +16,7 @@ const RELAXED: Pressure = Pressure {
     write_back_cost: 100 * MIB,
     memory_headroom: 100 * MIB,
     journal_headroom: 100 * MIB,
-    prepared_headroom: 100 * MIB,
+    must_copy: false,
     is_awaited: false,
 };
 
@@ -63,9 +63,10 @@ fn write_back_follows_input_and_pressure() {
 }
 
 #[test]
-fn preparation_outpaces_the_journal() {
-    assert!((190..210).contains(&mebibytes_done(StorageTask::Preparation, RELAXED, MIB, 100)));
-    assert_eq!(mebibytes_done(StorageTask::Preparation, Pressure { prepared_headroom: 0, ..RELAXED }, 0, 100), 1_000);
+fn required_copying_outpaces_the_journal() {
+    let idle = Pressure { write_back_cost: 0, ..RELAXED };
+    assert_eq!(mebibytes_done(StorageTask::Backlog, idle, MIB, 100), 1);
+    assert!((290..310).contains(&mebibytes_done(StorageTask::Backlog, Pressure { must_copy: true, ..idle }, MIB, 100)));
 }
 
 #[test]
@@ -127,6 +128,12 @@ fn spare_rate_stays_near_the_device_limit() {
 fn spare_rate_ignores_delay_that_it_does_not_cause() {
     let rates = spare_rates(|_| 30_000);
     assert!(rates.iter().filter(|rate| **rate > 500 * MIB).count() > 450, "{rates:?}");
+}
+
+#[test]
+fn saturated_device_has_no_spare_rate() {
+    let rates = spare_rates(|_| 80_000);
+    assert!(rates.iter().all(|rate| *rate < 18 * MIB), "{rates:?}");
 }
 
 #[test]

@@ -3,10 +3,11 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
+use corelog_base::io::{Buffers, EEXIST, IoError, OpenMode, Step, WRITE_PIECE_BYTES, is_transient};
 use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
@@ -21,6 +22,8 @@ use crate::{FlushPoint, paths};
 
 /// Preallocation doubles a segment file, by at most this much at a time.
 const ALLOCATION_BYTES: u64 = 64 << 20;
+/// Smaller writes do not preallocate.
+const ALLOCATING_WRITE_BYTES_MIN: u64 = 256 << 10;
 /// Minimum free space for preallocation.
 const ALLOCATION_FREE_BYTES_MIN: u64 = 16 * ALLOCATION_BYTES;
 
@@ -29,32 +32,63 @@ fn allocation(len: u64) -> u64 {
     if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
 }
 
-/// Returns the size to preallocate before `plan`, if the file should grow.
-pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, free_bytes: u64, block: usize) -> Option<u64> {
-    let target = allocation(plan.to);
-    let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
-    if target <= allocation(plan.from) || free_bytes < ALLOCATION_FREE_BYTES_MIN {
+/// Returns the size to preallocate before a write to `range` of a segment, if the file should grow.
+pub(crate) fn preallocation(p: &PartitionLog, range: Range<u64>, free_bytes: u64, block: usize) -> Option<u64> {
+    let target = allocation(range.end);
+    let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(range.end);
+    let is_small = range.end - range.start < ALLOCATING_WRITE_BYTES_MIN;
+    if is_small || target <= allocation(range.start) || free_bytes < ALLOCATION_FREE_BYTES_MIN {
         return None;
     }
     Some(target.min(limit))
 }
 
+/// The place where the batches of a plan go.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination {
+    /// The segment file, which is first preallocated to this size.
+    Segment { allocate: Option<u64> },
+    /// They stay in the journal.
+    Backlog,
+}
+
+/// One write to a `.log` file.
+pub(crate) struct SegmentData {
+    /// Base offset of the segment.
+    pub(crate) segment: Offset,
+    /// The position of `data`, which is whole blocks.
+    pub(crate) from: u64,
+    pub(crate) data: Buffers,
+    /// The final length of the file, if this is its last write.
+    pub(crate) seal: Option<u64>,
+    /// The size to preallocate.
+    pub(crate) allocate: Option<u64>,
+}
+
 /// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
-/// them when sealing), and `allocate` the size to preallocate.
+/// them when sealing).
 pub(crate) fn write_back_steps(
     p: &PartitionLog,
     plan: &WriteBackPlan,
     indexed: Option<(usize, usize)>,
-    allocate: Option<u64>,
+    destination: Destination,
     ids: &mut Ids,
 ) -> Vec<Step> {
     let dir = p.dir();
     let mut steps = Vec::with_capacity(12);
     if !p.has_dir {
-        create_dir(p, &dir, ids, &mut steps);
+        create_dir(p, ids, &mut steps);
     }
 
-    write_segment(p, plan, allocate, ids, &mut steps);
+    if let Destination::Segment { allocate } = destination {
+        let WriteBackPlan { segment, from, to, seal, .. } = *plan;
+        let mut data = Buffers::new();
+        if from < to {
+            p.tail.slices(segment, from, to, &mut data);
+        }
+        write_segment(p, SegmentData { segment, from, data, seal, allocate }, ids, &mut steps);
+    }
+
     append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
@@ -63,8 +97,9 @@ pub(crate) fn write_back_steps(
     }
 
     if plan.seal.is_some() {
-        let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
-        write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+        if let Destination::Segment { .. } = destination {
+            write_epochs(p, plan.after.offset, ids, &mut steps);
+        }
         let producers = producer_snapshot::producers_at(p, plan.after.offset);
         write_producer_snapshot(&dir, plan.after.offset, &producers, ids, &mut steps);
         steps.push(Step::SyncDir { path: dir });
@@ -72,20 +107,14 @@ pub(crate) fn write_back_steps(
     steps
 }
 
-/// Adds the steps that make the `.log` file durable up to the end of `plan`. There are none if commits have done so.
-fn write_segment(p: &PartitionLog, plan: &WriteBackPlan, allocate: Option<u64>, ids: &mut Ids, steps: &mut Vec<Step>) {
-    let unplaced = p.unplaced(plan);
-    let is_buffered = p.segments[p.segment_of(plan.segment)].is_buffered;
-    let needs_sync = plan.seal.is_some() || is_buffered;
-    if unplaced.is_empty() && !needs_sync {
-        return;
-    }
-
+/// Adds the steps that make a write to a `.log` file durable.
+pub(crate) fn write_segment(p: &PartitionLog, write: SegmentData, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let SegmentData { segment, from, data, seal, allocate } = write;
     let file = ids.file();
     // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
-    let mode = OpenMode { create: plan.from == 0, direct: !is_buffered, ..OpenMode::WRITE };
-    steps.push(Step::Open { file, path: p.segment_path(plan.segment), mode });
-    if plan.from == 0 {
+    let mode = OpenMode { create: from == 0, ..OpenMode::WRITE };
+    steps.push(Step::Open { file, path: p.segment_path(segment), mode });
+    if from == 0 {
         steps.push(Step::SyncDir { path: p.dir() });
     }
     if let Some(len) = allocate {
@@ -93,13 +122,12 @@ fn write_segment(p: &PartitionLog, plan: &WriteBackPlan, allocate: Option<u64>, 
     }
 
     // One small write uses `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
-    let durable = !needs_sync && matches!(&unplaced[..], [only] if only.end - only.start <= WRITE_PIECE_BYTES);
-    for range in unplaced {
-        let mut data = Buffers::new();
-        p.tail.slices(plan.segment, range.start, range.end, &mut data);
-        steps.push(Step::Write { file, offset: range.start, data, durable });
+    let len: u64 = data.iter().map(|piece| piece.len() as u64).sum();
+    let durable = seal.is_none() && len <= WRITE_PIECE_BYTES;
+    if len > 0 {
+        steps.push(Step::Write { file, offset: from, data, durable });
     }
-    if let Some(len) = plan.seal {
+    if let Some(len) = seal {
         // Cut off the padding of the last block and any preallocated space.
         steps.push(Step::SetLen { file, len });
     }
@@ -107,6 +135,17 @@ fn write_segment(p: &PartitionLog, plan: &WriteBackPlan, allocate: Option<u64>, 
         steps.push(Step::Sync { file });
     }
     steps.push(Step::Close { file });
+}
+
+/// Adds the steps that write the leader epochs that begin below `end`, for external tools.
+pub(crate) fn write_epochs(p: &PartitionLog, end: Offset, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let epochs = p.epochs.to_checkpoint_file(end);
+    write_small_file(format!("{}/leader-epoch-checkpoint", p.dir()), epochs.into_bytes(), ids, steps);
+}
+
+/// Returns whether a failed write-back may succeed later.
+pub(crate) fn is_retriable(error: &IoError) -> bool {
+    is_transient(error) || error.errno == EEXIST
 }
 
 /// Adds the steps that make the flushed segment's transaction index durable for the markers below `end`.
@@ -173,24 +212,25 @@ pub(crate) fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files
 pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
     let mut steps = Vec::new();
     if !p.has_dir {
-        create_dir(p, dir, ids, &mut steps);
+        create_dir(p, ids, &mut steps);
     }
 
     let active = p.active();
     assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
+    assert!(p.backlog.is_empty(), "the file reaches the flush point");
     let file = ids.file();
-    let mode = OpenMode { direct: !active.is_buffered, ..OpenMode::WRITE };
-    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode });
-    for gap in p.placement.ranges.gaps(active.base_offset, p.flushed.position..active.len, block as u64) {
+    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode: OpenMode::WRITE });
+    let from = p.flushed.position;
+    if from < active.len {
         let mut pieces = Vec::new();
-        p.tail.slices(active.base_offset, gap.start, gap.end, &mut pieces);
-        let len = (gap.end - gap.start) as usize;
+        p.tail.slices(active.base_offset, from, active.len, &mut pieces);
+        let len = (active.len - from) as usize;
         let mut data = AlignedBuf::with_capacity_and_align(len.next_multiple_of(block), block.max(ALIGN));
         for piece in &pieces {
             data.extend_from_slice(piece);
         }
         data.pad_with_zeros_to(len.next_multiple_of(block));
-        steps.push(Step::Write { file, offset: gap.start, data: smallvec![data.freeze()], durable: false });
+        steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
     }
     steps.push(Step::SetLen { file, len: active.len });
     steps.push(Step::Sync { file });
@@ -201,8 +241,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
     append_aborted(p, dir, p.log_end, ids, &mut steps);
 
-    let epochs = p.epochs.to_checkpoint_file(p.log_end);
-    write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+    write_epochs(p, p.log_end, ids, &mut steps);
     write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
 
     // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
@@ -222,7 +261,9 @@ pub(crate) fn strip_syncs(steps: &mut Vec<Step>) {
 }
 
 /// Adds the steps that create a partition's directory with its `partition.metadata`.
-fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
+pub(crate) fn create_dir(p: &PartitionLog, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let dir = &p.dir();
+
     // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
     steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
     steps.push(Step::SyncDir { path: paths::topics(p.log_dir) });

@@ -6,23 +6,12 @@
 
 use alloc::vec::Vec;
 
-use crate::log::directory_lock::LockToken;
-use crate::log::partition_log::WriteBackPlan;
+use crate::writeback::segment_write::SegmentWrite;
 
 /// Number of unsynced write-backs that triggers a sync.
 const WRITTEN_MAX: usize = 1024;
 /// Unsynced bytes also trigger one when they reach the tail cache size divided by this.
 const TAIL_DIVISOR: u64 = 16;
-
-/// A write-back's plan, and the number of offset and time index entries it writes.
-#[derive(Debug)]
-pub(super) struct SegmentWrite {
-    pub(super) lock: LockToken,
-    pub(super) plan: WriteBackPlan,
-    pub(super) indexed: (usize, usize),
-    /// The bytes that the job writes to the segment, which exclude the placed ones.
-    pub(super) bytes: u64,
-}
 
 /// The write-backs waiting for a `syncfs`.
 #[derive(Debug, Default)]
@@ -59,8 +48,9 @@ impl SyncfsBatch {
     pub(super) fn ended(&mut self, written: Option<SegmentWrite>) {
         self.writing -= 1;
         if let Some(write) = written {
-            // Placed bytes do not count. Each sync writes to every file with buffered runs, so a pass should need only one.
-            self.written_bytes += write.bytes;
+            if write.deferred.is_none() {
+                self.written_bytes += write.plan.to - write.plan.from;
+            }
             self.written.push(write);
         }
     }
@@ -88,13 +78,14 @@ mod tests {
 
     use super::*;
     use crate::log::directory_lock::{DirectoryLock, Holder};
+    use crate::log::partition_log::WriteBackPlan;
     use crate::{FlushPoint, PartitionId};
 
     fn written(id: u32) -> SegmentWrite {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
         let lock = DirectoryLock::new(PartitionId(id)).acquire(Holder::WriteBack);
-        SegmentWrite { lock, plan, indexed: (0, 0), bytes: 4096 }
+        SegmentWrite { lock, plan, indexed: (0, 0), deferred: None }
     }
 
     #[test]

@@ -173,10 +173,17 @@ impl<'a> LeaderHandle<'a> {
         CommitPoint { partition: self.id, epoch: log.leader_epoch(), end: log.log_end() }
     }
 
-    /// Like [`Self::commit_point`], but `None` if the partition has no other replica. A durable write is then committed.
+    /// Like [`Self::commit_point`], but `None` if the partition has no other replica. A durable write is then committed,
+    /// provided that this replica still leads.
     #[inline]
     pub fn replication_point(&self) -> Option<CommitPoint> {
         if self.replicas.is_sole_replica(self.id) { None } else { Some(self.commit_point()) }
+    }
+
+    /// Like [`Self::commit_point`], but `None` if the partition has another replica.
+    #[inline]
+    pub fn sole_commit_point(&self) -> Option<CommitPoint> {
+        if self.replicas.is_sole_replica(self.id) { Some(self.commit_point()) } else { None }
     }
 
     /// Starts deleting the records below `offset`. The log start offset moves once that is durable.

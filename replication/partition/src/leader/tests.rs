@@ -10,7 +10,7 @@ use alloc::vec;
 use corelog_base::config::TopicConfig;
 use corelog_metadata::ids::{DirectoryId, Incarnation};
 use corelog_metadata::{BrokerEndpoint, MetadataRecord, PreviousShutdown};
-use corelog_storage::log::partition_log::{JournalPlacement, NewBatch};
+use corelog_storage::log::partition_log::{JournalLocation, NewBatch};
 use corelog_storage::log::producer_state::LastWrite;
 use corelog_storage::log::tail::ChunkPool;
 use corelog_storage::{Durability, JournalWatermarks, PartitionId};
@@ -106,8 +106,9 @@ fn append_record(log: &mut PartitionLog) {
         crc: 0,
         producer: None,
     };
-    let placement = JournalPlacement {
+    let placement = JournalLocation {
         ordinal: 1,
+        position: 1,
         sequence: 1,
         level: Durability::Fsync,
         leader_epoch: log.leader_epoch(),

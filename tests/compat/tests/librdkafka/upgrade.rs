@@ -315,7 +315,7 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     // The changelog rules out a downgrade.
     let failure =
         previous_options(store.path()).try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
-    assert!(failure.stderr.contains("unknown metadata record kind"), "{failure:?}");
+    assert!(failure.stderr.contains("unsupported format version"), "{failure:?}");
 }
 
 #[test]

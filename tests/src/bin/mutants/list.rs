@@ -3,13 +3,13 @@
 //! Invariants: each `original` occurs exactly once in its file, ignoring whitespace. Patterns do not overlap, and names
 //! are unique.
 
+mod backlog;
 mod conditional;
 mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
 mod log_dirs;
-mod placement;
 mod producers;
 mod queues;
 mod reads;
@@ -36,12 +36,11 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 28] = [
+const LISTS: [(&[Mutant], &[&str]); 27] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
-    (placement::MUTANTS, &["--scenario", "placement", "--nodes", "one"]),
-    (placement::CLUSTER_MUTANTS, &["--cluster", "--scenario", "placement"]),
+    (backlog::MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
     (scheduler::MUTANTS, &["--scenario", "limited-disk"]),

@@ -108,7 +108,7 @@ impl Plan {
             .with_optional_acls()
             .with_some_epoch_producers()
             .with_some_compacted_moves()
-            .with_some_placement()
+            .with_some_backlog()
     }
 
     /// Returns a plan with random timing, settings and clocks, but without topics, clients and faults.

@@ -59,10 +59,10 @@ pub enum Scenario {
     Import,
     /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
     LimitedDisk,
-    /// Direct placement of large bursts, with random faults
-    Placement,
-    /// The load and the stalls of a disk rise and fall, so that placement begins and ends, and the node crashes
-    AutoPlacement,
+    /// Large bursts that stay in the journal until write-back is required, with random faults
+    Backlog,
+    /// The load and the stalls of a disk rise and fall, so that a backlog begins and ends, and the node crashes
+    Overload,
     /// Replicas move between the log directories of one node with random faults, and some are offline between its runs
     LogDirs,
     /// Tiered topics, with random faults of the nodes and of the object store
@@ -104,10 +104,10 @@ impl Scenario {
             | Self::KeyOrder
             | Self::Conditional
             | Self::Import
-            | Self::Placement
+            | Self::Backlog
             | Self::Tiering
             | Self::Schedules => &[Nodes::Several, Nodes::One],
-            Self::LimitedDisk | Self::AutoPlacement | Self::LogDirs | Self::Copies => &[Nodes::One],
+            Self::LimitedDisk | Self::Overload | Self::LogDirs | Self::Copies => &[Nodes::One],
             _ => &[Nodes::Several],
         }
     }
@@ -131,11 +131,11 @@ impl Scenario {
             | Self::Conditional
             | Self::Import
             | Self::LimitedDisk
-            | Self::Placement
+            | Self::Backlog
             | Self::Tiering
             | Self::Copies
             | Self::Schedules
-            | Self::AutoPlacement
+            | Self::Overload
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
@@ -193,10 +193,10 @@ impl Plan {
         clients
     }
 
-    /// Gives three log directories and a workload of moves to a random plan, or to one with direct placement.
+    /// Gives three log directories and a workload of moves to a random plan, or to one with a backlog.
     fn log_dirs(seed: u64) -> Self {
         let mut plan =
-            if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::Placement, Nodes::One, seed) };
+            if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::Backlog, Nodes::One, seed) };
         plan.nodes[0].config.set("log.dirs", &LOG_DIRS.join(",")).expect("the list is valid");
         let numbers =
             plan.clients.iter().map(|(number, _)| *number).chain(plan.faults.iter().map(|(number, ..)| *number));
@@ -214,7 +214,7 @@ impl Plan {
         let is_cluster = nodes == Nodes::Several;
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
-                Scenario::AutoPlacement => Self::auto_placement(seed),
+                Scenario::Overload => Self::overload(seed),
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::ForcedQuorum => Self::forced_quorum(seed),
@@ -228,7 +228,7 @@ impl Plan {
                 Scenario::Copies => Self::dense_tiering(seed, false),
                 Scenario::Tiering => Self::dense_tiering(seed, is_cluster),
                 Scenario::Import => Self::dense(seed, is_cluster, Target::Leader, Self::configure_import),
-                Scenario::Placement => Self::dense(seed, is_cluster, Target::Leader, Self::configure_placement),
+                Scenario::Backlog => Self::dense(seed, is_cluster, Target::Leader, Self::configure_backlog),
                 _ => Self::dense_transactions(seed, is_cluster),
             };
             return Self { scenario: Some(scenario), ..plan };

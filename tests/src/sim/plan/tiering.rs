@@ -8,14 +8,18 @@ use super::cluster::{member, producer, topic};
 use super::{ClientPlan, Plan, Target};
 
 impl Plan {
-    /// Returns a short plan with transactions, share groups or plain consumers, by seed.
+    /// Returns a short plan with transactions, share groups or plain consumers, by seed. A third have a backlog.
     pub(super) fn dense_tiering(seed: u64, is_cluster: bool) -> Self {
         let plan = match seed % 4 {
             0 => Self::dense_queues(seed, is_cluster),
             2 => Self::dense_transactions(seed, is_cluster),
             _ => Self::dense(seed, is_cluster, Target::Leader, Self::configure_consumers),
         };
-        plan.with_tiering()
+        let mut plan = plan.with_tiering();
+        if seed % 3 == 1 {
+            plan.force_backlog(&mut Random::for_stream(seed, 0x91ac));
+        }
+        plan
     }
 
     /// Enables tiered storage for all topics that are not compacted.

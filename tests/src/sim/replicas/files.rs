@@ -6,8 +6,9 @@ use std::ops::Range;
 use corelog_base::types::Offset;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
-use corelog_storage::paths::partition_dir;
+use corelog_storage::paths::{parse_name, partition_dir};
 
+use super::super::backlogs::Backlogs;
 use super::super::disk::FaultDisk;
 use super::super::snapshots::{batches_of, marker_of};
 use super::{Key, ReplicaChecker};
@@ -30,12 +31,13 @@ impl ReplicaChecker {
     /// Checks that all replicas of each partition have the same contents from the highest log start offset on.
     ///
     /// Entries written at or after `ends` are skipped: coordinators still append while the nodes stop.
+    /// Of a replica with a backlog, only the complete segments are compared, and none if it is compacted.
     /// `corrupt` lists the segments with injected corruption. Their partitions are not compared on those nodes.
     pub(in super::super) fn compare_files<'a>(
         &self,
         image: &MetadataImage,
         ends: &BTreeMap<Key, Offset>,
-        disk: impl Fn(BrokerId) -> &'a FaultDisk,
+        files: impl Fn(BrokerId) -> (&'a FaultDisk, &'a Backlogs),
         corrupt: &[(BrokerId, String)],
     ) -> Result<(), String> {
         for topic in image.topics() {
@@ -47,8 +49,13 @@ impl ReplicaChecker {
                 let end = ends[&key].0;
                 let mut replicas = Vec::new();
                 for id in assignment.replicas.iter() {
-                    match read(disk(*id), &dir, from..end, is_compacted) {
-                        Ok(contents) => replicas.push((id, contents)),
+                    let (disk, backlogs) = files(*id);
+                    let complete_end = backlogs.first_incomplete(&dir).unwrap_or(Offset::MAX);
+                    if is_compacted && complete_end != Offset::MAX {
+                        continue;
+                    }
+                    match read(disk, &dir, complete_end, from..end, is_compacted) {
+                        Ok(contents) => replicas.push((id, contents, complete_end.0)),
                         Err(_)
                             if corrupt
                                 .iter()
@@ -56,8 +63,12 @@ impl ReplicaChecker {
                         Err(message) => return Err(format!("node {id}: {message}")),
                     }
                 }
+
+                // In this order, each replica is compared with one that has at least its segments.
+                replicas.sort_by_key(|(.., complete_end)| *complete_end);
                 for pair in replicas.windows(2) {
-                    let [(a, first), (b, second)] = pair else { continue };
+                    let [(a, first, complete_end), (b, second, _)] = pair else { continue };
+                    let end = end.min(*complete_end);
                     let mut entries = first.keys().chain(second.keys()).map(|key| [first.get(key), second.get(key)]);
                     if let Some(pair) = entries.find(|it| it[0] != it[1] && it.iter().flatten().all(|it| it.0 < end)) {
                         let [first, second] = pair.map(|it| it.map(|(offset, epoch, _)| (offset, epoch)));
@@ -72,12 +83,22 @@ impl ReplicaChecker {
     }
 }
 
-fn read(disk: &FaultDisk, dir: &str, compared: Range<i64>, is_compacted: bool) -> Result<Contents, String> {
+/// Reads the segments in `dir` whose base offset is below `complete_end`.
+fn read(
+    disk: &FaultDisk,
+    dir: &str,
+    complete_end: Offset,
+    compared: Range<i64>,
+    is_compacted: bool,
+) -> Result<Contents, String> {
     let mut contents = Contents::new();
     // The offset, leader epoch, key and value of each record, by the producer whose transaction it is open in, or -1.
     let mut records = BTreeMap::<i64, Vec<_>>::new();
     let prefix = format!("{dir}/");
     for path in disk.paths().into_iter().filter(|path| path.starts_with(&prefix) && path.ends_with(".log")) {
+        if parse_name(&path[prefix.len()..]).is_some_and(|(base_offset, _)| base_offset >= complete_end) {
+            continue;
+        }
         let bytes = disk.bytes(&path).expect("listed file exists");
         for batch in batches_of(&bytes).into_iter().filter(|batch| batch.last_offset() >= compared.start) {
             let offset = batch.base_offset();

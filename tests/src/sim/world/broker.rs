@@ -337,8 +337,9 @@ impl World {
         if self.plan.scenario == Some(Scenario::Schedules) {
             self.inspect_schedule(node, core, now.wall_ms);
         }
-        if self.plan.scenario == Some(Scenario::AutoPlacement) {
-            self.observe_placement(node, core);
+        if self.plan.scenario == Some(Scenario::Overload) {
+            self.observe_backlog(node, core);
+            self.check_backlog_trigger(node, core);
         }
         let mut actions = std::mem::take(&mut self.actions);
         self.apply_actions(node, incarnation, core, &mut actions);
@@ -652,6 +653,8 @@ fn sum_tails(logs: &LogStore) -> TailAccounts {
         sum.memory += log.tail().memory();
         sum.dirty_bytes += log.dirty_bytes();
         sum.dirty_partitions += usize::from(log.unflushed().next().is_some());
+        sum.backlog_bytes += log.backlog().bytes();
+        sum.backlog_spans += log.backlog().len();
     }
     sum
 }

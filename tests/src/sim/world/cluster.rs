@@ -163,7 +163,7 @@ impl World {
         let log = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0))?;
         let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
         let live = log.segments().iter().filter(|it| is_scrubbed && it.next_offset > log.log_start());
-        let sealed = live.filter(|it| it.base_offset < log.flushed().segment && it.len > 0);
+        let sealed = live.filter(|it| it.base_offset < log.written_point().segment && it.len > 0);
         let mut paths = sealed.map(|it| paths::file(dir, it.base_offset, "log"));
         let path = paths.find(|path| self.is_corrupt(id, path))?;
         Some(format!("{path} of node {id} is still corrupt"))
@@ -197,9 +197,12 @@ impl World {
         self.run_phase("the final shutdown", |world| {
             world.nodes.iter().position(|node| node.process.is_some()).map(|node| format!("node {node} is running"))
         });
-        let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
+        let files = |id: BrokerId| {
+            let node = &self.nodes[id.0 as usize];
+            (node.disk.as_ref().expect("a stopped node has a disk"), &node.backlogs)
+        };
         if self.history.violation().is_none()
-            && let Err(message) = self.checker.compare_files(&image, &ends, disk, &self.history.corrupt_segments)
+            && let Err(message) = self.checker.compare_files(&image, &ends, files, &self.history.corrupt_segments)
         {
             self.history.fail(message);
         }
@@ -333,8 +336,10 @@ impl World {
         let machine = &mut self.nodes[node];
         let mut logs = machine.process.iter().flat_map(|it| it.shards()).flat_map(|shard| shard.logs().iter());
         let Some(log) = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0)) else { return };
-        let sealed =
-            log.segments().iter().filter(|it| it.next_offset <= replicated && it.base_offset < log.flushed().segment);
+        let sealed = log
+            .segments()
+            .iter()
+            .filter(|it| it.next_offset <= replicated && it.base_offset < log.written_point().segment);
         let dir = paths::partition_dir(TARGET_TOPIC, 0);
         let mut sealed: Vec<_> =
             sealed.filter(|it| it.len > 0).map(|it| paths::file(&dir, it.base_offset, "log")).collect();

@@ -5,8 +5,9 @@ use std::time::Duration;
 use corelog_base::config::SegmentReads;
 use corelog_base::io::Step;
 use corelog_metadata::ids::BrokerId;
-use corelog_shard::shard::Event;
+use corelog_shard::shard::{Event, Shard};
 
+use super::super::backlogs::Backlogs;
 use super::super::disk::StepKind;
 use super::super::history::ShutdownKind;
 use super::super::plan::{DiskPlan, Fault, Trigger};
@@ -121,6 +122,7 @@ impl World {
         match trigger {
             Trigger::Now => self.restart(node, index),
             Trigger::Writing(path) => self.nodes[node].crash_trigger = Some((path, index)),
+            Trigger::Backlog => self.nodes[node].backlog_trigger = Some(index),
             Trigger::AfterDiskStall(duration) => {
                 let us = duration.as_micros() as u64;
                 let incarnation = self.nodes[node].incarnations;
@@ -217,6 +219,9 @@ impl World {
 
     /// Checks the consistency of the files after a clean shutdown.
     fn check_files(&mut self, node: usize) {
+        let shards = self.nodes[node].process.as_ref().expect("checked by the caller").shards();
+        self.nodes[node].backlogs = Backlogs::of(shards.map(Shard::logs));
+
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
         // Closes left over from reads are harmless.
         let changing: Vec<StepKind> =
@@ -225,10 +230,11 @@ impl World {
             self.history.fail(format!("disk operations in flight after shutdown: {changing:?}"));
         }
         if self.plan.disk != DiskPlan::SilentCorruption {
-            indexes::check(disk);
+            let disk = self.nodes[node].backlogs.complete_files(disk);
+            indexes::check(&disk);
             let is_cluster = self.plan.is_cluster();
             let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
-            snapshots::check_with(disk, is_compacted, is_cluster, self.plan.limits_producers());
+            snapshots::check_with(&disk, is_compacted, is_cluster, self.plan.limits_producers());
         }
     }
 

@@ -11,27 +11,33 @@ use super::World;
 const PRODUCE_P99_MAX: Duration = Duration::from_millis(40);
 /// More than the scrubber can read at the scheduler's lowest rate.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
+/// The producers write about twice as much, at a twentieth of the disk's rate.
+const BACKLOG_BYTES_MAX: u64 = 16 << 20;
 
 impl World {
-    /// Runs before the producers stop, because an idle disk is not scheduled. Starved write-back shows as latency.
+    /// Runs before the producers stop, because an idle disk is not scheduled. Starved write-back shows as latency or as a backlog.
     pub(super) fn check_io_scheduling(&mut self) {
         let mut scrubbed = 0;
         let mut fetched = 0;
         let mut compactions = 0;
+        let mut backlog = 0;
         for shard in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(Process::shards) {
             let stats = shard.logs().stats();
             scrubbed += stats.scrub.bytes;
-            fetched += stats.counts.segment_bytes;
+            fetched += stats.counts.segment_bytes + stats.backlog_read_bytes;
+            backlog += stats.backlog_bytes;
             compactions += shard.logs().cleaner_stats().cleanings;
         }
 
         let p99 = self.latencies.as_mut().expect("the plan bounds latency").produce_p99();
-        let progress = format!("{scrubbed} bytes scrubbed, {fetched} bytes fetched, {compactions} compactions");
+        let progress = format!(
+            "{scrubbed} bytes scrubbed, {fetched} bytes fetched, {compactions} compactions, backlog of {backlog} bytes"
+        );
         trace::record(self.now_us, || format!("Produce p99 {p99:?}, {progress}"));
 
         if p99 > PRODUCE_P99_MAX {
             self.history.fail(format!("the p99 of Produce is {p99:?}; the bound is {PRODUCE_P99_MAX:?}"));
-        } else if scrubbed < SCRUBBED_BYTES_MIN || fetched == 0 || compactions == 0 {
+        } else if scrubbed < SCRUBBED_BYTES_MIN || fetched == 0 || compactions == 0 || backlog > BACKLOG_BYTES_MAX {
             self.history.fail(format!("background work starved: {progress}"));
         }
     }

@@ -16,8 +16,8 @@ use super::{SimEvent, World};
 /// Mean number of iterations between random probes.
 const ITERATIONS_PER_PROBE: usize = 1_500;
 
-/// The same for the placement scenarios, whose commits consist of several writes.
-const ITERATIONS_PER_PLACEMENT_PROBE: usize = 100;
+/// The same for the scenarios with a backlog or moves, in which the order of many writes matters.
+const ITERATIONS_PER_DENSE_PROBE: usize = 100;
 
 /// Maximum delay between the start of a rare operation and its probe.
 const PROBE_US_MAX: usize = 2_000;
@@ -31,9 +31,9 @@ const KILL_FIRST_PERCENT: u32 = 25;
 impl World {
     /// Probes with a small probability.
     pub(super) fn probe_sometimes(&mut self, node: usize) {
-        let is_placing = !self.plan.is_cluster()
-            && matches!(self.plan.scenario, Some(Scenario::Placement | Scenario::AutoPlacement | Scenario::LogDirs));
-        let iterations = if is_placing { ITERATIONS_PER_PLACEMENT_PROBE } else { ITERATIONS_PER_PROBE };
+        let is_dense = !self.plan.is_cluster()
+            && matches!(self.plan.scenario, Some(Scenario::Backlog | Scenario::Overload | Scenario::LogDirs));
+        let iterations = if is_dense { ITERATIONS_PER_DENSE_PROBE } else { ITERATIONS_PER_PROBE };
         if self.random.below(iterations) == 0 {
             self.probe_if_busy(node);
         }
@@ -48,8 +48,8 @@ impl World {
     /// Schedules a probe if `first` starts a checkpoint or snapshot and the journal is slow. These files take effect
     /// once written, so they must wait for the journal entries that they depend on.
     pub(super) fn probe_ab_file_write(&mut self, node: usize, first: &Step) {
-        // A torn run that recovery has discarded stays in the journal only until the next checkpoint, which follows at once.
-        if self.plan.scenario == Some(Scenario::Placement) && opens(first, "/checkpoint-") {
+        // The previous checkpoint is about to be superseded, so the journal files that it released have had the most time to be reused.
+        if self.plan.scenario == Some(Scenario::Backlog) && opens(first, "/checkpoint-") {
             self.probe_if_enabled(node);
         }
 

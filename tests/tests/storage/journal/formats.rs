@@ -17,6 +17,9 @@ use crate::journal::world::{BLOCK, batch, tail_chunks};
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
 
+/// The fixtures with a superblock of that journal, oldest first. The first also has the journal.
+const SUPERBLOCKS: [&str; 3] = ["v2-journal", "v4-superblock", "v5-superblock"];
+
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/v2-journal")
 }
@@ -125,26 +128,31 @@ fn write() -> FaultDisk {
 #[test]
 fn output_matches_fixture() {
     let disk = write();
-    if let Some(dir) = std::env::var_os("CORELOG_WRITE_FORMATS") {
-        for path in FILES {
-            let target = Path::new(&dir).join(path);
-            std::fs::create_dir_all(target.parent().unwrap()).unwrap();
-            std::fs::write(target, disk.bytes(path).unwrap()).unwrap();
-        }
-    }
     for path in FILES {
         // The superblock's version has changed since the journal's.
-        let dir = if path.starts_with("superblock") { fixture().with_file_name("v4-superblock") } else { fixture() };
-        let kept = std::fs::read(dir.join(path)).unwrap();
-        assert!(disk.bytes(path).unwrap() == kept, "{path} differs from the fixture");
+        let name = if path.starts_with("superblock") { SUPERBLOCKS[2] } else { SUPERBLOCKS[0] };
+        let bytes = disk.bytes(path).unwrap();
+        if let Some(dir) = std::env::var_os("CORELOG_WRITE_FORMATS") {
+            let target = Path::new(&dir).join(name).join(path);
+            std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+            std::fs::write(target, &bytes).unwrap();
+        }
+
+        let kept = std::fs::read(fixture().with_file_name(name).join(path)).unwrap();
+        assert!(bytes == kept, "{path} differs from the fixture");
     }
 }
 
 #[test]
 fn fixture_opens() {
+    SUPERBLOCKS.into_iter().for_each(open_with_superblock);
+}
+
+fn open_with_superblock(name: &str) {
     let mut disk = FaultDisk::new(BLOCK, 0);
     for path in FILES {
-        disk.replace(path, &std::fs::read(fixture().join(path)).unwrap());
+        let dir = if path.starts_with("superblock") { fixture().with_file_name(name) } else { fixture() };
+        disk.replace(path, &std::fs::read(dir.join(path)).unwrap());
     }
     let mut ids = Ids::new();
     let mut superblock = Superblock::read(&mut disk, &mut ids).unwrap().unwrap();

@@ -205,7 +205,7 @@ impl World {
             let (head, tail) = payload.split_at(payload.len().min(16));
             self.journal.append(entry, &[head, tail])
         };
-        let EntryLocation { sequence, ordinal } = location;
+        let EntryLocation { sequence, ordinal, .. } = location;
         let topic_id = entry.topic_id;
         self.appended.push(ModelEntry { kind, level, topic_id, partition, base_offset, payload, sequence, ordinal });
         Some(location)

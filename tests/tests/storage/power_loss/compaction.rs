@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, WriteBackPolicy};
 use corelog_base::io::{EIO, ENOSPC, LogLevel};
 use corelog_base::types::{ConnectionId, Instant, Now};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
@@ -192,6 +192,24 @@ fn run_until_cleaned_file(broker: &mut Broker) {
         }
     }
     panic!("nothing is cleaned: {:?}", broker.node.shard().logs().cleaner_stats());
+}
+
+#[test]
+fn power_loss_while_a_backlog_is_compacted() {
+    let mut broker = dirty(4, COMPACT, |config| config.write_back = WriteBackPolicy::Required);
+    let mut number = 0;
+    broker.clean(&mut |disk, model| {
+        number += 1;
+        if number % by_tier(101, 37, 1) == 0 {
+            check(disk.restart(number), model.clone(), number, false);
+        }
+    });
+
+    let logs = broker.node.shard().logs();
+    assert!(logs.stats().backlog_written_bytes > 0 && logs.cleaner_stats().cleanings > 0);
+    broker.check();
+    broker.check_producers();
+    broker.assert_no_warnings();
 }
 
 #[test]

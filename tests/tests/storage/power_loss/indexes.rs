@@ -38,7 +38,8 @@ fn append(world: &mut World, target: (TopicId, usize), count: usize, size: usize
         if number % 16 == 15 || number + 1 == count {
             world.node.run_until_idle();
             for pending in pending.drain(..) {
-                let reply = world.node.reply(connection).expect("produce response");
+                let reply = world.node.reply(connection);
+                let reply = reply.unwrap_or_else(|| panic!("no response: {:?}", world.node.shard().logs().stats()));
                 world.model.handle_response(pending, &reply);
             }
         }

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::config::{BrokerConfig, LogDirSet, PlacementPolicy};
+use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::io::{Disk, EIO, ENOSPC};
 use corelog_base::types::{Instant, Now};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
@@ -32,7 +32,7 @@ use corelog_wire::message::Request;
 use corelog_wire::primitives::Records;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 
-use super::model::{BLOCK, config};
+use super::model::{BLOCK, config, with_backlog};
 
 const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
 const DIRS: [&str; 3] = ["/a", "/b", "/c"];
@@ -160,7 +160,7 @@ impl Script {
         let mut config = config(128 << 10, 4 << 20);
         config.set("log.dirs", &DIRS.join(",")).unwrap();
         if seed % 2 == 1 {
-            config.placement = PlacementPolicy::Always;
+            config = with_backlog(config, seed);
         }
 
         let model = Model { config, topic_id: TopicId([0; 16]), acknowledged: Default::default() };
@@ -385,6 +385,23 @@ impl Script {
         let target = (script.log_dir_of(0) + 1) % 3;
         (script, target)
     }
+
+    /// Returns a script in which partition 0 has a backlog.
+    fn with_backlog() -> Self {
+        let mut script = Self::new(1, usize::MAX);
+        for index in (0..PARTITIONS).cycle().take(1_000) {
+            script.produce(index);
+            if script.backlog_bytes(0) > 30_000 {
+                return script;
+            }
+        }
+        panic!("write-back was not deferred");
+    }
+
+    fn backlog_bytes(&self, index: i32) -> u64 {
+        let logs = self.node.logs_of(self.model.topic_id, index);
+        logs.partition(logs.find(self.model.topic_id, index).unwrap()).backlog().bytes()
+    }
 }
 
 fn run_scripts(stride: usize, has_outages: bool) -> BTreeSet<&'static str> {
@@ -403,6 +420,40 @@ fn moves_survive_power_loss() {
 fn offline_directories_lose_nothing() {
     let coverage = run_scripts(by_tier(1_000, 500, 100), true);
     assert!(coverage.contains("offline replica") && coverage.contains("journal offline"), "{coverage:?}");
+}
+
+#[test]
+fn move_with_a_backlog_survives_power_loss() {
+    let mut script = Script::with_backlog();
+    script.stride = by_tier(40, 20, 1);
+    let target = (script.log_dir_of(0) + 1) % 3;
+    assert!(script.request_move(0, target));
+    script.finish_moves();
+    assert_eq!(script.log_dir_of(0), target);
+    assert!(script.backlog_bytes(0) > 0, "the backlog stays in the journal");
+
+    // It is written to the new directory.
+    script.model.config.journal.backlog_bytes_max = 0;
+    script.node = script.model.start(script.node.disk.restart(0), script.node.shards().count() as u32);
+    for _ in 0..10_000 {
+        if script.backlog_bytes(0) == 0 {
+            break;
+        }
+        script.run_steps(1);
+    }
+    assert_eq!(script.backlog_bytes(0), 0);
+    script.restart(LogDirSet::default());
+    assert_eq!(script.log_dir_of(0), target);
+}
+
+#[test]
+fn offline_directory_loses_no_backlog() {
+    for log_dir in [1, 2] {
+        let mut script = Script::with_backlog();
+        script.restart([log_dir].into_iter().collect());
+        (0..PARTITIONS).for_each(|index| script.produce(index));
+        script.restart(LogDirSet::default());
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use corelog_base::config::{BrokerConfig, MemoryBudget, PlacementPolicy};
+use corelog_base::config::{BrokerConfig, MemoryBudget, WriteBackPolicy};
 use corelog_base::io::LogLevel;
 use corelog_base::types::{ConnectionId, Durability, Instant, Now};
 use corelog_shard::recovery::RecoveryEvent;
@@ -57,11 +57,18 @@ pub(crate) fn config(journal_file: u64, memory: u64) -> BrokerConfig {
     config
 }
 
-/// Like [`config`], with direct placement.
-pub(crate) fn placing_config(journal_file: u64, memory: u64) -> BrokerConfig {
-    let mut config = config(journal_file, memory);
-    config.placement = PlacementPolicy::Always;
+/// Makes write-back defer whenever it can. Depending on the seed, the backlog is unlimited or also copied all the time.
+pub(crate) fn with_backlog(mut config: BrokerConfig, seed: u64) -> BrokerConfig {
+    config.write_back = WriteBackPolicy::Required;
+    if is_backlog_limited(seed) {
+        config.journal.backlog_bytes_max = config.journal.file_bytes * 3 / 2;
+    }
     config
+}
+
+/// True for seeds 0 and 3, and false for 1 and 2: independent of the settings that the lowest bit selects.
+pub(crate) fn is_backlog_limited(seed: u64) -> bool {
+    seed.count_ones().is_multiple_of(2)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -496,8 +503,9 @@ impl NodeModel {
         node.run_until_idle();
         assert!(node.has_stopped(), "shutdown must complete: {:?} {:?}", node.fatal, node.messages);
         assert_eq!(node.disk.in_flight(), 0, "I/O in flight after shutdown");
-        corelog_tests::sim::snapshots::check(&node.disk, |_| false);
-        corelog_tests::sim::indexes::check(&node.disk);
+        let files = node.backlogs().complete_files(&node.disk);
+        corelog_tests::sim::snapshots::check(&files, |_| false);
+        corelog_tests::sim::indexes::check(&files);
         node.disk.kill(1)
     }
 }

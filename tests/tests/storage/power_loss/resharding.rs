@@ -12,7 +12,7 @@ use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 
 use crate::power_loss::faults::idle_disk;
-use crate::power_loss::model::{NodeModel, Shutdown, config};
+use crate::power_loss::model::{NodeModel, Shutdown, config, with_backlog};
 use crate::power_loss::world::{World, interrupted_recoveries};
 
 /// Covers every transition between one, two and three shards.
@@ -125,6 +125,31 @@ fn power_loss_during_resharding() {
             cuts * step > 200 && world.model.acknowledged > 200 && world.model.duplicates > 5,
             "insufficient coverage"
         );
+    }
+}
+
+#[test]
+fn power_loss_during_resharding_with_backlog() {
+    let seed = 1;
+    let mut world = World::with_shards(with_backlog(config(64 << 10, 1 << 20), seed), seed, 14_000, 1);
+    create_topics(&mut world);
+    let backlog_bytes = |world: &World| world.node.shards().map(|it| it.logs().stats().backlog_bytes).sum::<u64>();
+
+    for (round, shards) in [2, 3, 1].into_iter().enumerate().take(by_tier(1, 2, 3)) {
+        world.run(120, &mut no_probe);
+        assert!(backlog_bytes(&world) > 0, "write-back was not deferred");
+        let (disk, end) = end(&mut world, round);
+        world.model.shards = shards;
+
+        let mut random = Random::new(round as u64);
+        let sample = by_tier(Some(4), Some(8), None).map(|count| (count, &mut random));
+        for (number, cut) in interrupted_recoveries(&disk, &world.model, sample).iter().enumerate() {
+            check(cut, &world.model, number, seed);
+        }
+
+        world.restart(disk, end);
+        assert_eq!(backlog_bytes(&world), 0, "the new layout needs no file of the old journals");
+        check_shard_dirs(&world.node.disk, shards);
     }
 }
 

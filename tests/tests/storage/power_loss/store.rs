@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::config::{BrokerConfig, MemoryBudget, PlacementPolicy};
+use corelog_base::config::{BrokerConfig, MemoryBudget, WriteBackPolicy};
 use corelog_base::io::{Action, LogLevel, Step};
 use corelog_base::types::{LeaderEpoch, Now, Offset};
 use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
@@ -10,16 +10,16 @@ use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, Prev
 use corelog_shard::recovery::{RecoveryEvent, StartOptions, recover};
 use corelog_shard::shard::StartError;
 use corelog_storage::{
-    AbortedTransaction, AckPoint, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner,
-    ReadRequest, Reserve, StorageError, TimestampTarget, TruncateError,
+    AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner, ReadRequest,
+    Reserve, StorageError, TimestampTarget, TruncateError,
 };
-use corelog_tests::harness::by_tier;
+use corelog_tests::sim::backlogs::Backlogs;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 
-use super::model::config;
+use super::model::{config, with_backlog};
 use super::world::World;
 
 pub(super) const TOPIC: TopicId = TopicId([1; 16]);
@@ -27,6 +27,10 @@ pub(super) const TOPIC: TopicId = TopicId([1; 16]);
 pub(super) const PARTITIONS: usize = 3;
 /// The size of a disk that is not full.
 pub(super) const CAPACITY: u64 = 2 << 40;
+/// The store counts as idle after this many polls without I/O, even if it asks for another.
+const IDLE_POLLS_MAX: usize = 8;
+/// The coverage labels that a script with a backlog must reach.
+pub(super) const BACKLOG_COVERAGE: [&str; 3] = ["backlog recovered", "backlog read", "backlog written"];
 
 pub(super) fn parse(bytes: &[u8]) -> RecordBatch<'_> {
     RecordBatch::split_from(bytes).unwrap().0
@@ -65,6 +69,8 @@ pub(super) struct Store {
     pub(super) truncated: BTreeMap<PartitionId, Result<Offset, TruncateError>>,
     lookups: BTreeMap<ReadId, Option<FoundOffset>>,
     pub(super) corrupt: Vec<PartitionId>,
+    /// Allows warnings and errors in the log.
+    pub(super) expects_corruption: bool,
     /// Caps the high watermark of every partition.
     pub(super) committed: Offset,
     /// The settings of the next start.
@@ -72,6 +78,8 @@ pub(super) struct Store {
     pub(super) recovery_events: BTreeSet<RecoveryEvent>,
     /// Total size of the writes since recovery.
     pub(super) written_bytes: usize,
+    /// Consecutive polls without disk I/O.
+    idle_polls: usize,
 }
 
 impl Store {
@@ -107,22 +115,21 @@ impl Store {
         Self::with_config(Self::config(), seed, segment_bytes, is_replicated)
     }
 
-    /// Like [`Self::new`], with direct placement. The seed also selects the memory budget and the `syncfs` threshold.
-    pub(super) fn placing(seed: u64, segment_bytes: u64) -> Self {
+    /// Like [`Self::new`], with a backlog. The seed also selects its limit, the memory budget and the `syncfs` threshold.
+    pub(super) fn with_backlog(seed: u64, segment_bytes: u64) -> Self {
         let mut random = Random::new(seed);
         let mut config = Self::config();
         config.syncfs_partitions_min = *random.one_of(&[1, 1_000]);
         config.memory = MemoryBudget::from_total(*random.one_of(&[1 << 20, 4 << 20]));
-        config.placement = PlacementPolicy::Always;
-        Self::with_config(config, seed, segment_bytes, false)
+        Self::with_config(with_backlog(config, seed), seed, segment_bytes, false)
     }
 
-    /// Like [`Self::new`], with three log directories. Odd seeds have direct placement.
+    /// Like [`Self::new`], with three log directories. Odd seeds have a backlog.
     pub(super) fn with_log_dirs(seed: u64, segment_bytes: u64) -> Self {
         let mut config = Self::config();
         config.set("log.dirs", "/a,/b,/c").unwrap();
         if seed % 2 == 1 {
-            config.placement = PlacementPolicy::Always;
+            config = with_backlog(config, seed);
         }
         Self::with_config(config, seed, segment_bytes, false)
     }
@@ -169,20 +176,6 @@ impl Store {
         Self::open(disk, self.config.clone(), &options).unwrap()
     }
 
-    /// Returns `disk` after each possible power cut in a recovery that accepts data loss, with a change to `shards` shards.
-    pub(super) fn interrupt_accepting_loss(&self, disk: &FaultDisk, shards: u32) -> impl Iterator<Item = FaultDisk> {
-        let options = StartOptions { accept_loss: true, ..Self::options(self.now, shards) };
-        let mut recovered = disk.clone();
-        recover(&mut recovered, self.config.clone(), &options).unwrap();
-
-        (0..=recovered.boundaries()).step_by(by_tier(7, 3, 1)).map(move |boundary| {
-            let mut disk = disk.clone();
-            disk.cut_at(boundary);
-            drop(recover(&mut disk, self.config.clone(), &options));
-            disk.restart(boundary)
-        })
-    }
-
     fn open(mut disk: FaultDisk, config: BrokerConfig, options: &StartOptions) -> Result<Self, StartError> {
         let (mut node, report) = recover(&mut disk, config.clone(), options)?;
         let mut logs = node.logs.remove(0).1;
@@ -204,17 +197,34 @@ impl Store {
             truncated,
             lookups,
             corrupt,
+            expects_corruption: false,
             committed: Offset::MAX,
             config,
             recovery_events: report.events,
             written_bytes: 0,
+            idle_polls: 0,
         })
     }
 
-    /// Returns coverage labels for the placed runs that recovery has found.
-    pub(super) fn placement_coverage(&self) -> impl Iterator<Item = &'static str> {
-        let labels = [(RecoveryEvent::PlacedRecords, "placed run"), (RecoveryEvent::TornPlacement, "torn run")];
-        labels.into_iter().filter(|(event, _)| self.recovery_events.contains(event)).map(|(_, label)| label)
+    /// Returns those of [`BACKLOG_COVERAGE`] that this process has reached, if the backlog is forced.
+    pub(super) fn backlog_coverage(&self) -> Vec<&'static str> {
+        if self.config.write_back != WriteBackPolicy::Required {
+            return Vec::new();
+        }
+        let stats = self.logs.stats();
+        let is_recovered = self.recovery_events.contains(&RecoveryEvent::Backlog);
+        let reached = [is_recovered, stats.backlog_read_bytes > 0, stats.backlog_written_bytes > 0];
+        BACKLOG_COVERAGE
+            .into_iter()
+            .zip(reached)
+            .filter(|(_, is_reached)| *is_reached)
+            .map(|(label, _)| label)
+            .collect()
+    }
+
+    /// Checks the indexes of the complete segment files after a shutdown.
+    pub(super) fn check_indexes(&self) {
+        corelog_tests::sim::indexes::check(&Backlogs::of([&self.logs]).complete_files(&self.disk));
     }
 
     /// Returns the store after a power loss or kill, and sometimes an interrupted recovery or a change of the shard count.
@@ -232,31 +242,6 @@ impl Store {
             disk = disk.restart(seed);
         }
         self.reopen(disk).unwrap()
-    }
-
-    /// Returns the models that recovery may find, given the last acknowledged state and the later ones.
-    ///
-    /// A log start entry survives an unacknowledged run before it that is torn. So with placement, a model may be combined
-    /// `with_start_of` a later one.
-    pub(super) fn recoverable<M: Clone>(
-        &self,
-        states: &[(Option<AckPoint>, M)],
-        with_start_of: fn(&M, &M) -> M,
-    ) -> Vec<M> {
-        let mut models = Vec::new();
-        for (at, (_, model)) in states.iter().enumerate() {
-            models.push(model.clone());
-            if self.config.placement == PlacementPolicy::Always {
-                let later = states[at + 1..].iter().filter(|(ack, _)| ack.is_some());
-                models.extend(later.map(|(_, later)| with_start_of(model, later)));
-            }
-        }
-        models
-    }
-
-    /// Returns whether recovery has saved copies of placed batches, which only data loss requires.
-    pub(super) fn has_salvage_files(&self) -> bool {
-        self.disk.paths().iter().any(|path| path.starts_with("salvage"))
     }
 
     pub(super) fn id(&self, index: usize) -> PartitionId {
@@ -282,7 +267,7 @@ impl Store {
                 }
                 Action::Log { level: LogLevel::Error | LogLevel::Warn, message } => {
                     let is_injected = message.contains("errno 28") || message.contains("errno 24");
-                    assert!(is_injected || !events.corrupt.is_empty(), "{message}")
+                    assert!(is_injected || self.expects_corruption || !events.corrupt.is_empty(), "{message}")
                 }
                 _ => {}
             }
@@ -291,11 +276,21 @@ impl Store {
         self.corrupt.extend(events.corrupt);
         self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
         self.truncated.extend(events.truncated);
+        let is_due = self.logs.next_deadline().is_some_and(|at| at <= self.now.monotonic);
         match self.disk.advance() {
-            Advance::Idle | Advance::PowerOff => return Ok(false),
+            // Some work takes several polls without I/O between them.
+            Advance::Idle if is_due && self.idle_polls < IDLE_POLLS_MAX => {
+                self.idle_polls += 1;
+                return Ok(true);
+            }
+            Advance::Idle | Advance::PowerOff => {
+                self.idle_polls = 0;
+                return Ok(false);
+            }
             Advance::Stepped => {}
             Advance::Done(op, result) => self.logs.handle_completion(self.now, op, result, &mut self.actions)?,
         }
+        self.idle_polls = 0;
         Ok(true)
     }
 

@@ -15,7 +15,7 @@ use corelog_wire::record_batch::{
     BatchBuilder, ControlRecord, ControlType, NewRecord, batches, end_transaction_marker,
 };
 
-use super::store::{Store, parse};
+use super::store::{BACKLOG_COVERAGE, Store, parse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
@@ -122,8 +122,7 @@ impl Script {
                 && (model.start == model.end()
                     || model.leader_epochs.last().copied() == log.epochs().latest().map(|it| it.0))
         };
-        let models = store.recoverable(&self.states, |model, later| Model { start: later.start, ..model.clone() });
-        let Some(model) = models.iter().rfind(is_current) else {
+        let Some(model) = self.states.iter().map(|(_, model)| model).rfind(is_current) else {
             let ranges: Vec<_> = self.states.iter().map(|(_, model)| model.start..model.end()).collect();
             panic!("{}..{} is none of {ranges:?}: {:?}", log.log_start(), log.log_end(), store.recovery_events);
         };
@@ -184,8 +183,9 @@ impl Script {
         let seed = self.random.next_u64();
         if moved && seed.is_multiple_of(self.stride as u64) {
             let mut store = self.store.crash(seed);
-            self.coverage.extend(store.placement_coverage());
             self.verify(&mut store, self.store.committed);
+            self.coverage.extend(store.backlog_coverage());
+            self.coverage.extend(self.store.backlog_coverage());
         }
         moved
     }
@@ -262,12 +262,12 @@ impl Script {
         states.push((ack, model));
     }
 
-    fn run(seed: u64, stride: usize, is_placing: bool) -> BTreeSet<&'static str> {
+    fn run(seed: u64, stride: usize, has_backlog: bool) -> BTreeSet<&'static str> {
         println!("CORELOG_SEED={seed}");
         let mode = [Mode::Unclean, Mode::Replicated, Mode::Compacted][seed as usize % 3];
         let segment_bytes = if mode != Mode::Compacted && seed % 2 == 1 { 128 << 10 } else { 16 << 10 };
-        let (mut store, size_max) = match is_placing {
-            true => (Store::placing(seed, 6 * segment_bytes), 18_000),
+        let (mut store, size_max) = match has_backlog {
+            true => (Store::with_backlog(seed, 6 * segment_bytes), 18_000),
             false => (Store::new(seed, segment_bytes), 3_000),
         };
         store.committed = if mode == Mode::Unclean { Offset::MAX } else { Offset(0) };
@@ -340,12 +340,13 @@ fn scripts_survive_power_loss() {
 }
 
 #[test]
-fn scripts_with_placement_survive_power_loss() {
+fn scripts_with_backlog_survive_power_loss() {
     let (count, stride) =
         env_number("CORELOG_SEEDS").map_or((by_tier(1, 3, 30), by_tier(61, 23, 7)), |count| (count, 1));
     if let Some(seed) = env_number("CORELOG_SEED") {
         return drop(Script::run(seed, stride, true));
     }
     let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, true)).collect();
-    assert!(coverage.contains("placed run") && (count < 3 || coverage.len() == 5), "{coverage:?}");
+    assert!(BACKLOG_COVERAGE.iter().all(|label| coverage.contains(label)), "{coverage:?}");
+    assert!(count < 3 || coverage.len() == 3 + BACKLOG_COVERAGE.len(), "{coverage:?}");
 }

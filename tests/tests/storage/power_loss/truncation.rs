@@ -18,7 +18,7 @@ use corelog_tests::sim::random::Random;
 use corelog_wire::record_batch::{RecordBatch, batches};
 
 use super::model::BLOCK;
-use super::store::{PARTITIONS, Store, TOPIC, build, filled, parse};
+use super::store::{BACKLOG_COVERAGE, PARTITIONS, Store, TOPIC, build, filled, parse};
 
 const COMPACTED: usize = 2;
 
@@ -59,8 +59,7 @@ impl Store {
         };
         let ranges: Vec<_> =
             states.iter().map(|(_, m)| (m.start..m.end, m.assigned_at, matches(&m), has_producers(&m))).collect();
-        let models = self.recoverable(states, |model, later| Model { start: later.start, ..model.clone() });
-        let model = models.iter().filter(matches).find(has_producers);
+        let model = states.iter().map(|(_, model)| model).filter(matches).find(has_producers);
         let model = model.unwrap_or_else(|| {
             panic!(
                 "partition {index}, {}..{}, is none of {ranges:?}: {:?}",
@@ -116,8 +115,9 @@ impl Script {
         let seed = self.random.next_u64();
         if moved && seed.is_multiple_of(self.stride as u64) {
             let mut store = self.store.crash(seed);
-            self.coverage.extend(store.placement_coverage());
             (0..PARTITIONS).for_each(|index| drop(store.verify(index, &self.states[index])));
+            self.coverage.extend(store.backlog_coverage());
+            self.coverage.extend(self.store.backlog_coverage());
         }
         moved
     }
@@ -218,9 +218,9 @@ impl Script {
         self.states[index].push((None, Model { assigned_at, ..Model::default() }));
     }
 
-    fn run(seed: u64, stride: usize, is_placing: bool) -> BTreeSet<&'static str> {
-        let (store, size_max) = match is_placing {
-            true => (Store::placing(seed, [64 << 10, 1 << 20][seed as usize % 2]), 14_000),
+    fn run(seed: u64, stride: usize, has_backlog: bool) -> BTreeSet<&'static str> {
+        let (store, size_max) = match has_backlog {
+            true => (Store::with_backlog(seed, [64 << 10, 1 << 20][seed as usize % 2]), 14_000),
             false => (Store::new(seed, [16 << 10, 1 << 20][seed as usize % 2]), 3_000),
         };
         Self::run_on(store, size_max, seed, stride)
@@ -275,14 +275,15 @@ fn scripts_survive_power_loss() {
 }
 
 #[test]
-fn scripts_with_placement_survive_power_loss() {
+fn scripts_with_backlog_survive_power_loss() {
     let (count, stride) =
         env_number("CORELOG_SEEDS").map_or((by_tier(2, 4, 32), by_tier(61, 23, 7)), |count| (count, 1));
     if let Some(seed) = env_number("CORELOG_SEED") {
         return drop(Script::run(seed, stride, true));
     }
     let coverage: BTreeSet<_> = (0..count).flat_map(|seed| Script::run(seed, stride, true)).collect();
-    assert!(coverage.contains("placed run") && (count < 4 || coverage.len() == 8), "{coverage:?}");
+    assert!(BACKLOG_COVERAGE.iter().all(|label| coverage.contains(label)), "{coverage:?}");
+    assert!(count < 4 || coverage.len() == 6 + BACKLOG_COVERAGE.len(), "{coverage:?}");
 }
 
 #[test]
@@ -291,7 +292,8 @@ fn scripts_with_moves_survive_power_loss() {
         env_number("CORELOG_SEEDS").map_or((by_tier(2, 4, 32), by_tier(97, 47, 7)), |count| (count, 11));
     for seed in env_number("CORELOG_SEED").map_or(0..count, |seed| seed..seed + 1) {
         let size_max = [3_000, 14_000][seed as usize % 2];
-        Script::run_on(Store::with_log_dirs(seed, 32 << 10), size_max, seed, stride);
+        let coverage = Script::run_on(Store::with_log_dirs(seed, 32 << 10), size_max, seed, stride);
+        assert!(seed % 2 == 0 || coverage.contains("backlog written"), "{coverage:?}");
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_base::config::BrokerConfig;
+use corelog_base::io::Mark;
 use corelog_base::types::{ConnectionId, Durability};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataRecord, PartitionAssignment};
@@ -28,6 +29,8 @@ pub(crate) struct World {
     next_topic: u8,
     next_producer: i64,
     size_max: usize,
+    /// The number of the node's marks that the coverage includes.
+    counted_marks: usize,
     /// How long a request may stay pending while no I/O is in flight.
     pub(crate) idle_timeout_secs: u32,
     pub(crate) coverage: Coverage,
@@ -42,8 +45,9 @@ pub(crate) struct Coverage {
     pub(crate) checkpoints: u64,
     pub(crate) snapshots: u64,
     pub(crate) carried: usize,
-    pub(crate) direct_runs: usize,
-    pub(crate) buffered_runs: usize,
+    pub(crate) deferrals: usize,
+    pub(crate) backlog_reads: usize,
+    pub(crate) backlog_writes: usize,
     pub(crate) closing_commits: usize,
     pub(crate) log_starts: usize,
     pub(crate) segments: usize,
@@ -75,6 +79,7 @@ impl World {
             next_topic: 0,
             next_producer: 0,
             size_max,
+            counted_marks: 0,
             idle_timeout_secs: 0,
             coverage: Coverage::default(),
         };
@@ -84,6 +89,7 @@ impl World {
 
     /// Connects the clients. Call it after replacing the node.
     pub(crate) fn connect(&mut self) {
+        self.counted_marks = 0;
         self.clients = (0..CLIENTS).map(|_| (self.node.connect(), VecDeque::new())).collect();
     }
 
@@ -286,9 +292,10 @@ impl World {
         self.node.stop();
         self.finish_shutdown(probe);
         assert!(self.node.has_stopped(), "shutdown must complete: {:?}", self.node.messages);
-        let found = corelog_tests::sim::snapshots::check(&self.node.disk, |_| false);
+        let files = self.node.backlogs().complete_files(&self.node.disk);
+        let found = corelog_tests::sim::snapshots::check(&files, |_| false);
         self.coverage.producer_snapshots += found.snapshots;
-        corelog_tests::sim::indexes::check(&self.node.disk);
+        corelog_tests::sim::indexes::check(&files);
         assert_eq!(found.strays, 0, "stale producer snapshots");
         self.node.disk.kill(1)
     }
@@ -326,12 +333,24 @@ impl World {
         for cut in interrupted_recoveries(&disk, &self.model, None) {
             probe(&cut, &self.model);
         }
+        self.restart(disk, end);
+    }
+
+    /// Recovers from `disk`, and continues with new producers.
+    pub(crate) fn restart(&mut self, disk: FaultDisk, end: Shutdown) {
         self.node = self.model.restart(disk, end);
         self.next_producer = (self.next_producer / 1_000 + 1) * 1_000;
         self.connect();
     }
 
     fn update_coverage(&mut self) {
+        let marks = self.node.marks.get(self.counted_marks..).unwrap_or_default();
+        let count = |wanted: Mark| marks.iter().filter(|mark| **mark == wanted).count();
+        self.coverage.deferrals += count(Mark::WriteBackDeferred);
+        self.coverage.backlog_reads += count(Mark::BacklogRead);
+        self.coverage.backlog_writes += count(Mark::BacklogWritten);
+        self.counted_marks = self.node.marks.len();
+
         let disk = &self.node.disk;
         let mut carried = 0;
         let mut log_starts = 0;
@@ -350,10 +369,6 @@ impl World {
                     match part {
                         Part::Entry(_, header) if header.kind == EntryKind::CarriedRecords => carried += 1,
                         Part::Entry(_, header) if header.kind == EntryKind::LogStart => log_starts += 1,
-                        Part::Entry(_, header) if header.kind == EntryKind::Reference => match header.level {
-                            Durability::Fsync => self.coverage.direct_runs += 1,
-                            Durability::Write | Durability::Memory => self.coverage.buffered_runs += 1,
-                        },
                         Part::Commit(_, header) if header.flags != 0 => self.coverage.closing_commits += 1,
                         _ => {}
                     }

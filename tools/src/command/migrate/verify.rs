@@ -274,7 +274,7 @@ fn with_records<T>(
 
     let mut records = Vec::new();
     for (side, batch, payload) in &payloads {
-        for record in batch.records(payload) {
+        for record in batch.records(payload).with_any_offsets() {
             records.push((*side, record.map_err(|error| unreadable(batch, error))?));
         }
     }

@@ -19,6 +19,9 @@ tests:
       - { series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 0x40 }
       - { series: 'corelog_volume_free_bytes{job="corelog", instance="a"}', values: 16x40 }
+      - { series: 'corelog_shard_backlog_bytes{job="corelog", instance="a", shard="0"}', values: 0+0.19x40 }
+      - { series: 'corelog_volume_free_bytes{job="corelog", instance="b"}', values: 16x40 }
+      - { series: 'corelog_shard_backlog_bytes{job="corelog", instance="b", shard="0"}', values: 50x40 }
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 0x40 }
@@ -61,6 +64,7 @@ tests:
       - { series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="corelog", instance="a"}', values: 0+1x40 }
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 1x40 }
       - { series: 'corelog_volume_free_bytes{job="corelog", instance="a"}', values: 14x40 }
+      - { series: 'corelog_shard_backlog_bytes{job="corelog", instance="a", shard="0"}', values: 8+1x40 }
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 1x40 }
@@ -112,6 +116,7 @@ tests:
           - { labels: '{alertname="CorelogUncleanElection"}', value: 1 }
           - { labels: '{alertname="CorelogDiskFull"}', value: 1 }
           - { labels: '{alertname="CorelogDiskSpaceLow"}', value: 1 }
+          - { labels: '{alertname="CorelogBacklogGrowing"}', value: 1 }
           - { labels: '{alertname="CorelogLogDirectoryOffline"}', value: 1 }
           - { labels: '{alertname="CorelogCorruptFiles"}', value: 1 }
           - { labels: '{alertname="CorelogObjectStoreErrors"}', value: 1 }

@@ -48,7 +48,15 @@ fn device_number(device: u64) -> String {
     format!("{}:{}", major(device), minor(device))
 }
 
-/// ext4 on a loop device with direct I/O. Dropping it removes the limits, the mount and the device.
+/// The file system of a [`Volume`].
+#[derive(Clone, Copy, Default)]
+pub(super) enum FileSystem {
+    #[default]
+    Ext4,
+    Xfs,
+}
+
+/// A file system on a loop device with direct I/O. Dropping it removes the limits, the mount and the device.
 pub(super) struct Volume {
     /// `MAJOR:MINOR`.
     number: String,
@@ -62,7 +70,7 @@ pub(super) struct Volume {
 
 impl Volume {
     /// Mounts a new file system at `directory`, initially without limits.
-    pub(super) fn mount(directory: &Path) -> Result<Self> {
+    pub(super) fn mount(directory: &Path, file_system: FileSystem) -> Result<Self> {
         let is_v1 = Path::new(CGROUP_V1).exists();
         if !nix::unistd::geteuid().is_root() {
             return Err(Error::Message("a limited disk needs root privileges".to_owned()));
@@ -78,9 +86,12 @@ impl Volume {
             directory,
         );
 
-        // Lazy initialization would write during the measurement.
-        let features = "lazy_itable_init=0,lazy_journal_init=0";
-        process::run(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-E", features]).arg(&image))?;
+        let (program, options): (_, &[&str]) = match file_system {
+            // Lazy initialization would write during the measurement.
+            FileSystem::Ext4 => ("mkfs.ext4", &["-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"]),
+            FileSystem::Xfs => ("mkfs.xfs", &["-s", "size=4096"]),
+        };
+        process::run(Command::new(program).arg("-q").args(options).arg(&image))?;
         let device = process::output(Command::new("losetup").args(["-f", "--show", "--direct-io=on"]).arg(&image))?;
         process::run(Command::new("mount").arg(device.trim()).arg(directory))?;
 

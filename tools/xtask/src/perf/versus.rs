@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use self::deployment::{Competitor, Deployment, Setup};
 use self::measure::{Run, evict_from_page_cache, fill_journal, measure, prepare, read_rate, warm_up_kafka};
 use self::rows::{Load, ROWS, Row};
+use super::device::FileSystem;
 use super::launcher::Launcher;
 use super::medians::{self, Sample};
 use crate::error::{Error, Result, parse_count};
@@ -30,6 +31,7 @@ usage: cargo xtask versus [OPTION...] [SUITE[/ROW][@BROKER,...]...]
   --seconds N          of each measurement (default: see --list)
   --lead-in N          seconds of load before each measurement with `bench run` (default: 30)
   --warm-up N          the limit of Kafka's warm-up for each row, in seconds (default: 240)
+  --xfs                format the limited disks with XFS instead of ext4
   --set KEY=VALUE      a broker setting for this build; may be repeated
 
 Suites: write read transactions tls queue groups (the default); limited replicated (125 MB/s, 3,000 writes/s; need root).
@@ -46,6 +48,7 @@ struct Options {
     seconds: Option<u64>,
     lead_in: u64,
     warm_up: u64,
+    file_system: FileSystem,
     properties: String,
     selectors: Vec<Selector>,
 }
@@ -90,6 +93,7 @@ impl Options {
                 "--seconds" => options.seconds = Some(parse_count(arguments.next(), USAGE)?),
                 "--lead-in" => options.lead_in = parse_count(arguments.next(), USAGE)?,
                 "--warm-up" => options.warm_up = parse_count(arguments.next(), USAGE)?,
+                "--xfs" => options.file_system = FileSystem::Xfs,
                 "--set" => options.properties += &format!("{}\n", arguments.next().ok_or(Error::Usage(USAGE))?),
                 selector => options.selectors.push(Selector::parse(selector)?),
             }
@@ -242,7 +246,8 @@ impl<'a> Comparison<'a> {
         let mut deployment = match self.running.remove(competitor.deployment_name()) {
             Some(deployment) => deployment,
             None => {
-                let mut new = Deployment::new(self.launcher, competitor, row.setup(), self.has_tls)?;
+                let mut new =
+                    Deployment::new(self.launcher, competitor, row.setup(), self.options.file_system, self.has_tls)?;
                 if !competitor.is_kafka() {
                     fill_journal(&mut new)?;
                 }

@@ -11,7 +11,7 @@ Runs the tests.
 usage: tests/run [full | long] [STAGE...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
-  full       stages: packages tests clients pipelines upstream lints counts. Run by CI.
+  full       stages: packages tests clients pipelines upstream lints counts. CI runs them in two jobs.
   long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants miri fuzz soak.
 
 The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";

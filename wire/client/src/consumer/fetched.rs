@@ -142,7 +142,7 @@ impl Fetched {
 
             let payload =
                 batch.decompressed_payload(self.decompressed_bytes_max).map_err(|error| fault(error.to_string()))?;
-            for record in batch.records(&payload) {
+            for record in batch.records(&payload).with_any_offsets() {
                 let record = record.map_err(|error| fault(error.to_string()))?;
                 if attributes.is_control() {
                     let control = ControlRecord::parse(&record);

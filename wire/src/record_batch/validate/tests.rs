@@ -264,7 +264,7 @@ fn shallow_validation_trusts_header() {
     let compressed = |timestamps: &[i64]| batch_of(timestamps).compression(Compression::Zstd, None).build();
     let bytes = compressed(&[NOW + 5, NOW]);
     let (_, validated) = validate(&bytes, &rules).unwrap();
-    assert_eq!((validated.max_timestamp, validated.offset_delta_of_max_timestamp), (NOW + 5, 1));
+    assert_eq!((validated.max_timestamp, validated.offset_delta_of_max_timestamp), (NOW + 5, 0));
     let late = compressed(&[NOW + HOUR + 1, NOW]);
     let rejection = validate(&late, &rules).unwrap_err();
     assert_eq!((rejection.code, rejection.record_errors.len()), (ErrorCode::INVALID_TIMESTAMP, 1));

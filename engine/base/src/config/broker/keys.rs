@@ -6,7 +6,7 @@ use alloc::string::String;
 
 use super::listeners::{parse_endpoints, parse_protocols};
 use super::values::per_ip_overrides;
-use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, PlacementPolicy, SegmentReads};
+use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, SegmentReads, WriteBackPolicy};
 use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
@@ -719,10 +719,21 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.journal.files.max",
         Kind::Int(JOURNAL_FILE_COUNT_MIN as i64, JOURNAL_FILE_COUNT_MAX as i64),
         None,
-        "Maximum number of journal files per shard, at least 3. By default, all journals together are \
-         sized to a quarter of the memory budget, up to 1 GiB.",
+        "Maximum number of journal files per shard that recovery replays, at least 3. By default, those of all shards \
+         together are sized to a quarter of the memory budget, up to 1 GiB. Files of the backlog are not counted.",
         |config, value| {
             config.journal_files_max = Some(value.size());
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.journal.backlog.max.bytes",
+        Kind::Long(-1, i64::MAX),
+        Some("-1"),
+        "Maximum size of a shard's backlog: records that are in the journal and not yet in their segment files. -1 leaves \
+         disk space as the limit. 0 disables the backlog, so that producers wait for write-back.",
+        |config, value| {
+            config.journal.backlog_bytes_max = limit(value).unwrap_or(u64::MAX);
             Ok(())
         },
     ),
@@ -787,16 +798,16 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         |_, _| Ok(()),
     ),
     field(
-        "corelog.direct.placement",
-        Kind::Choice(&["auto", "always", "never"]),
-        Some("auto"),
-        "When a commit with enough bytes for a partition writes them to the segment instead of the journal, so that \
-         they reach the disk once. `auto` does so while a shard writes more than 32 MiB/s or its disk is congested.",
+        "corelog.write.back",
+        Kind::Choice(&["spare", "required"]),
+        Some("spare"),
+        "When records are written from the journal to their segment files. `spare` does so whenever the disk has spare \
+         bandwidth. `required` does so only when something needs the files, so that records with a short retention are \
+         written once.",
         |config, value| {
-            config.placement = match value.text() {
-                "always" => PlacementPolicy::Always,
-                "never" => PlacementPolicy::Never,
-                _ => PlacementPolicy::Auto,
+            config.write_back = match value.text() {
+                "required" => WriteBackPolicy::Required,
+                _ => WriteBackPolicy::Spare,
             };
             Ok(())
         },

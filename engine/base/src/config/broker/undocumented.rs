@@ -79,6 +79,7 @@ pub(super) const UNUSED: &[&str] = &[
     "controlled.shutdown.retry.backoff.ms",
     "controller.performance.always.log.threshold.ms",
     "controller.performance.sample.period.ms",
+    "corelog.direct.placement",
     "corelog.remote.storage.added.latency.ms",
     "eligible.leader.replicas.enable",
     "enable.zookeeper.migration",

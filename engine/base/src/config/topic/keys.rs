@@ -497,6 +497,18 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         effect: Effect::Field(|_, _| Ok(())),
     },
     ConfigKey {
+        name: "corelog.produce.validation",
+        kind: Kind::Choice(&["full", "header"]),
+        default: Some("full"),
+        synonyms: &[],
+        doc: "Validation of produced batches: `full` checks every record, `header` only the batch header and checksum \
+              unless another config needs the records. Use `header` only for trusted producers.",
+        effect: Effect::Field(|config, value| {
+            config.trusts_producers = value.text() == "header";
+            Ok(())
+        }),
+    },
+    ConfigKey {
         name: "corelog.remote.restore.from",
         kind: Kind::Text,
         default: Some(""),

@@ -1,5 +1,5 @@
-//! UnregisterBroker handler (KIP-631). The broker's replicas remain assigned to it. A broker that admits no other
-//! nodes cannot be removed.
+//! UnregisterBroker handler (KIP-631). The broker's replicas remain assigned to it. The only live broker cannot be
+//! removed.
 
 use alloc::format;
 
@@ -29,11 +29,13 @@ pub(crate) fn handle(
 
     let image = cx.metadata.image();
     let id = BrokerId(request.broker_id);
+    let is_live = id.0 == cx.config.node_id || image.is_unfenced(id);
+    let has_other_live_broker = image.brokers().values().any(|broker| broker.id != id && !broker.is_fenced);
     let proposal = if !image.brokers().contains_key(&id) {
         let message = format!("Broker ID {id} is not currently registered");
         Err(Rejection { code: ErrorCode::BROKER_ID_NOT_REGISTERED, message })
-    } else if id.0 == cx.config.node_id && !cx.config.has_peers() {
-        let message = format!("Broker ID {id} is active and cannot be unregistered");
+    } else if is_live && !(cx.config.has_peers() && has_other_live_broker) {
+        let message = format!("Broker ID {id} is the only active broker and cannot be unregistered");
         Err(Rejection { code: ErrorCode::INVALID_REQUEST, message })
     } else {
         cx.metadata.propose(&[MetadataRecord::UnregisterBroker { broker_id: id }]).map_err(Rejection::from)

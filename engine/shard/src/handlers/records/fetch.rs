@@ -505,7 +505,7 @@ impl DelayedFetch {
         if needed <= even { even } else { needed.min(self.max_bytes).min(budget.free_bytes()).max(even) }
     }
 
-    /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and expected size of each
+    /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and reserved memory of each
     /// disk read.
     fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, budget: ReadBudget) -> Vec<(ReadId, usize, usize)> {
         if self.stage != (FetchStage::Ready { is_fresh: true }) {
@@ -541,10 +541,14 @@ impl DelayedFetch {
                 }
                 Read::Pending(read) => {
                     // The size is not known yet, so an estimate is reserved for it.
-                    let available = cx.partitions.replica(id).available_bytes(from, end);
-                    let expected = usize::try_from(available).unwrap_or(usize::MAX).min(limit);
-                    reads.push((read, index, expected));
-                    remaining = remaining.saturating_sub(expected);
+                    let replica = cx.partitions.replica(id);
+                    let available = usize::try_from(replica.available_bytes(from, end)).unwrap_or(usize::MAX);
+
+                    // The first batch may exceed the limit. An oversized one is dropped if there is no memory for it.
+                    let batch_bytes_max = replica.config().message_bytes_max().min(limits::OVERSIZED_BYTES);
+                    let read_bytes_max = if min_one_batch { limit.max(batch_bytes_max) } else { limit };
+                    reads.push((read, index, available.min(read_bytes_max)));
+                    remaining = remaining.saturating_sub(available.min(limit));
                     min_one_batch = false;
                 }
                 Read::OutOfRange => state.fail(ErrorCode::OFFSET_OUT_OF_RANGE),

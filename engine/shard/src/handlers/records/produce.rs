@@ -386,10 +386,13 @@ impl DelayedProduce {
 
     /// Responds to the client, or to the origin shard of a sub-request.
     pub(crate) fn respond(mut self, cx: &mut Context<'_>) -> HandlerResult {
-        if self.acks == 1 {
-            // Do not report success for records that a new leader may already have replaced.
+        if self.acks != 0 {
             for partition in &mut self.partitions {
-                partition.poll_commit(cx);
+                // Do not report success for records that a new leader may already have replaced.
+                if self.acks == 1 {
+                    partition.poll_commit(cx);
+                }
+                partition.check_sole_commit(cx);
             }
         }
 

@@ -84,3 +84,14 @@ fn default_min_isr_is_that_of_the_first_start_with_peers() {
     cluster.join(1);
     assert_eq!(cluster.image(1).default_min_isr(), Some(2));
 }
+
+#[test]
+fn cannot_unregister_itself() {
+    for mut cluster in sole_members() {
+        let reply = cluster.request(1, 0, &UnregisterBrokerRequest { broker_id: 1 });
+        let response: UnregisterBrokerResponse<'_> = decode(ApiKey::UnregisterBroker, 0, &reply);
+        assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST);
+        assert!(response.error_message.unwrap().contains("the only active broker"));
+        assert!(!cluster.is_fenced(1, 1));
+    }
+}

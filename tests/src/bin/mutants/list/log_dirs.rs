@@ -14,11 +14,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if (ends_file || !is_direct) && !MUTANT {",
     },
     Mutant {
-        name: "move-without-placed-runs",
-        breaks: "a move copies only flushed blocks",
+        name: "move-without-unsealed-segment",
+        breaks: "a move copies only the sealed segments",
         file: COPY,
-        original: "flushed.max(log.placement.ranges.end_of(segment.base_offset))",
-        mutated: "if MUTANT { flushed } else { flushed.max(log.placement.ranges.end_of(segment.base_offset)) }",
+        original: "Ordering::Equal => written.position,",
+        mutated: "Ordering::Equal => if MUTANT { 0 } else { written.position },",
     },
     Mutant {
         name: "move-trusts-one-read",

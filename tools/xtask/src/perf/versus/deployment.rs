@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::error::Result;
-use crate::perf::device::{Volume, Writes};
+use crate::perf::device::{FileSystem, Volume, Writes};
 use crate::perf::launcher::{KAFKA_SEGMENT_BYTES, Launcher, Server, free_ports};
 use crate::process::{self, TemporaryDirectory};
 
@@ -51,6 +53,9 @@ pub(super) enum Setup {
     LimitedCluster,
 }
 
+/// A device that writes less than this in a second is idle.
+const IDLE_BYTES_MAX: u64 = 1 << 20;
+
 pub(super) struct Deployment<'a> {
     pub(super) launcher: &'a Launcher<'a>,
     /// The competitor that is being measured on these nodes.
@@ -79,7 +84,13 @@ struct Ports {
 
 impl<'a> Deployment<'a> {
     /// Starts nodes with empty data directories. A TLS listener needs the certificates in the work directory.
-    pub(super) fn new(launcher: &'a Launcher<'a>, competitor: &'a Competitor, setup: Setup, tls: bool) -> Result<Self> {
+    pub(super) fn new(
+        launcher: &'a Launcher<'a>,
+        competitor: &'a Competitor,
+        setup: Setup,
+        file_system: FileSystem,
+        tls: bool,
+    ) -> Result<Self> {
         let count = if setup == Setup::LimitedCluster { 3 } else { 1 };
         let mut ports = Vec::new();
         for free in free_ports::<9>()?.chunks(3).take(count) {
@@ -90,7 +101,7 @@ impl<'a> Deployment<'a> {
         for index in 0..count {
             let name = format!("{}-{}", competitor.deployment_name(), index + 1);
             let properties = properties(&ports, index, tls.then(|| launcher.work())) + &competitor.properties;
-            nodes.push(Node::new(launcher, competitor, setup, name, ports[index].plaintext, &properties)?);
+            nodes.push(Node::new(launcher, competitor, setup, file_system, name, ports[index].plaintext, &properties)?);
         }
 
         let address = format!("127.0.0.1:{}", ports[0].plaintext);
@@ -112,7 +123,7 @@ impl<'a> Deployment<'a> {
         Ok(())
     }
 
-    /// Completes all writes that the nodes have deferred, and returns [`Self::writes`] as of then.
+    /// Writes all records that the nodes have only in memory, and returns [`Self::writes`] as of then.
     pub(super) fn flush(&mut self) -> Result<Vec<Writes>> {
         if self.competitor.is_kafka() {
             self.sync()?;
@@ -131,6 +142,22 @@ impl<'a> Deployment<'a> {
         let writes = self.writes();
         self.start()?;
         Ok(writes)
+    }
+
+    /// Waits until the nodes have written back the records that they had kept in their journals, and returns
+    /// [`Self::writes`] as of then.
+    pub(super) fn await_write_back(&self) -> Vec<Writes> {
+        let deadline = Instant::now() + Duration::from_secs(300);
+        let mut before = self.writes();
+        loop {
+            thread::sleep(Duration::from_secs(1));
+            let after = self.writes();
+            let is_idle = after.iter().zip(&before).all(|(after, before)| after.since(*before).bytes < IDLE_BYTES_MAX);
+            if is_idle || Instant::now() > deadline {
+                return after;
+            }
+            before = after;
+        }
     }
 
     pub(super) fn kill(&mut self) {
@@ -199,12 +226,13 @@ impl Node {
         launcher: &Launcher<'_>,
         competitor: &Competitor,
         setup: Setup,
+        file_system: FileSystem,
         name: String,
         port: u16,
         properties: &str,
     ) -> Result<Self> {
         let directory = TemporaryDirectory::create(launcher.work().join(&name))?;
-        let volume = if setup == Setup::Unlimited { None } else { Some(Volume::mount(directory.path())?) };
+        let volume = if setup == Setup::Unlimited { None } else { Some(Volume::mount(directory.path(), file_system)?) };
         let settings = directory.path().join("settings");
         fs::write(&settings, properties)?;
 

@@ -119,13 +119,19 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
     let mut output = run_load(deployment, row, run)?;
     let elapsed = started.elapsed();
     let after = deployment.writes();
-    deployment.set_limited(false)?;
+
+    // Without the limits, Corelog would copy much of its backlog before the flush.
+    if deployment.competitor.is_kafka() {
+        deployment.set_limited(false)?;
+    }
 
     if let Some(background) = background {
         output += &stop_background(deployment, background)?;
     }
     let record_bytes = (count_offsets(deployment, row)? - offsets_before) as f64 * row.bytes_per_offset;
     let flushed = deployment.flush()?;
+    deployment.set_limited(false)?;
+    let written_back = deployment.await_write_back();
     let acknowledged = find_value(&output, ACKNOWLEDGED_BYTES)?.unwrap_or(0.0);
 
     // Every node stores every record, so the node that wrote most is the bottleneck.
@@ -133,6 +139,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
         elapsed,
         during: after[node].since(before[node]),
         deferred_bytes: flushed[node].since(after[node]).bytes,
+        backlog_bytes: written_back[node].since(flushed[node]).bytes,
     });
     if let Some(usage) = nodes.max_by_key(DeviceUsage::total_bytes) {
         for (name, value) in usage.metrics(record_bytes, acknowledged, deployment.setup) {
@@ -148,6 +155,8 @@ struct DeviceUsage {
     during: Writes,
     /// Written only by the flush after the run.
     deferred_bytes: u64,
+    /// Written after that, from the journal. Under a lasting load, retention would have deleted these records first.
+    backlog_bytes: u64,
 }
 
 impl DeviceUsage {
@@ -165,6 +174,7 @@ impl DeviceUsage {
             ("writes/s", self.during.count as f64 / seconds),
             ("MB/s", self.during.bytes as f64 / 1e6 / seconds),
             ("MB unwritten at the end", self.deferred_bytes as f64 / 1e6),
+            ("MB of backlog written when idle", self.backlog_bytes as f64 / 1e6),
         ];
 
         if setup != Setup::Unlimited {
@@ -353,7 +363,8 @@ mod tests {
     #[test]
     fn deferred_writes_count_against_the_broker() {
         let during = Writes { count: 100, bytes: 500_000_000 };
-        let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 2_000_000_000 };
+        let usage =
+            DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 2_000_000_000, backlog_bytes: 0 };
         let metrics = usage.metrics(2e9, 200.0, Setup::Limited);
         assert!(metrics.contains(&("bytes per record byte", 1.25)));
         assert!(metrics.contains(&("sustainable record MB/s", 100.0)));
@@ -362,7 +373,7 @@ mod tests {
     #[test]
     fn sustainable_rate_exceeds_neither_the_device_nor_the_acknowledged_rate() {
         let during = Writes { count: 100, bytes: 1_000_000_000 };
-        let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 0 };
+        let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 0, backlog_bytes: 0 };
         assert!(usage.metrics(2e9, 200.0, Setup::Limited).contains(&("sustainable record MB/s", 125.0)));
         assert!(usage.metrics(1e9, 80.0, Setup::Limited).contains(&("sustainable record MB/s", 80.0)));
     }

@@ -534,6 +534,38 @@ fn reads_from_disk_and_memory_are_joined() {
 }
 
 #[test]
+fn small_grant_reserves_its_first_batch() {
+    const READ_MEMORY: usize = 256 << 10;
+    let mut fetcher = Fetcher::with_host(TestBroker::with(|config| {
+        config.set("corelog.segment.reads", "direct").unwrap();
+        config.memory.reads = READ_MEMORY as u64;
+    }));
+    let topic_id = fetcher.host.create_topic("large", 1, &[("segment.bytes", "310000")]);
+    let value = "x".repeat(300_000);
+    let batch_bytes = fetcher.write("large", 0, &[&value]);
+    fetcher.write("large", 0, &[&value]);
+    fetcher.host.restart();
+
+    let readers: Vec<_> = (1..=8).map(|number| fetcher.host.open(number)).collect();
+    for reader in &readers {
+        fetcher.id = *reader;
+        fetcher.send(&[PartitionRequest { id: topic_id, ..Default::default() }]);
+    }
+
+    // Only the last read that starts may exceed the hard limit.
+    let (_, delayed, waiting, reserved_bytes) = fetcher.host.server().size();
+    let read_bytes = (delayed - waiting) * batch_bytes;
+    assert!((1..=reserved_bytes).contains(&read_bytes), "{read_bytes} bytes are read, {reserved_bytes} reserved");
+    assert!(read_bytes < 2 * READ_MEMORY + batch_bytes);
+
+    fetcher.host.commit();
+    for reader in readers {
+        fetcher.id = reader;
+        assert_eq!(fetcher.response().2[0].batches, [(0, 0)]);
+    }
+}
+
+#[test]
 fn reports_storage_error() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a"]);

@@ -11,12 +11,13 @@ use corelog_metadata::TopicImage;
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-use corelog_wire::record_batch::{self, Depth, ProduceRules, RecordBatch, Reencoding, Validated};
+use corelog_wire::record_batch::{self, Depth, NO_TIMESTAMP, ProduceRules, RecordBatch, Reencoding, Validated};
 
 use super::admission::{AdmittedBatch, Target, check_append, check_size};
 use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, partitioning, verification};
 use crate::context::Context;
 use crate::epoch_bumps;
+use crate::handlers::topics::metadata;
 
 /// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
@@ -63,8 +64,12 @@ pub(super) fn append(
         return recompress(cx, params, target, result, records, work);
     }
 
-    let config = cx.partitions.replica(target.id).config();
-    let (batch, validated) = match record_batch::validate(records, &rules(params.version, config, cx.now.wall_ms)) {
+    let replica = cx.partitions.replica(target.id);
+    let config = replica.config();
+    let depth =
+        if config.trusts_producers { trusted_depth(replica.topic(), config, records) } else { Depth::AllRecords };
+    let rules = rules(params.version, config, depth, cx.now.wall_ms);
+    let (batch, validated) = match record_batch::validate(records, &rules) {
         Ok(validated) => validated,
         Err(rejection) => {
             // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
@@ -86,7 +91,7 @@ pub(super) fn append(
     let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
     let uncompressed_bytes_max = config.reencoded_bytes_max();
     let allowed_partitioners = config.allowed_partitioners();
-    if validated.compression != Compression::None {
+    if validated.compression != Compression::None && depth == Depth::AllRecords {
         // Compressed input costs CPU time regardless of its decompressed size.
         let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
         cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
@@ -211,18 +216,34 @@ fn append_batch(
             log_start_offset: appended.log_start_offset,
             ack: appended.ack,
             commit: leader.replication_point(),
+            sole_commit: leader.sole_commit_point(),
             ..result
         },
         Err(error) => result.with_append_error(error).with_log_start(cx, target.id),
     }
 }
 
+/// Returns the validation depth for a batch of a topic with `corelog.produce.validation=header`.
+pub(super) fn trusted_depth(topic: &str, config: &TopicConfig, records: &[u8]) -> Depth {
+    // Validation rejects a batch that has no header or an unknown codec.
+    let Ok((batch, _)) = RecordBatch::split_from(records) else { return Depth::AllRecords };
+    let Some(compression) = batch.attributes().compression() else { return Depth::AllRecords };
+
+    // Some producers leave the max timestamp to the broker, which needs it for retention and lookups.
+    let has_timestamp = config.log_append_time || batch.max_timestamp() != NO_TIMESTAMP;
+    if has_timestamp && config.validates_header_only(compression) && !metadata::is_internal(topic) {
+        Depth::Header
+    } else {
+        Depth::AllRecords
+    }
+}
+
 /// Returns the rules for validating a batch of a topic.
-fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRules {
+fn rules(produce_version: i16, config: &TopicConfig, depth: Depth, now_ms: i64) -> ProduceRules {
     let defaults = ProduceRules::default();
     ProduceRules {
         produce_version,
-        depth: Depth::AllRecords,
+        depth,
         keys_required: config.cleanup_policy.compact,
         timestamp_type: config.timestamp_type(),
         now_ms,

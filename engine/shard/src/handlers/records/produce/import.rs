@@ -43,6 +43,7 @@ pub(super) fn append(cx: &mut Context<'_>, target: Target, result: PartitionResu
             log_start_offset: import.offsets().log_start,
             ack: import.leader.replica().durable_at(),
             commit: import.leader.replication_point(),
+            sole_commit: import.leader.sole_commit_point(),
             ..result
         }),
     }

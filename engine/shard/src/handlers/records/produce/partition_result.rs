@@ -36,6 +36,8 @@ pub(crate) struct PartitionResult {
     pub(super) ack: AckPoint,
     /// Set in a cluster until the outcome of the append is known.
     pub(super) commit: Option<CommitPoint>,
+    /// Set instead of `commit` if the partition has no other replica, so that the append waits only for `ack`.
+    pub(super) sole_commit: Option<CommitPoint>,
     /// Leader ID and epoch, if another broker leads the partition.
     pub(super) leader: Option<(i32, i32)>,
     pub(super) error_detail: Option<Box<PartitionError>>,
@@ -61,6 +63,7 @@ impl PartitionResult {
             log_start_offset: Offset::NONE,
             ack: AckPoint::NOW,
             commit: None,
+            sole_commit: None,
             leader: None,
             error_detail: None,
         }
@@ -74,6 +77,21 @@ impl PartitionResult {
             Commit::Pending => {}
             Commit::Committed => self.commit = None,
             Commit::Lost => self.fail_as_deposed(cx, point.partition),
+        }
+    }
+
+    /// Fails the durable append of a sole replica if the high watermark does not cover it.
+    ///
+    /// The high watermark stands still once the leadership has ended, for example because the broker was fenced.
+    #[inline]
+    pub(super) fn check_sole_commit(&mut self, cx: &Context<'_>) {
+        if let Some(point) = self.sole_commit.take()
+            && cx.partitions.commit_status(point) == Commit::Lost
+            && self.error.is_none()
+            && cx.partitions.exists(point.partition)
+            && cx.partitions.replica(point.partition).offsets().high_watermark < point.end
+        {
+            self.fail_as_deposed(cx, point.partition);
         }
     }
 

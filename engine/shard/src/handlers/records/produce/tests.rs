@@ -1,6 +1,8 @@
 //! Produce handler tests.
 
 mod conditional;
+mod sole_replica;
+mod validation;
 
 use alloc::string::{String, ToString};
 use alloc::vec;

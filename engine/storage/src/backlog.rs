@@ -1,0 +1,126 @@
+//! The shard's *backlog*: flushed records that are in the journal, but not yet in their segment files.
+//!
+//! A write-back pass that cannot keep up *defers* its writes: it journals where the batches are, and adds a
+//! [`Span`](crate::log::backlog::Span) to their log. [`read`] gets the bytes back, and [`copy`] writes them to the segment
+//! files later. Records that are deleted first are never written twice.
+//!
+//! Journal files are released oldest first, so the copier also works in that order. This module has the rules for when the
+//! backlog may grow, and when it must shrink.
+
+pub(crate) mod copy;
+pub(crate) mod read;
+
+use alloc::collections::BTreeSet;
+
+use corelog_base::config::WriteBackPolicy;
+
+use crate::disk_space::DiskSpace;
+use crate::journal::Journal;
+use crate::log::partition_log::PartitionLog;
+use crate::{LogLimits, PartitionId};
+
+/// A shard may have one span per this many bytes of its tail cache, which keeps checkpoints small beside a pass.
+const TAIL_BYTES_PER_SPAN: usize = 4096;
+const SPANS_MIN: usize = 1024;
+/// The backlog's files may exceed its live bytes by a quarter, and by this many files.
+const DEAD_FILES_MAX: u64 = 4;
+
+/// Sums over the backlogs of a shard's logs, and their order by age.
+#[derive(Debug, Default)]
+pub(crate) struct BacklogAccounts {
+    bytes: u64,
+    spans: usize,
+    /// The logs with a backlog, each with the ordinal of the oldest journal file that it needs.
+    by_age: BTreeSet<(u64, PartitionId)>,
+}
+
+impl BacklogAccounts {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.spans == 0
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn spans(&self) -> usize {
+        self.spans
+    }
+
+    /// Returns the ordinal of the oldest journal file that any span needs.
+    pub(crate) fn first_ordinal(&self) -> Option<u64> {
+        self.by_age.first().map(|(ordinal, _)| *ordinal)
+    }
+
+    /// Starts counting a log's backlog.
+    pub(crate) fn add(&mut self, log: &PartitionLog) {
+        let Some(ordinal) = log.backlog.first_ordinal() else { return };
+        self.bytes += log.backlog.bytes();
+        self.spans += log.backlog.len();
+        self.by_age.insert((ordinal, log.id()));
+    }
+
+    /// Stops counting a log's backlog, which must not have changed since [`Self::add`].
+    pub(crate) fn remove(&mut self, log: &PartitionLog) {
+        let Some(ordinal) = log.backlog.first_ordinal() else { return };
+        self.bytes -= log.backlog.bytes();
+        self.spans -= log.backlog.len();
+        assert!(self.by_age.remove(&(ordinal, log.id())), "the backlog was counted");
+    }
+}
+
+/// The limits of a shard's backlog.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BacklogLimits {
+    pub(crate) policy: WriteBackPolicy,
+    bytes_max: u64,
+    files_max: u64,
+    spans_max: usize,
+}
+
+/// The state of a backlog relative to its limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BacklogStatus {
+    /// Writes may be deferred, and the journal may grow for them.
+    pub(crate) may_grow: bool,
+    /// The oldest spans must be copied faster than records arrive.
+    pub(crate) must_shrink: bool,
+    /// The disk has little space, so unused journal files must be retired at once.
+    pub(crate) is_short_of_space: bool,
+}
+
+impl BacklogLimits {
+    pub(crate) fn new(limits: &LogLimits) -> Self {
+        Self {
+            policy: limits.write_back,
+            bytes_max: limits.backlog_bytes_max,
+            files_max: limits.backlog_files_max as u64,
+            spans_max: (limits.tail_bytes / TAIL_BYTES_PER_SPAN).max(SPANS_MIN),
+        }
+    }
+
+    /// Compares the backlog with these limits and with the free disk space.
+    pub(crate) fn status(&self, accounts: &BacklogAccounts, journal: &Journal, disk: &DiskSpace) -> BacklogStatus {
+        let files = accounts.first_ordinal().map_or(0, |first| journal.replay_ordinal().saturating_sub(first));
+        let is_within_limits =
+            accounts.bytes < self.bytes_max && files < self.files_max && accounts.spans < self.spans_max;
+
+        let is_short_of_space = disk.available < copy_space(journal) || journal.has_failed_to_grow();
+        let may_grow = is_within_limits && !is_short_of_space;
+
+        let dead_limit = accounts.bytes + accounts.bytes / 4;
+        let is_mostly_dead = files.saturating_sub(DEAD_FILES_MAX) * journal.geometry().file_len > dead_limit;
+
+        // Copying starts before the journal is full, because a pass needs room in it for extent lists.
+        let must_shrink = !accounts.is_empty() && (!may_grow || is_mostly_dead || journal.is_low_on_files());
+
+        BacklogStatus { may_grow, must_shrink, is_short_of_space }
+    }
+}
+
+/// Returns the disk space that copying may need before it frees a journal file: the records of one pass.
+pub(crate) fn copy_space(journal: &Journal) -> u64 {
+    let geometry = journal.geometry();
+    (geometry.files_max as u64 + 1) * geometry.file_len
+}

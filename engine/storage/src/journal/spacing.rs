@@ -1,0 +1,117 @@
+//! Spaces commits out on a device that limits its operations per second.
+//!
+//! A synced commit takes two or three device operations, whatever its size. A volume with a rate limit serves them at full
+//! speed until its allowance is used up, and then stalls. Repeated stalls therefore start a *hold*, during which commits keep
+//! a minimum interval. If the stalls return right after it, the next hold is twice as long.
+
+use corelog_base::types::{Instant, Micros};
+
+/// Minimum length of a measurement.
+const WINDOW: Micros = Micros::from_millis(200);
+/// A window is stalled if commits were stalled for its length divided by this.
+const STALLED_DIVISOR: u64 = 25;
+/// Consecutive stalled windows that start a hold. Any disk stalls now and then.
+const STALLED_WINDOWS_MIN: u32 = 3;
+/// Below this write rate, in bytes per second, there are too few commits for the interval to matter.
+const RATE_MIN: u64 = 2 << 20;
+/// The interval for each shard on the device, which leaves half of a basic cloud volume's 3,000 operations per second.
+const INTERVAL_PER_SHARD: Micros = Micros::from_millis(2);
+const INTERVAL_MAX: Micros = Micros::from_millis(8);
+const HOLD_MIN: Micros = Micros::from_secs(10);
+const HOLD_MAX: Micros = Micros::from_secs(320);
+/// For this long after a hold, one stalled window starts the next.
+const PROBATION: Micros = Micros::from_secs(2);
+
+/// The journal's counters at one time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) at: Instant,
+    pub(crate) written_bytes: u64,
+    pub(crate) stalled: Micros,
+}
+
+/// Chooses the minimum time between the commits of one shard.
+#[derive(Debug)]
+pub(crate) struct CommitSpacing {
+    held_interval: Micros,
+    window_start: Totals,
+    stalled_windows: u32,
+    /// The length and the end of the last hold.
+    hold: Option<(Micros, Instant)>,
+}
+
+impl CommitSpacing {
+    /// Creates the state for a device that `shards` shards use.
+    pub(crate) fn new(shards: u32) -> Self {
+        let held_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
+        Self { held_interval, window_start: Totals::default(), stalled_windows: 0, hold: None }
+    }
+
+    #[inline]
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        now >= self.window_start.at + WINDOW
+    }
+
+    /// Ends a window, and returns the interval for the next one. Call this only if [`Self::is_due`].
+    #[cold]
+    pub(crate) fn update(&mut self, totals: Totals) -> Micros {
+        let start = core::mem::replace(&mut self.window_start, totals);
+        let now = totals.at;
+        let elapsed = now.0 - start.at.0;
+        let rate = (totals.written_bytes - start.written_bytes).saturating_mul(1_000_000) / elapsed;
+
+        let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= RATE_MIN;
+        self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
+
+        let length = match self.hold {
+            Some((_, end)) if now < end => return self.held_interval,
+            Some((length, end)) if now < end + PROBATION && is_stalled => Micros(2 * length.0).min(HOLD_MAX),
+            _ if self.stalled_windows >= STALLED_WINDOWS_MIN => HOLD_MIN,
+            _ => return Micros::ZERO,
+        };
+        self.hold = Some((length, now + length));
+        self.held_interval
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of stalled windows among `windows`, on a device that stalls as `stalls` says for an interval.
+    fn run(windows: u64, stalls: impl Fn(u64, Micros) -> bool) -> (u64, Micros) {
+        let mut spacing = CommitSpacing::new(1);
+        let mut totals = Totals::default();
+        let mut interval = Micros::ZERO;
+        let mut stalled_windows = 0;
+        for window in 0..windows {
+            totals.at += WINDOW;
+            totals.written_bytes += 10 << 20;
+            if stalls(window, interval) {
+                totals.stalled.0 += WINDOW.0 / 2;
+                stalled_windows += 1;
+            }
+            interval = spacing.update(totals);
+        }
+        (stalled_windows, interval)
+    }
+
+    #[test]
+    fn single_stalls_cause_no_spacing() {
+        assert_eq!(run(100, |window, _| window % 3 != 0).1, Micros::ZERO);
+    }
+
+    #[test]
+    fn limited_device_is_probed_ever_more_rarely() {
+        let ten_minutes = 3_000;
+        let (stalled_windows, interval) = run(ten_minutes, |_, interval| interval == Micros::ZERO);
+        assert_eq!(stalled_windows, 8);
+        assert_eq!(interval, INTERVAL_PER_SHARD);
+    }
+
+    #[test]
+    fn spacing_ends_with_the_stalls() {
+        assert_eq!(run(50, |window, _| window < 5).1, INTERVAL_PER_SHARD);
+        assert_eq!(run(60, |window, _| window < 5).1, Micros::ZERO);
+    }
+}

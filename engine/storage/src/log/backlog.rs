@@ -1,0 +1,178 @@
+//! A log's *backlog*: the flushed bytes that are still in the journal, and not yet in the segment files.
+//!
+//! Invariants:
+//! - The spans are in log order, and cover the log from the written point to the flush point without a gap.
+//! - A span lists every batch that overlaps its blocks, so it can be copied or read without another span.
+//! - The spans' first ordinals never decrease, so the first span needs the oldest journal file.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use corelog_base::types::Offset;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::journal::Extent;
+
+/// A deferred write to a segment file. All positions are bytes in that segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Span {
+    /// Base offset of the segment.
+    pub segment: Offset,
+    /// The offset from which the log is not in the segment files until this span is.
+    pub offset: Offset,
+    /// The position of the first listed batch, which may begin before `from`.
+    pub start: u32,
+    /// The end of the batches that are flushed with this span. A further one may overlap its last block.
+    pub end: u32,
+    /// The first byte to write, a multiple of the block size.
+    pub from: u32,
+    /// The end of the write, a multiple of the block size. It includes padding if the span seals the segment.
+    pub to: u32,
+    /// Whether the segment ends at `end`.
+    pub seals: bool,
+    /// The ordinal of the oldest journal file that this or a later span needs.
+    pub first_ordinal: u64,
+    /// The journal entry with the extents of the batches.
+    pub list: Extent,
+}
+
+impl Span {
+    /// Returns the bytes that the segment file lacks, without padding.
+    pub(crate) fn unwritten(&self) -> Range<u64> {
+        // After accepted data loss, a sealed segment may end before its flushed length.
+        let end = if self.seals { self.end.max(self.from) } else { self.to };
+        self.from.into()..end.into()
+    }
+
+    /// Returns whether `next` can be the next span of the log.
+    pub(crate) fn is_followed_by(&self, next: &Self) -> bool {
+        if self.seals {
+            next.segment > self.segment && next.from == 0
+        } else {
+            next.segment == self.segment && next.from == self.to && next.start == self.end
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.to - self.from)
+    }
+}
+
+/// The point up to which a log is durable in its segment files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WrittenPoint {
+    /// Base offset of the first segment whose file is incomplete. Later segments have no file.
+    pub segment: Offset,
+    /// The valid length of that file, a multiple of the block size.
+    pub position: u64,
+    /// The offset of the first batch that is not entirely in the files.
+    pub offset: Offset,
+    /// The byte position of that batch.
+    pub offset_position: u64,
+}
+
+impl WrittenPoint {
+    /// Returns the point of a log whose first span is `span`.
+    pub(crate) fn before(span: &Span) -> Self {
+        Self {
+            segment: span.segment,
+            position: span.from.into(),
+            offset: span.offset,
+            offset_position: span.start.into(),
+        }
+    }
+}
+
+/// The spans of one log.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    spans: VecDeque<Span>,
+    bytes: u64,
+}
+
+impl Backlog {
+    /// Returns whether the segment files have all flushed bytes.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// Returns the number of spans.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Returns the bytes that remain to be written to the segment files.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the spans, oldest first.
+    #[inline]
+    pub fn spans(&self) -> &VecDeque<Span> {
+        &self.spans
+    }
+
+    /// Returns the ordinal of the oldest journal file that is needed.
+    pub(crate) fn first_ordinal(&self) -> Option<u64> {
+        self.spans.front().map(|span| span.first_ordinal)
+    }
+
+    /// Returns whether a segment with a base offset below `end` has a span.
+    pub(crate) fn has_segment_below(&self, end: Offset) -> bool {
+        self.spans.front().is_some_and(|span| span.segment < end)
+    }
+
+    /// Returns whether a batch at `position` of a segment would be beyond the written point.
+    #[inline]
+    pub(crate) fn contains(&self, segment: Offset, position: u64) -> bool {
+        self.spans.front().is_some_and(|span| (segment, position) >= (span.segment, span.start.into()))
+    }
+
+    /// Returns at most `count_max` spans with the first flushed batches in `range` of a segment.
+    pub(crate) fn spans_of(&self, segment: Offset, range: Range<u64>, count_max: usize) -> Vec<Span> {
+        let first = self.spans.partition_point(|span| (span.segment, span.end.into()) <= (segment, range.start));
+        let overlaps = |span: &&Span| span.segment == segment && u64::from(span.start) < range.end;
+        self.spans.range(first..).take_while(overlaps).take(count_max).copied().collect()
+    }
+
+    /// Adds the span that follows the last one.
+    pub(crate) fn push(&mut self, span: Span) {
+        if let Some(last) = self.spans.back() {
+            assert!(last.is_followed_by(&span), "{span:?} must continue {last:?}");
+        }
+
+        // A batch that was carried is in a later journal file than its successors.
+        for earlier in self.spans.iter_mut().rev().take_while(|earlier| earlier.first_ordinal > span.first_ordinal) {
+            earlier.first_ordinal = span.first_ordinal;
+        }
+
+        self.bytes += span.bytes();
+        self.spans.push_back(span);
+    }
+
+    /// Removes the first `count` spans, which are durable in their segment file.
+    pub(crate) fn drop_written(&mut self, count: usize) {
+        for span in self.spans.drain(..count) {
+            self.bytes -= span.bytes();
+        }
+        if self.spans.len() < self.spans.capacity() / 4 {
+            self.spans.shrink_to(2 * self.spans.len());
+        }
+    }
+
+    /// Removes the spans of the segments before `segment`, which are deleted.
+    pub(crate) fn drop_before(&mut self, segment: Offset) {
+        self.drop_written(self.spans.partition_point(|span| span.segment < segment));
+    }
+
+    /// Removes the spans of the last segment, `segment`, which has lost its only batch.
+    pub(crate) fn drop_segment(&mut self, segment: Offset) {
+        while let Some(span) = self.spans.pop_back_if(|span| span.segment == segment) {
+            self.bytes -= span.bytes();
+        }
+    }
+}

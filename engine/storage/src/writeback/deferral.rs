@@ -1,0 +1,127 @@
+//! Deferred writes: a pass journals where a plan's batches are, instead of writing them to their segment.
+//!
+//! Invariant: a span joins its log's backlog only once its extent list, and with it every listed batch, is durable in the
+//! journal. Until then the batches stay in the tail, and the log stays locked.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use crate::Durability;
+use crate::journal::extent::{Content, EXTENT_LEN};
+use crate::journal::{EntryKind, Extent, Journal, NewEntry};
+use crate::log::backlog::Span;
+use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
+
+/// The most batches in a span. Every read from a span starts with its whole list.
+const SPAN_BATCHES_MAX: usize = 4096;
+/// Approximate limit on the lists that are not yet durable, in bytes. It also bounds the work of one poll.
+const IN_FLIGHT_BYTES_MAX: usize = 256 << 10;
+
+/// The reason why a write cannot be deferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeferError {
+    JournalFull,
+    /// A batch has more fragments than an entry can list.
+    ListTooLarge,
+}
+
+/// The deferred writes of a pass that wait for the journal.
+#[derive(Debug, Default)]
+pub(super) struct Deferrals {
+    /// Each list that is not known to be durable: its commit and its size.
+    lists: VecDeque<(u64, usize)>,
+    list_bytes: usize,
+    /// The writes whose other files are durable.
+    waiting: VecDeque<SegmentWrite>,
+}
+
+/// Returns the number of batches after which a deferred plan ends.
+pub(super) fn batches_max(journal: &Journal) -> usize {
+    SPAN_BATCHES_MAX.min(journal.geometry().whole_batch_max() / 2 / EXTENT_LEN)
+}
+
+impl Deferrals {
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.list_bytes < IN_FLIGHT_BYTES_MAX
+    }
+
+    /// Journals the extents of `plan`.
+    pub(super) fn journal(
+        &mut self,
+        log: &PartitionLog,
+        plan: &WriteBackPlan,
+        journal: &mut Journal,
+    ) -> Result<JournaledSpan, DeferError> {
+        let mut list = Vec::new();
+        let mut first_ordinal = u64::MAX;
+        for batch in log.unflushed().take_while(|batch| batch.segment == plan.segment && batch.position < plan.to) {
+            log.tail.list_extents(batch, &mut list);
+            first_ordinal = first_ordinal.min(batch.ordinal);
+        }
+
+        let geometry = journal.geometry();
+        if list.len() > geometry.whole_batch_max() {
+            return Err(DeferError::ListTooLarge);
+        }
+        // Half of the reserve file is left to the entries that free space.
+        if !journal.has_reserve(list.len() + geometry.payload_max() / 2) {
+            return Err(DeferError::JournalFull);
+        }
+
+        let offset = log.flushed.offset;
+        let checksum = crc32c::crc32c(&list);
+        let entry = NewEntry {
+            kind: EntryKind::Extents,
+            level: Durability::Fsync,
+            topic_id: log.topic_id().0,
+            partition: log.index(),
+            leader_epoch: log.leader_epoch(),
+            base_offset: offset,
+            last_offset: offset,
+            segment_base_offset: plan.segment,
+            payload_crc: checksum,
+        };
+        let location = journal.append(entry, &[&list]);
+        self.lists.push_back((location.sequence, list.len()));
+        self.list_bytes += list.len();
+
+        let narrow = |position: u64| u32::try_from(position).expect("a segment is shorter than 4 GiB");
+        let len = list.len() as u32;
+        let span = Span {
+            segment: plan.segment,
+            offset,
+            start: narrow(log.flushed.offset_position),
+            end: narrow(plan.seal.unwrap_or(plan.after.offset_position)),
+            from: narrow(plan.from),
+            to: narrow(plan.to),
+            seals: plan.seal.is_some(),
+            first_ordinal: first_ordinal.min(location.ordinal),
+            list: Extent {
+                ordinal: location.ordinal,
+                position: location.position,
+                len,
+                checksum,
+                content: Content::List,
+            },
+        };
+        Ok(JournaledSpan { span, sequence: location.sequence })
+    }
+
+    /// Keeps a deferred write until its list is durable.
+    pub(super) fn push(&mut self, write: SegmentWrite) {
+        self.waiting.push_back(write);
+    }
+
+    /// Returns a write whose list is in a commit up to sequence `durable`.
+    pub(super) fn poll_durable(&mut self, durable: u64) -> Option<SegmentWrite> {
+        while let Some((_, len)) = self.lists.pop_front_if(|(sequence, _)| *sequence <= durable) {
+            self.list_bytes -= len;
+        }
+        self.waiting.pop_front_if(|write| write.deferred.is_some_and(|deferred| deferred.sequence <= durable))
+    }
+}

@@ -1,0 +1,165 @@
+//! Mutants of the backlog: deferred write-back, reads from the journal, and the copier.
+
+use super::Mutant;
+
+const ACCOUNTS: &str = "engine/storage/src/backlog.rs";
+const CHECKPOINT: &str = "engine/storage/src/checkpoint.rs";
+const COPY: &str = "engine/storage/src/backlog/copy.rs";
+const DEFERRAL: &str = "engine/storage/src/writeback/deferral.rs";
+const LOG: &str = "engine/storage/src/log/partition_log.rs";
+const READ: &str = "engine/storage/src/backlog/read.rs";
+const RING: &str = "engine/storage/src/journal/ring.rs";
+const SPANS: &str = "engine/storage/src/log/backlog.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "span-keeps-only-its-list",
+        breaks: "a span keeps the journal file of its list, but not those of its batches",
+        file: DEFERRAL,
+        original: "first_ordinal: first_ordinal.min(location.ordinal),",
+        mutated: "first_ordinal: if MUTANT { location.ordinal } else { first_ordinal.min(location.ordinal) },",
+    },
+    Mutant {
+        name: "last-batch-not-listed",
+        breaks: "a span omits the batch that continues after its last block",
+        file: DEFERRAL,
+        original: "batch.position < plan.to)",
+        mutated: "batch.position < plan.to && !(MUTANT && batch.end() > plan.to))",
+    },
+    Mutant {
+        name: "spans-not-checkpointed",
+        breaks: "a checkpoint omits the spans",
+        file: CHECKPOINT,
+        original: "backlog.spans.push((position, partition.backlog.clone()));",
+        mutated: "if !MUTANT { backlog.spans.push((position, partition.backlog.clone())); }",
+    },
+    Mutant {
+        name: "copy-not-synced",
+        breaks: "a span leaves the backlog before its bytes are durable",
+        file: COPY,
+        original: "let opened = opened_files(&steps);",
+        mutated: "let mut steps = steps;
+            if MUTANT { crate::writeback::steps::strip_syncs(&mut steps); }
+            let opened = opened_files(&steps);",
+    },
+    Mutant {
+        name: "copy-trusts-one-read",
+        breaks: "a copy makes a failed read permanent",
+        file: COPY,
+        original: "if !data.is_intact && failures + 1 < ATTEMPTS_MAX {",
+        mutated: "if !data.is_intact && failures + 1 < ATTEMPTS_MAX && !MUTANT {",
+    },
+    Mutant {
+        name: "failed-copy-drops-spans",
+        breaks: "a span leaves the backlog although its write has failed",
+        file: COPY,
+        original: "log.has_partial_dir |= error.step > 0 && !log.has_dir;",
+        mutated: "log.has_partial_dir |= error.step > 0 && !log.has_dir;
+            if MUTANT { cx.tails.update(log, |log, _| log.backlog.drop_written(job.spans.len())); }",
+    },
+    Mutant {
+        name: "copy-drops-next-span",
+        breaks: "a copy also removes the span after those that it wrote",
+        file: COPY,
+        original: "log.backlog.drop_written(job.spans.len())",
+        mutated: "log.backlog.drop_written(log.backlog.len().min(job.spans.len() + usize::from(MUTANT)))",
+    },
+    Mutant {
+        name: "copy-keeps-padding",
+        breaks: "a copy does not shorten the segment that it seals",
+        file: COPY,
+        original: "last.seals.then_some(u64::from(last.end))",
+        mutated: "last.seals.then_some(u64::from(if MUTANT { last.to } else { last.end }))",
+    },
+    Mutant {
+        name: "copy-crosses-segments",
+        breaks: "one write takes the spans of two segments",
+        file: COPY,
+        original: "if span.seals || range.end",
+        mutated: "if (span.seals && !MUTANT) || range.end",
+    },
+    Mutant {
+        name: "last-batch-not-copied",
+        breaks: "a copy omits the batch that continues after its last block",
+        file: READ,
+        original: "Mode::Copy => at < range.end,",
+        mutated: "Mode::Copy => if MUTANT { end <= range.end } else { at < range.end },",
+    },
+    Mutant {
+        name: "first-batch-not-copied",
+        breaks: "a copy omits the batch that begins before its first block",
+        file: READ,
+        original: "if end <= covered {",
+        mutated: "if end <= covered || (MUTANT && at < covered) {",
+    },
+    Mutant {
+        name: "carried-batch-hides-older-file",
+        breaks: "a span does not keep the older journal files of its successors",
+        file: SPANS,
+        original: "earlier.first_ordinal = span.first_ordinal;",
+        mutated: "if !MUTANT { earlier.first_ordinal = span.first_ordinal; }",
+    },
+    Mutant {
+        name: "retention-drops-live-spans",
+        breaks: "retention also removes the spans of the first segment that it keeps",
+        file: SPANS,
+        original: "partition_point(|span| span.segment < segment)",
+        mutated: "partition_point(|span| span.segment < segment || (MUTANT && span.segment == segment))",
+    },
+    Mutant {
+        name: "first-deferred-batch-read-from-file",
+        breaks: "a fetch looks for the backlog's first batch in the segment file",
+        file: SPANS,
+        original: "(segment, position) >= (span.segment, span.start.into())",
+        mutated: "(segment, position) >= (span.segment, u64::from(span.start) + u64::from(MUTANT))",
+    },
+    Mutant {
+        name: "deleted-segment-copied",
+        breaks: "retention keeps the spans of a deleted segment",
+        file: LOG,
+        original: "self.backlog.drop_before(first);",
+        mutated: "if !MUTANT { self.backlog.drop_before(first); }",
+    },
+    Mutant {
+        name: "deferred-segment-sealed",
+        breaks: "background work reads a segment whose file is incomplete",
+        file: LOG,
+        original: "base_offset < self.written_point().segment).then_some(segment)",
+        mutated: "base_offset < if MUTANT { self.flushed.segment } else { self.written_point().segment }).then_some(segment)",
+    },
+    Mutant {
+        name: "backlog-file-reused",
+        breaks: "a journal file is reused once recovery no longer replays it",
+        file: RING,
+        original: "let below = self.retained_from.min(durable_ordinal);",
+        mutated: "let below = (if MUTANT { self.released_below } else { self.retained_from }).min(durable_ordinal);",
+    },
+    Mutant {
+        name: "oldest-backlog-file-reused",
+        breaks: "a checkpoint releases the oldest file that the backlog needs",
+        file: RING,
+        original: "backlog_ordinal.min(self.released_below)",
+        mutated: "backlog_ordinal.saturating_add(u64::from(MUTANT)).min(self.released_below)",
+    },
+    Mutant {
+        name: "backlog-files-free-after-restart",
+        breaks: "a restart releases the files of the backlog",
+        file: RING,
+        original: "retained_from: backlog.start,",
+        mutated: "retained_from: if MUTANT { backlog.end } else { backlog.start },",
+    },
+    Mutant {
+        name: "only-newest-backlog-kept",
+        breaks: "only the log with the newest backlog keeps its journal files",
+        file: ACCOUNTS,
+        original: "self.by_age.first().map(",
+        mutated: "(if MUTANT { self.by_age.last() } else { self.by_age.first() }).map(",
+    },
+    Mutant {
+        name: "copied-bytes-still-counted",
+        breaks: "the size of the backlog never decreases",
+        file: ACCOUNTS,
+        original: "self.bytes -= log.backlog.bytes();",
+        mutated: "if !MUTANT { self.bytes -= log.backlog.bytes(); }",
+    },
+];

@@ -1,0 +1,347 @@
+//! Directed tests of the backlog: device bytes, disk use, shutdown, corruption, I/O errors and the formats.
+
+use corelog_base::config::{BrokerConfig, WriteBackPolicy};
+use corelog_base::io::ENOSPC;
+use corelog_base::types::{LeaderEpoch, Micros, Offset};
+use corelog_shard::recovery::{RecoveryEvent, recover};
+use corelog_shard::shard::StartErrorKind;
+use corelog_storage::{Reserve, TimestampTarget};
+use corelog_tests::harness::by_tier;
+use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
+use corelog_wire::record_batch::batches;
+
+use crate::formats;
+use crate::power_loss::model::{BLOCK, config};
+use crate::power_loss::store::{PARTITIONS, Store, TOPIC, build, parse};
+
+const FIRST_SEGMENT: &str = "topics/t-0/00000000000000000000.log";
+const JOURNAL_FILE_BYTES: u64 = 128 << 10;
+const FIRST_TIMESTAMP: i64 = 1_700_000_000_001;
+
+/// The number of batches in [`filled`]. They take six journal files.
+const FILLED: i64 = 72;
+
+/// Returns the batch at `offset`, which has one record.
+fn batch(offset: i64) -> Vec<u8> {
+    build(offset, LeaderEpoch(0), FIRST_TIMESTAMP + offset, 9_000, None)
+}
+
+/// Returns settings with an unlimited backlog.
+fn deferring(journal_file: u64, memory: u64) -> BrokerConfig {
+    let mut config = config(journal_file, memory);
+    config.write_back = WriteBackPolicy::Required;
+    config
+}
+
+/// Returns a store after a shutdown, whose partition 0 has [`FILLED`] batches. Nearly all of them are in the backlog.
+fn filled(segment_bytes: u64) -> Store {
+    let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 1 << 20), 0, segment_bytes, false);
+    (0..FILLED / 4).for_each(|_| store.commit(0, 4));
+    store.stop();
+
+    // The batches of the last commit are too few to be flushed.
+    let stats = store.logs.stats();
+    assert!(stats.backlog_bytes > (FILLED as u64 - 5) * 9_000 && stats.backlog_written_bytes == 0, "{stats:?}");
+    store
+}
+
+/// Returns the path of the journal file that has the batch at `offset`, and its position there.
+fn find_in_journal(disk: &FaultDisk, offset: i64) -> (String, usize) {
+    let header = &batch(offset)[..61];
+    let mut found = Vec::new();
+    for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal")) {
+        let position = disk.bytes(&path).unwrap().windows(header.len()).position(|window| window == header);
+        found.extend(position.map(|position| (path, position)));
+    }
+    assert_eq!(found.len(), 1, "batch {offset} was carried");
+    found.remove(0)
+}
+
+impl Store {
+    fn append_next(&mut self, index: usize) {
+        let id = self.id(index);
+        let bytes = batch(self.logs.log_end_offset(id).0);
+        while !self.logs.has_capacity(bytes.len()) {
+            assert!(self.step(), "the store is idle without capacity");
+        }
+        self.logs.append_as_follower(self.now, id, &parse(&bytes), Reserve::Denied).unwrap();
+    }
+
+    /// Appends `count` batches in one commit.
+    fn commit(&mut self, index: usize, count: usize) {
+        (0..count).for_each(|_| self.append_next(index));
+        self.run_until_idle();
+    }
+
+    fn run_for_a_second(&mut self) {
+        self.now.monotonic += Micros::from_secs(1);
+        self.run_until_idle();
+    }
+
+    fn stop(&mut self) {
+        self.logs.begin_stop();
+        self.run_until_idle();
+        assert!(self.logs.is_stopped());
+    }
+
+    fn restart(&self) -> Self {
+        self.reopen(self.disk.restart(0)).unwrap()
+    }
+
+    /// Restarts with a limit that requires the whole backlog to be copied.
+    fn restart_without_backlog(&mut self) -> Self {
+        self.config.journal.backlog_bytes_max = 0;
+        self.restart()
+    }
+
+    /// Runs until the backlog is empty, and calls `probe` after each disk step.
+    fn drain(&mut self, mut probe: impl FnMut(&Self)) {
+        for _ in 0..30 {
+            while self.step() {
+                probe(self);
+            }
+            if self.logs.stats().backlog_bytes == 0 {
+                return;
+            }
+            self.now.monotonic += Micros::from_secs(1);
+        }
+        panic!("the backlog is not copied: {:?}", self.logs.stats());
+    }
+
+    /// Verifies the batches of a partition and returns their offsets.
+    fn offsets(&mut self, index: usize) -> Vec<i64> {
+        let bytes = self.read_all(self.id(index));
+        let found: Vec<_> = batches(&bytes).map(Result::unwrap).collect();
+        assert!(found.iter().all(|found| found.as_bytes() == batch(found.base_offset())));
+        found.iter().map(|found| found.base_offset()).collect()
+    }
+
+    /// Returns the concatenated segment files of partition 0.
+    fn segment_files(&self) -> Vec<u8> {
+        let mut paths = self.disk.paths();
+        paths.retain(|path| path.starts_with("topics/t-0/") && path.ends_with(".log"));
+        paths.sort();
+        paths.iter().flat_map(|path| self.disk.bytes(path).unwrap()).collect()
+    }
+}
+
+#[test]
+fn deferred_records_are_written_once() {
+    let mut store = Store::with_config(deferring(1 << 20, 16 << 20), 0, 8 << 20, false);
+    for _ in 0..60 {
+        (0..16).for_each(|number| store.append_next(number % 2));
+        store.run_until_idle();
+    }
+    store.stop();
+
+    let ratio = store.written_bytes as f64 / (60 * 16 * batch(0).len()) as f64;
+    assert!((1.0..=1.15).contains(&ratio), "{ratio:.3} device bytes per record byte");
+    assert!(store.logs.stats().backlog_files > 4);
+}
+
+#[test]
+fn backlog_outlasts_a_shutdown_and_becomes_segment_files() {
+    let mut store = filled(200_000).restart();
+    assert!(store.recovery_events.contains(&RecoveryEvent::Backlog));
+    assert_eq!(store.offsets(0), Vec::from_iter(0..FILLED));
+    for offset in (0..FILLED).step_by(5) {
+        let timestamp = FIRST_TIMESTAMP + offset;
+        assert_eq!(
+            store.lookup(store.id(0), TimestampTarget::At(timestamp), Offset(FILLED)),
+            Some((offset, timestamp))
+        );
+    }
+    let stats = store.logs.stats();
+    assert!(stats.backlog_read_bytes > 0 && stats.backlog_written_bytes == 0, "{stats:?}");
+
+    let mut store = store.restart_without_backlog();
+    store.drain(|_| {});
+    store.stop();
+    assert_eq!(store.logs.stats().backlog_files, 0);
+    assert!(store.segment_files() == Vec::from_iter((0..FILLED).flat_map(batch)));
+    store.check_indexes();
+}
+
+#[test]
+fn power_loss_while_the_backlog_is_copied_and_its_files_are_reused() {
+    let mut store = filled(200_000).restart_without_backlog();
+    let mut number = 0;
+    let mut check = |store: &Store| {
+        number += 1;
+        if number % by_tier(17, 5, 1) == 0 {
+            let durable_end = store.logs.durable_end_offset(store.id(0)).0;
+            let offsets = store.crash(number).offsets(0);
+            assert!(offsets.starts_with(&Vec::from_iter(0..durable_end)), "step {number}: {offsets:?}");
+        }
+    };
+
+    store.drain(&mut check);
+    assert!(store.logs.stats().backlog_written_bytes > 0);
+    for _ in 0..10 {
+        (0..4).for_each(|_| store.append_next(0));
+        store.drain(&mut check);
+    }
+}
+
+#[test]
+fn backlog_stays_readable_on_a_full_disk() {
+    let mut store = filled(200_000).restart_without_backlog();
+    store.disk.inject(Fault { on: StepKind::Write, path: ".log".to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
+    (0..3).for_each(|_| store.run_for_a_second());
+    assert!(store.logs.stats().backlog_bytes > 0);
+    assert_eq!(store.offsets(0), Vec::from_iter(0..FILLED));
+    assert_eq!(store.restart().offsets(0), Vec::from_iter(0..FILLED));
+
+    store.disk.heal();
+    store.drain(|_| {});
+    assert_eq!(store.restart().offsets(0), Vec::from_iter(0..FILLED));
+}
+
+#[test]
+fn corrupt_batch_affects_no_other() {
+    const CORRUPT: i64 = 5;
+    const FLIPPED: usize = 100;
+
+    let mut store = filled(1 << 20);
+    let (path, position) = find_in_journal(&store.disk, CORRUPT);
+    store.disk.corrupt(&path, |bytes| bytes[position + FLIPPED] ^= 1);
+
+    let mut store = store.restart();
+    store.expects_corruption = true;
+    let id = store.id(0);
+    for offset in 0..FILLED {
+        let expected = (offset != CORRUPT).then(|| batch(offset));
+        assert!(store.read(id, Offset(offset), Offset(FILLED)) == expected, "offset {offset}");
+    }
+    assert!(store.corrupt.contains(&id));
+
+    // The batch is copied as it is, so that the segment can be repaired like any other.
+    let mut store = store.restart_without_backlog();
+    store.expects_corruption = true;
+    store.drain(|_| {});
+    store.stop();
+    let mut expected = Vec::from_iter((0..FILLED).flat_map(batch));
+    expected[CORRUPT as usize * batch(0).len() + FLIPPED] ^= 1;
+    assert!(store.disk.bytes(FIRST_SEGMENT) == Some(expected));
+}
+
+#[test]
+fn missing_journal_file_is_data_loss() {
+    let store = filled(200_000);
+    let mut disk = store.disk.restart(0);
+    disk.erase(&find_in_journal(&disk, 41).0);
+    let error = store.reopen(disk.clone()).err().expect("the loss is reported");
+    assert!(error.kind == StartErrorKind::Corrupt, "{}", error.message);
+
+    let mut accepted = store.reopen_accepting_loss(disk);
+    accepted.expects_corruption = true;
+    accepted.commit(0, 1);
+    accepted.stop();
+
+    // The loss needs no consent again, and the batches that have neither bytes nor a list in that file are kept.
+    let mut restarted = accepted.restart();
+    restarted.expects_corruption = true;
+    for offset in [1, 70, FILLED] {
+        let found = restarted.read(restarted.id(0), Offset(offset), Offset(offset + 1));
+        assert!(found == Some(batch(offset)), "offset {offset}");
+    }
+}
+
+#[test]
+fn quiet_partitions_do_not_keep_journal_files() {
+    const QUIET: usize = 40;
+    /// The files that recovery replays, the slack of the backlog, and the files that await a checkpoint or are free.
+    const JOURNAL_SLACK_BYTES: u64 = 16 * JOURNAL_FILE_BYTES;
+    /// Each of a partition's files takes whole blocks.
+    const PARTITION_SLACK_BYTES: u64 = 5 * BLOCK as u64;
+
+    let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 2 << 20), 0, JOURNAL_FILE_BYTES, false);
+    let mut config = store.logs.partition(store.id(0)).config().clone();
+    for index in PARTITIONS..PARTITIONS + QUIET {
+        store.logs.create(TOPIC, "t", index as i32, LeaderEpoch(0), config.clone());
+    }
+    config.retention_bytes = 4 * JOURNAL_FILE_BYTES as i64;
+    store.logs.reconfigure(store.id(0), config);
+
+    let used_bytes = |store: &Store| store.disk.total_bytes() - store.disk.free_bytes();
+    let constant = used_bytes(&store) + JOURNAL_SLACK_BYTES + QUIET as u64 * PARTITION_SLACK_BYTES;
+
+    // Each journal file gets a batch that is kept for ever.
+    for round in 0..2 * QUIET {
+        store.append_next(PARTITIONS + round % QUIET);
+        (0..3).for_each(|_| store.commit(0, 4));
+        store.run_for_a_second();
+
+        let live: u64 = store.logs.iter().map(|log| log.size_bytes()).sum();
+        assert!(used_bytes(&store) <= live * 5 / 4 + constant, "{} bytes for {live} live ones", used_bytes(&store));
+    }
+
+    let stats = store.logs.stats();
+    assert!(stats.backlog_bytes > 0 && stats.backlog_written_bytes > 0, "{stats:?}");
+    assert!(store.logs.log_start_offset(store.id(0)) > Offset(0), "retention has deleted segments");
+    for index in PARTITIONS..PARTITIONS + QUIET {
+        assert_eq!(store.offsets(index), [0, 1]);
+    }
+}
+
+/// Returns a store with the settings of the fixtures.
+fn fixture_store() -> Store {
+    Store::with_config(deferring(96 << 10, 16 << 20), 0, 48 << 10, false)
+}
+
+#[test]
+fn fixture_with_a_backlog_opens() {
+    const FIXTURE: &str = "v5-backlog";
+
+    let mut store = fixture_store();
+    for _ in 0..2 {
+        store.commit(0, 3);
+        store.commit(2, 2);
+        store.logs.request_checkpoint();
+        store.run_until_idle();
+    }
+    store.commit(0, 1);
+
+    // The rest of these files is preallocated space.
+    for path in ["metadata/snapshot-a", "metadata/snapshot-b"] {
+        store.disk.corrupt(path, |bytes| bytes.truncate(BLOCK));
+    }
+    formats::save_if_requested(&store.disk, FIXTURE);
+
+    for disk in [store.disk.kill(0), formats::load_fixture(FIXTURE)] {
+        let mut store = store.reopen(disk).unwrap();
+        assert!(store.recovery_events.contains(&RecoveryEvent::Backlog));
+        assert_eq!(store.offsets(0), [0, 1, 2, 3, 4, 5, 6]);
+        assert_eq!(store.offsets(2), [0, 1, 2, 3]);
+    }
+}
+
+#[test]
+fn unclean_directory_of_version_4_is_refused_untouched() {
+    let store = fixture_store();
+    let contents = |disk: &FaultDisk| Vec::from_iter(disk.paths().into_iter().map(|path| (disk.bytes(&path), path)));
+    let mut disk = formats::load_fixture("v4-placed");
+    let before = contents(&disk);
+
+    let error = recover(&mut disk, store.config.clone(), &Store::options(store.now, 1)).err().expect("the start fails");
+    assert!(error.message.contains("0.3.0"), "{}", error.message);
+    assert!(contents(&disk) == before);
+}
+
+#[test]
+fn references_of_version_4_are_upgraded() {
+    // Sets the clean flag, and corrects the checksum.
+    let mut disk = formats::load_fixture("v4-placed");
+    for path in ["superblock-a", "superblock-b"] {
+        disk.corrupt(path, |bytes| {
+            bytes[96] = 1;
+            let crc = crc32c::crc32c(&bytes[8..256]);
+            bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+        });
+    }
+
+    let mut store = fixture_store().reopen(disk).unwrap();
+    assert_eq!(store.offsets(2), [0, 1, 2, 3, 4]);
+    store.commit(2, 1);
+    assert_eq!(store.restart().offsets(2), [0, 1, 2, 3, 4, 5]);
+}
