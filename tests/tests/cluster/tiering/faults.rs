@@ -214,8 +214,10 @@ fn more_partitions_than_chunks_fit_are_read_in_parts() {
     const BATCHES: i64 = 4;
     let store = Store::new();
     let options = store.options().set("corelog.memory.bytes", &(512 << 20).to_string());
+
+    // One journal file holds all batches. A pass that releases a file may close a segment before it is full.
     let mut broker =
-        options.set("corelog.journal.file.bytes", "4194304").set("corelog.remote.chunk.bytes", "262144").start();
+        options.set("corelog.journal.file.bytes", "16777216").set("corelog.remote.chunk.bytes", "262144").start();
     let mut client = Partition::create(&broker, "t", &format!("--partitions={PARTITIONS}")).client;
     run(&broker, "config set topic:t segment.bytes=250000");
     let batch = batch_of_size(60_000);

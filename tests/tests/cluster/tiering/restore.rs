@@ -22,8 +22,12 @@ fn run_script(bootstrap: &str, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+fn read_manifest(path: PathBuf) -> Option<Manifest> {
+    Manifest::decode(&fs::read(path).ok()?).ok()
+}
+
 fn manifests(store: &Store) -> impl Iterator<Item = Manifest> {
-    store.files(".manifest").into_iter().filter_map(|path| Manifest::decode(&fs::read(path).ok()?).ok())
+    store.files(".manifest").into_iter().filter_map(read_manifest)
 }
 
 pub(super) fn wait_for_manifest(store: &Store, topic: &str, end: i64) {
@@ -195,21 +199,28 @@ fn restored_topic_keeps_the_defaults_of_its_cluster() {
 fn existing_topic_with_other_records_is_refused() {
     let store = Store::new();
     lost_cluster(store.options(), "");
-    // It may have been killed before it deleted its last manifest but one.
-    let old_manifests = store.files(".manifest").len();
+
+    // It may have been killed before it deleted its earlier manifests, which end at the same offsets as the new topic's.
+    let old_manifests = store.files(".manifest");
+    let wait_for_new_manifest = |end: i64| {
+        wait_until("the manifest is written", || {
+            let new_paths = store.files(".manifest").into_iter().filter(|path| !old_manifests.contains(path));
+            new_paths.filter_map(read_manifest).any(|manifest| manifest.end() == end)
+        });
+    };
 
     let new = store.restore_options().start();
     let mut partition = Partition::create(&new, "t", "remote.storage.enable=true remote.log.copy.disable=true");
     partition.append(0..12);
-    wait_for_manifest(&store, "t", 0);
+    wait_for_new_manifest(0);
     assert_fails(&new, &store.restore_command(), "exists without the saved records");
 
     run(&new, "config set topic:t remote.log.copy.disable=false");
-    wait_for_manifest(&store, "t", 9);
+    wait_for_new_manifest(9);
     assert_fails(&new, &store.restore_command(), "several topics t with different records");
 
     run(&new, "topic delete t");
-    wait_until("its objects are deleted", || store.files(".manifest").len() == old_manifests);
+    wait_until("its objects are deleted", || store.files(".manifest") == old_manifests);
     run(&new, &store.restore_command());
     Partition::connect(&new, "t").assert_has(0..10);
 }
