@@ -1,4 +1,4 @@
-//! Block device statistics, and volumes with the write limits of a small network disk.
+//! Block device statistics, and volumes with the limits of a small network disk.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -10,8 +10,7 @@ use nix::libc::{major, minor};
 use crate::error::{Error, Result};
 use crate::process::{self, CleanUpScript};
 
-pub(super) const BYTES_PER_SECOND: u64 = 125_000_000;
-const WRITES_PER_SECOND: u64 = 3_000;
+const OPERATIONS_PER_SECOND: u64 = 3_000;
 
 /// Holds two minutes of writes at the limit, and Kafka's dirty pages. The image is sparse.
 const VOLUME_BYTES: u64 = 24 << 30;
@@ -49,17 +48,37 @@ fn device_number(device: u64) -> String {
 }
 
 /// The file system of a [`Volume`].
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) enum FileSystem {
-    #[default]
     Ext4,
     Xfs,
+}
+
+/// The properties of a [`Volume`]. The default is a basic cloud volume.
+#[derive(Clone, Copy)]
+pub(super) struct VolumeType {
+    pub(super) file_system: FileSystem,
+    pub(super) bytes_per_second: u64,
+}
+
+impl Default for VolumeType {
+    fn default() -> Self {
+        Self { file_system: FileSystem::Ext4, bytes_per_second: 125_000_000 }
+    }
+}
+
+/// Linux limits reads and writes separately.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    Read,
+    Write,
 }
 
 /// A file system on a loop device with direct I/O. Dropping it removes the limits, the mount and the device.
 pub(super) struct Volume {
     /// `MAJOR:MINOR`.
     number: String,
+    bytes_per_second: u64,
     /// With cgroup v2, the group that has the limits. With v1 they are in the root group, because write-back of the
     /// page cache is charged to that.
     group: Option<PathBuf>,
@@ -70,7 +89,8 @@ pub(super) struct Volume {
 
 impl Volume {
     /// Mounts a new file system at `directory`, initially without limits.
-    pub(super) fn mount(directory: &Path, file_system: FileSystem) -> Result<Self> {
+    pub(super) fn mount(directory: &Path, volume_type: VolumeType) -> Result<Self> {
+        let VolumeType { file_system, bytes_per_second } = volume_type;
         let is_v1 = Path::new(CGROUP_V1).exists();
         if !nix::unistd::geteuid().is_root() {
             return Err(Error::Message("a limited disk needs root privileges".to_owned()));
@@ -101,9 +121,9 @@ impl Volume {
         }
 
         if is_v1 {
-            let script = format!(r#"for rule in {CGROUP_V1}/blkio.throttle.write_*; do echo "$1 0" >"$rule"; done"#);
+            let script = format!(r#"for rule in {CGROUP_V1}/blkio.throttle.*_device; do echo "$1 0" >"$rule"; done"#);
             let remove_limits = CleanUpScript::register(&script, &number);
-            return Ok(Self { number, group: None, _remove_limits: remove_limits, _detach: detach });
+            return Ok(Self { number, bytes_per_second, group: None, _remove_limits: remove_limits, _detach: detach });
         }
 
         // Write-back is charged to a group only if it has the memory controller too.
@@ -113,7 +133,7 @@ impl Volume {
         let script = r#"for _ in $(seq 100); do rmdir "$1" 2>/dev/null && exit; sleep 0.1; done; rmdir "$1""#;
         let remove_limits = CleanUpScript::register(script, &group);
         fs::create_dir_all(&group)?;
-        Ok(Self { number, group: Some(group), _remove_limits: remove_limits, _detach: detach })
+        Ok(Self { number, bytes_per_second, group: Some(group), _remove_limits: remove_limits, _detach: detach })
     }
 
     /// Returns the words to put before a command so that the limits apply to it.
@@ -123,14 +143,19 @@ impl Volume {
         ["sh", "-c", &script, "sh"].map(str::to_owned).into()
     }
 
-    pub(super) fn set_limited(&self, is_limited: bool) -> Result<()> {
-        for (unit, limit) in [("bps", BYTES_PER_SECOND), ("iops", WRITES_PER_SECOND)] {
+    pub(super) fn set_limited(&self, direction: Direction, is_limited: bool) -> Result<()> {
+        let (v1_name, v2_name) = match direction {
+            Direction::Read => ("read", "r"),
+            Direction::Write => ("write", "w"),
+        };
+
+        for (unit, limit) in [("bps", self.bytes_per_second), ("iops", OPERATIONS_PER_SECOND)] {
             if let Some(group) = &self.group {
                 let limit = if is_limited { limit.to_string() } else { "max".to_owned() };
-                write_setting(&group.join("io.max"), &format!("{} w{unit}={limit}", self.number))?;
+                write_setting(&group.join("io.max"), &format!("{} {v2_name}{unit}={limit}", self.number))?;
             } else {
                 let limit = if is_limited { limit } else { 0 };
-                let rule = Path::new(CGROUP_V1).join(format!("blkio.throttle.write_{unit}_device"));
+                let rule = Path::new(CGROUP_V1).join(format!("blkio.throttle.{v1_name}_{unit}_device"));
                 write_setting(&rule, &format!("{} {limit}", self.number))?;
             }
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use self::deployment::{Competitor, Deployment, Setup};
 use self::measure::{Run, evict_from_page_cache, fill_journal, measure, prepare, read_rate, warm_up_kafka};
 use self::rows::{Load, ROWS, Row};
-use super::device::FileSystem;
+use super::device::{FileSystem, VolumeType};
 use super::launcher::Launcher;
 use super::medians::{self, Sample};
 use crate::error::{Error, Result, parse_count};
@@ -32,6 +32,7 @@ usage: cargo xtask versus [OPTION...] [SUITE[/ROW][@BROKER,...]...]
   --lead-in N          seconds of load before each measurement with `bench run` (default: 30)
   --warm-up N          the limit of Kafka's warm-up for each row, in seconds (default: 240)
   --xfs                format the limited disks with XFS instead of ext4
+  --disk-rate N        their limit in MB/s, for clients that cannot saturate the default of 125
   --set KEY=VALUE      a broker setting for this build; may be repeated
 
 Suites: write read transactions tls queue groups (the default); limited replicated (125 MB/s, 3,000 writes/s; need root).
@@ -48,7 +49,7 @@ struct Options {
     seconds: Option<u64>,
     lead_in: u64,
     warm_up: u64,
-    file_system: FileSystem,
+    volume_type: VolumeType,
     properties: String,
     selectors: Vec<Selector>,
 }
@@ -93,7 +94,10 @@ impl Options {
                 "--seconds" => options.seconds = Some(parse_count(arguments.next(), USAGE)?),
                 "--lead-in" => options.lead_in = parse_count(arguments.next(), USAGE)?,
                 "--warm-up" => options.warm_up = parse_count(arguments.next(), USAGE)?,
-                "--xfs" => options.file_system = FileSystem::Xfs,
+                "--xfs" => options.volume_type.file_system = FileSystem::Xfs,
+                "--disk-rate" => {
+                    options.volume_type.bytes_per_second = 1_000_000 * parse_count(arguments.next(), USAGE)?
+                }
                 "--set" => options.properties += &format!("{}\n", arguments.next().ok_or(Error::Usage(USAGE))?),
                 selector => options.selectors.push(Selector::parse(selector)?),
             }
@@ -247,7 +251,7 @@ impl<'a> Comparison<'a> {
             Some(deployment) => deployment,
             None => {
                 let mut new =
-                    Deployment::new(self.launcher, competitor, row.setup(), self.options.file_system, self.has_tls)?;
+                    Deployment::new(self.launcher, competitor, row.setup(), options.volume_type, self.has_tls)?;
                 if !competitor.is_kafka() {
                     fill_journal(&mut new)?;
                 }

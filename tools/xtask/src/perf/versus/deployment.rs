@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::error::Result;
-use crate::perf::device::{FileSystem, Volume, Writes};
+use crate::perf::device::{Direction, Volume, VolumeType, Writes};
 use crate::perf::launcher::{KAFKA_SEGMENT_BYTES, Launcher, Server, free_ports};
 use crate::process::{self, TemporaryDirectory};
 
@@ -61,6 +61,8 @@ pub(super) struct Deployment<'a> {
     /// The competitor that is being measured on these nodes.
     pub(super) competitor: &'a Competitor,
     pub(super) setup: Setup,
+    /// The limit of each volume in bytes per second, unless the setup has none.
+    pub(super) disk_rate: Option<u64>,
     /// The plaintext listener of the first node.
     pub(super) address: String,
     pub(super) tls_address: String,
@@ -88,7 +90,7 @@ impl<'a> Deployment<'a> {
         launcher: &'a Launcher<'a>,
         competitor: &'a Competitor,
         setup: Setup,
-        file_system: FileSystem,
+        volume_type: VolumeType,
         tls: bool,
     ) -> Result<Self> {
         let count = if setup == Setup::LimitedCluster { 3 } else { 1 };
@@ -101,12 +103,14 @@ impl<'a> Deployment<'a> {
         for index in 0..count {
             let name = format!("{}-{}", competitor.deployment_name(), index + 1);
             let properties = properties(&ports, index, tls.then(|| launcher.work())) + &competitor.properties;
-            nodes.push(Node::new(launcher, competitor, setup, file_system, name, ports[index].plaintext, &properties)?);
+            nodes.push(Node::new(launcher, competitor, setup, volume_type, name, ports[index].plaintext, &properties)?);
         }
 
         let address = format!("127.0.0.1:{}", ports[0].plaintext);
         let tls_address = format!("127.0.0.1:{}", ports[0].tls);
-        let mut deployment = Self { launcher, competitor, setup, address, tls_address, servers: Vec::new(), nodes };
+        let disk_rate = (setup != Setup::Unlimited).then_some(volume_type.bytes_per_second);
+        let mut deployment =
+            Self { launcher, competitor, setup, disk_rate, address, tls_address, servers: Vec::new(), nodes };
         deployment.start()?;
         Ok(deployment)
     }
@@ -173,9 +177,9 @@ impl<'a> Deployment<'a> {
         self.nodes[0].directory.path().join("data")
     }
 
-    pub(super) fn set_limited(&self, is_limited: bool) -> Result<()> {
+    pub(super) fn set_limited(&self, direction: Direction, is_limited: bool) -> Result<()> {
         for volume in self.nodes.iter().flat_map(|node| &node.volume) {
-            volume.set_limited(is_limited)?;
+            volume.set_limited(direction, is_limited)?;
         }
         Ok(())
     }
@@ -226,13 +230,13 @@ impl Node {
         launcher: &Launcher<'_>,
         competitor: &Competitor,
         setup: Setup,
-        file_system: FileSystem,
+        volume_type: VolumeType,
         name: String,
         port: u16,
         properties: &str,
     ) -> Result<Self> {
         let directory = TemporaryDirectory::create(launcher.work().join(&name))?;
-        let volume = if setup == Setup::Unlimited { None } else { Some(Volume::mount(directory.path(), file_system)?) };
+        let volume = if setup == Setup::Unlimited { None } else { Some(Volume::mount(directory.path(), volume_type)?) };
         let settings = directory.path().join("settings");
         fs::write(&settings, properties)?;
 

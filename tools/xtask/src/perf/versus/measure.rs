@@ -11,7 +11,7 @@ use super::deployment::{Deployment, Setup};
 use super::rows::{ACKNOWLEDGED_BYTES, Background, CPU_PER_GIGABYTE, KEYED_RECORD_BYTES, Load, Row};
 use super::warm_up::{Decision, WarmUpRun, decide};
 use crate::error::{Error, Result};
-use crate::perf::device::{BYTES_PER_SECOND, Writes};
+use crate::perf::device::{Direction, Writes};
 use crate::perf::jit::compiler_time;
 use crate::perf::keyed::{KEYS, KeyedProducer};
 use crate::perf::launcher::{Launcher, RECORD_BYTES, Server};
@@ -99,7 +99,10 @@ pub(super) fn measure(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> 
         return run_load(deployment, row, run);
     }
 
-    let output = measure_writes(deployment, row, run)?;
+    let output = match row.load {
+        Load::Drain => run_load(deployment, row, run)?,
+        _ => measure_writes(deployment, row, run)?,
+    };
     deployment.delete_topic(row.name)?;
     if row.background.is_some() {
         deployment.delete_topic("background")?;
@@ -113,7 +116,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
     let background = row.background.map(|kind| start_background(deployment, kind)).transpose()?;
     deployment.sync()?;
 
-    deployment.set_limited(true)?;
+    deployment.set_limited(Direction::Write, true)?;
     let before = deployment.writes();
     let started = Instant::now();
     let mut output = run_load(deployment, row, run)?;
@@ -122,7 +125,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
 
     // Without the limits, Corelog would copy much of its backlog before the flush.
     if deployment.competitor.is_kafka() {
-        deployment.set_limited(false)?;
+        deployment.set_limited(Direction::Write, false)?;
     }
 
     if let Some(background) = background {
@@ -130,7 +133,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
     }
     let record_bytes = (count_offsets(deployment, row)? - offsets_before) as f64 * row.bytes_per_offset;
     let flushed = deployment.flush()?;
-    deployment.set_limited(false)?;
+    deployment.set_limited(Direction::Write, false)?;
     let written_back = deployment.await_write_back();
     let acknowledged = find_value(&output, ACKNOWLEDGED_BYTES)?.unwrap_or(0.0);
 
@@ -142,7 +145,7 @@ fn measure_writes(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Resu
         backlog_bytes: written_back[node].since(flushed[node]).bytes,
     });
     if let Some(usage) = nodes.max_by_key(DeviceUsage::total_bytes) {
-        for (name, value) in usage.metrics(record_bytes, acknowledged, deployment.setup) {
+        for (name, value) in usage.metrics(record_bytes, acknowledged, deployment.disk_rate) {
             output += &format!("{}\tDevice\t{name}\t{value}\n", deployment.competitor.name);
         }
     }
@@ -165,7 +168,7 @@ impl DeviceUsage {
     }
 
     /// `record_bytes` includes the lead-in. `acknowledged` is the rate after it, in MB/s.
-    fn metrics(&self, record_bytes: f64, acknowledged: f64, setup: Setup) -> Vec<(&'static str, f64)> {
+    fn metrics(&self, record_bytes: f64, acknowledged: f64, disk_rate: Option<u64>) -> Vec<(&'static str, f64)> {
         let seconds = self.elapsed.as_secs_f64();
         let amplification = self.total_bytes() as f64 / record_bytes;
         let mut metrics = vec![
@@ -177,9 +180,9 @@ impl DeviceUsage {
             ("MB of backlog written when idle", self.backlog_bytes as f64 / 1e6),
         ];
 
-        if setup != Setup::Unlimited {
+        if let Some(disk_rate) = disk_rate {
             // Records that expire in the page cache are never written, but would be with a longer retention.
-            let at_limit = BYTES_PER_SECOND as f64 / 1e6 / amplification.max(1.0);
+            let at_limit = disk_rate as f64 / 1e6 / amplification.max(1.0);
             metrics.push(("sustainable record MB/s", acknowledged.min(at_limit)));
         }
         metrics
@@ -211,6 +214,7 @@ fn run_load(deployment: &mut Deployment<'_>, row: &Row, run: &Run) -> Result<Str
         Load::Kcat { topic } => return consume_with_kcat(deployment, topic),
         // These producers end after a number of records: 100 MB for each second of the run.
         Load::Keyed(producer) => return produce_keyed(deployment, producer, row.name, seconds * KEYS),
+        Load::Drain => return drain(deployment, row),
         Load::Recovery => return recover(deployment, row, seconds),
     };
 
@@ -249,6 +253,25 @@ fn produce_keyed(deployment: &Deployment<'_>, producer: KeyedProducer, topic: &s
         launcher.spawn("producer", &mut command)?.wait_for_success()?;
         Ok(records as usize * KEYED_RECORD_BYTES)
     })
+}
+
+/// Fills the row's topic and restarts the broker. Then reads it with reads limited: first one partition, then all.
+fn drain(deployment: &mut Deployment<'_>, row: &Row) -> Result<String> {
+    let fill = "run partitions-100 --rate max --subscriptions 0 --warm-up 0 --duration 12";
+    process::output(&mut bench_command(deployment, row, fill)?)?;
+    deployment.flush()?;
+    deployment.await_write_back();
+    deployment.set_limited(Direction::Read, true)?;
+
+    evict_from_page_cache(deployment.launcher, &deployment.data_directory())?;
+    let one = consume_with_kcat(deployment, row.name)?.replace("\tReceived\t", "\tOne partition\t");
+
+    // The run is short enough that no record is read twice.
+    evict_from_page_cache(deployment.launcher, &deployment.data_directory())?;
+    let all = process::output(&mut bench_command(deployment, row, "consume --warm-up 0 --duration 8")?)?;
+
+    deployment.set_limited(Direction::Read, false)?;
+    Ok(one + &all)
 }
 
 /// Kills the broker under full load, and measures the time from its next start until it is ready.
@@ -365,7 +388,7 @@ mod tests {
         let during = Writes { count: 100, bytes: 500_000_000 };
         let usage =
             DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 2_000_000_000, backlog_bytes: 0 };
-        let metrics = usage.metrics(2e9, 200.0, Setup::Limited);
+        let metrics = usage.metrics(2e9, 200.0, Some(125_000_000));
         assert!(metrics.contains(&("bytes per record byte", 1.25)));
         assert!(metrics.contains(&("sustainable record MB/s", 100.0)));
     }
@@ -374,7 +397,7 @@ mod tests {
     fn sustainable_rate_exceeds_neither_the_device_nor_the_acknowledged_rate() {
         let during = Writes { count: 100, bytes: 1_000_000_000 };
         let usage = DeviceUsage { elapsed: Duration::from_secs(10), during, deferred_bytes: 0, backlog_bytes: 0 };
-        assert!(usage.metrics(2e9, 200.0, Setup::Limited).contains(&("sustainable record MB/s", 125.0)));
-        assert!(usage.metrics(1e9, 80.0, Setup::Limited).contains(&("sustainable record MB/s", 80.0)));
+        assert!(usage.metrics(2e9, 200.0, Some(125_000_000)).contains(&("sustainable record MB/s", 125.0)));
+        assert!(usage.metrics(1e9, 80.0, Some(125_000_000)).contains(&("sustainable record MB/s", 80.0)));
     }
 }

@@ -13,8 +13,8 @@ pub(super) struct Row {
     /// The retention of that topic, over all partitions. A limit by time would delete the unread records of an overloaded
     /// broker, which have already expired in the producers' buffers.
     retained_megabytes: u64,
-    /// Its `corelog.durability`, unless that is the default.
-    durability: Option<&'static str>,
+    /// A config of that topic that only Corelog has, as `KEY=VALUE`.
+    config: Option<&'static str>,
     /// The mean bytes of keys and values for each offset of that topic.
     pub(super) bytes_per_offset: f64,
     pub(super) background: Option<Background>,
@@ -35,6 +35,8 @@ pub(super) enum Load {
         topic: &'static str,
     },
     Keyed(KeyedProducer),
+    /// Reads a topic after a restart, with reads limited too. With `corelog.write.back=required`, it is in the backlog.
+    Drain,
     /// Restarts the broker after SIGKILL under full load.
     Recovery,
 }
@@ -59,26 +61,31 @@ const WRITE_METRICS: &[&str] =
     &["MB/s", CPU_PER_GIGABYTE, "MB: peak", "records per batch", "backlog", GENERATOR, DEVICE];
 const LATENCY_METRICS: &[&str] = &["MB/s", P50, P99, CPU_PER_GIGABYTE, "overdue", "backlog", GENERATOR, DEVICE];
 
-/// With smaller records, a standard client on one core cannot saturate the limited disk.
+/// With smaller records, a client on one core cannot saturate the limited disk.
 pub(super) const KEYED_RECORD_BYTES: usize = 1000;
 
 const CATCH_UP: &str = "consume --fill 20000000 --topic long --keep";
-const MAX: &str = "partitions-100 --rate max";
-const WIDE_MAX: &str = "partitions-1000 --rate max";
+/// With many keys, all partitions grow at the same rate, so that retention by size acts like retention by time.
+const MAX: &str = "partitions-100 --rate max --record-size 990 --keys uniform:1000000";
+const ZSTD: &str = "partitions-100 --rate max --compression zstd";
+const IDLE: &str = "produce --clients 1 --rate 100";
 const AT_10_MB: &str = "partitions-100 --rate 48000";
 const AT_50_MB: &str = "partitions-100 --rate 240000";
 const AT_90_MB: &str = "partitions-100 --rate 430000";
 
 /// The rows of one setup are adjacent, so that its brokers start once.
 pub(super) const ROWS: &[Row] = &[
-    run("write", "max-4", MAX, 4).retaining(4000),
-    run("write", "max-100", MAX, 100).retaining(4000),
-    run("write", "max-1000", WIDE_MAX, 1000).retaining(4000),
+    maximum("write", "max-4", 4),
+    maximum("write", "max-100", 100),
+    maximum("write", "max-1000", 1000),
     latency("write", "50mb-100", AT_50_MB, 100),
     latency("write", "21mb-1000", "partitions-1000", 1000),
-    run("write", "zstd", "partitions-100 --rate max --compression zstd", 4),
+    run("write", "zstd", ZSTD, 4),
+    run("write", "zstd-trusted", ZSTD, 4).with_config("corelog.produce.validation=header"),
     bench("write", "small", "produce --batch-bytes 280 --clients 16", &[CPU_PER_RECORD, DEVICE]).on(4),
-    bench("write", "idle", "produce --clients 1 --rate 100", &[P50, P99, DEVICE]).on(1),
+    bench("write", "idle", IDLE, &[P50, P99, DEVICE]).on(1),
+    bench("write", "idle-written", IDLE, &[P50, P99]).on(1).with_config("corelog.durability=write"),
+    bench("write", "idle-in-memory", IDLE, &[P50, P99]).on(1).with_config("corelog.durability=memory"),
     read("catch-up", CATCH_UP),
     read("tail", "consume --fill 1000000 --tail 400000 --topic short --keep"),
     run("read", "fan-out", "fan-out --rate max", 100).retaining(8000),
@@ -107,9 +114,9 @@ pub(super) const ROWS: &[Row] = &[
         "groups --protocol consumer --members 1000 --partitions 10000 --rounds 1 --topic wide --keep --timeout 300",
         &["rebalance, ms: max", "Other"],
     ),
-    run("limited", "max-4", MAX, 4),
-    run("limited", "max-100", MAX, 100),
-    run("limited", "max-1000", WIDE_MAX, 1000),
+    maximum("limited", "max-4", 4),
+    maximum("limited", "max-100", 100),
+    maximum("limited", "max-1000", 1000),
     keyed("librdkafka", KeyedProducer::Librdkafka),
     keyed("java", KeyedProducer::Java),
     latency("limited", "10mb-4", AT_10_MB, 4).retaining(200),
@@ -120,12 +127,13 @@ pub(super) const ROWS: &[Row] = &[
     latency("limited", "reader", AT_10_MB, 4).retaining(200).beside(Background::Reader),
     latency("limited", "compaction", AT_10_MB, 4).retaining(200).beside(Background::Compaction),
     latency("limited", "backlog", "backlog", 100).retaining(8000),
-    run("limited", "written", MAX, 100).with_durability("write"),
-    run("limited", "in-memory", MAX, 100).with_durability("memory"),
+    maximum("limited", "written", 100).with_config("corelog.durability=write"),
+    maximum("limited", "in-memory", 100).with_config("corelog.durability=memory"),
+    row("limited", "drain", Load::Drain, &["MB/s"]).on(100).retaining(16_000),
     row("limited", "recovery", Load::Recovery, &["Recovery"]).on(100),
-    run("replicated", "max-4", MAX, 4),
-    run("replicated", "max-100", MAX, 100),
-    run("replicated", "max-1000", WIDE_MAX, 1000),
+    maximum("replicated", "max-4", 4),
+    maximum("replicated", "max-100", 100),
+    maximum("replicated", "max-1000", 1000),
 ];
 
 const fn row(suite: &'static str, name: &'static str, load: Load, metrics: &'static [&'static str]) -> Row {
@@ -136,7 +144,7 @@ const fn row(suite: &'static str, name: &'static str, load: Load, metrics: &'sta
         load,
         partitions: None,
         retained_megabytes: 2000,
-        durability: None,
+        config: None,
         bytes_per_offset,
         background: None,
         metrics,
@@ -161,6 +169,10 @@ const fn run(suite: &'static str, name: &'static str, arguments: &'static str, p
     Row { bytes_per_offset, ..row(suite, name, Load::Run(arguments), WRITE_METRICS).on(partitions) }
 }
 
+const fn maximum(suite: &'static str, name: &'static str, partitions: u32) -> Row {
+    Row { bytes_per_offset: KEYED_RECORD_BYTES as f64, ..run(suite, name, MAX, partitions).retaining(4000) }
+}
+
 const fn latency(suite: &'static str, name: &'static str, arguments: &'static str, partitions: u32) -> Row {
     Row { metrics: LATENCY_METRICS, ..run(suite, name, arguments, partitions).retaining(1000) }
 }
@@ -179,8 +191,8 @@ impl Row {
         Self { retained_megabytes, ..self }
     }
 
-    const fn with_durability(self, level: &'static str) -> Self {
-        Self { durability: Some(level), ..self }
+    const fn with_config(self, config: &'static str) -> Self {
+        Self { config: Some(config), ..self }
     }
 
     const fn beside(self, background: Background) -> Self {
@@ -197,8 +209,8 @@ impl Row {
 
         let mut options =
             format!("-p {partitions} -c segment.bytes={segment_bytes} -c retention.bytes={retention_bytes}");
-        if let Some(level) = self.durability {
-            options += &format!(" -c corelog.durability={level}");
+        if let Some(config) = self.config {
+            options += &format!(" -c {config}");
         }
         Some(options)
     }
@@ -220,7 +232,7 @@ impl Row {
             return false;
         }
 
-        let needs_corelog = self.durability.is_some() || matches!(self.load, Load::Recovery);
+        let needs_corelog = self.config.is_some() || matches!(self.load, Load::Drain | Load::Recovery);
         !(needs_corelog && competitor.is_kafka())
     }
 
@@ -236,6 +248,7 @@ impl Row {
             Load::ColdBench(arguments) => format!("cold {}", significant_arguments(arguments)),
             Load::Kcat { .. } => "kcat, on the topic of read/catch-up".to_owned(),
             Load::Keyed(producer) => format!("{} producer with keys", producer.name()),
+            Load::Drain => "cold reads of one partition and of all, with reads limited too".to_owned(),
             Load::Recovery => "start after SIGKILL under full load".to_owned(),
         };
         text += match self.background {
