@@ -78,10 +78,10 @@ impl UnclaimedDirs {
         Self::list(recovery, [])?.quarantine(recovery, path)
     }
 
-    /// Returns whether a partition that [`Self::locate`] has placed has segments there.
+    /// Returns whether a partition that [`Self::locate`] has placed has any file of a segment there.
     pub(super) fn has_segments(recovery: &mut Recovery<'_>, p: &PartitionLog) -> Result<bool, StartError> {
         let is_own = read_topic_id(recovery.disk, &p.dir(), &mut recovery.ids)? == Some(p.topic_id());
-        Ok(is_own && has_records(recovery.disk, &p.dir())?)
+        Ok(is_own && has_segment_files(recovery.disk, &p.dir())?)
     }
 
     /// Leaves the directories of an offline replica as they are.
@@ -105,12 +105,12 @@ impl UnclaimedDirs {
             return Ok(());
         }
 
-        // Prefer a directory with the right topic id, and then one with records.
+        // Prefer a directory with the right topic id, and then one with segments.
         let mut best = None;
         for log_dir in candidates {
             let id = read_topic_id(recovery.disk, &path(log_dir), &mut recovery.ids)?;
             if id.is_none_or(|id| id == p.topic_id()) {
-                let rank = (id.is_some(), has_records(recovery.disk, &path(log_dir))?);
+                let rank = (id.is_some(), has_segment_files(recovery.disk, &path(log_dir))?);
                 best = best.max(Some((rank, log_dir)));
             }
         }
@@ -282,6 +282,13 @@ fn written_end(p: &PartitionLog) -> Offset {
     }
 }
 
+/// Returns whether write-back may have stored producer snapshots or transaction indexes that the log still needs. Replay does
+/// not restore these, even if their records are in the backlog.
+fn has_producer_files(p: &PartitionLog) -> bool {
+    let mut retained = p.segments().iter().filter(|segment| segment.next_offset > p.log_start());
+    retained.any(|segment| segment.base_offset < p.flushed().segment || segment.aborted.count > 0)
+}
+
 /// Handles a missing directory or a missing or short active segment by advancing the log start offset. Segments held
 /// entirely by the journal survive. Returns whether the offset moved.
 fn skip_lost_segments(
@@ -291,10 +298,19 @@ fn skip_lost_segments(
     dir_exists: bool,
     missing: usize,
 ) -> Result<bool, StartError> {
+    let hint = match missing {
+        0 | 1 => String::new(),
+        _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
+    };
+
     let lost_end = written_end(p);
     let has_no_files = lost_end == p.segments()[0].base_offset;
     if has_no_files || lost_end <= p.log_start() {
-        // The contents can be rebuilt from the journal, or were already deleted.
+        // The records are in the journal, or were already deleted.
+        if !dir_exists && has_producer_files(p) {
+            let line = format!("{path} is missing; it held producer snapshots or transaction indexes{hint}");
+            recovery.accept_replica_loss(Scope::Log(p), line)?;
+        }
         return Ok(false);
     }
 
@@ -307,11 +323,6 @@ fn skip_lost_segments(
     };
 
     let line = format!("{missing_path} is {state}; it held acknowledged records");
-    let hint = match missing {
-        0 | 1 => String::new(),
-        _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
-    };
-
     recovery.accept_replica_loss(Scope::Log(p), format!("{line}{hint}"))?;
     recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
     p.advance_log_start(lost_end, recovery.now_ms, &mut ChunkPool::default());
@@ -326,6 +337,12 @@ fn list(disk: &mut dyn Disk, dir: &str) -> Result<Vec<DirEntry>, StartError> {
 /// Returns whether the directory has a non-empty segment.
 fn has_records(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
     Ok(list(disk, dir)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
+}
+
+/// Like [`has_records`], but an index counts too, since a segment in the backlog has no other file.
+fn has_segment_files(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
+    let is_index = |entry: &DirEntry| entry.name.ends_with("index");
+    Ok(list(disk, dir)?.iter().any(|entry| is_index(entry) || (entry.len > 0 && entry.name.ends_with(".log"))))
 }
 
 /// Returns whether a directory has this topic id, or has records and no readable id.

@@ -183,11 +183,10 @@ impl Replay {
         self.checkpointed.keys().chain(self.records.keys()).map(|(topic, _)| *topic)
     }
 
-    /// Returns whether a partition has records that are only in its segments.
+    /// Returns whether a partition has records, producer snapshots or transaction indexes that are only in its directory.
     pub(super) fn needs_segments(&self, key: (TopicId, i32)) -> bool {
         let is_written = |state: &PartitionCheckpoint| {
-            let written = state.written_point();
-            written.position > 0 || state.sealed.first().is_some_and(|first| first.base_offset < written.segment)
+            state.written_point().position > 0 || !state.sealed.is_empty() || !state.transactions.indexes.is_empty()
         };
         let mut batches = self.records.get(&key).into_iter().flat_map(BTreeMap::values);
         self.checkpointed.get(&key).is_some_and(is_written) || batches.any(ReplayEntry::is_referenced)
