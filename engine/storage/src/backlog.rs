@@ -74,7 +74,7 @@ impl BacklogAccounts {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BacklogLimits {
     pub(crate) policy: WriteBackPolicy,
-    bytes_max: u64,
+    pub(crate) bytes_max: u64,
     files_max: u64,
     spans_max: usize,
 }
@@ -112,8 +112,7 @@ impl BacklogLimits {
         let dead_limit = accounts.bytes + accounts.bytes / 4;
         let is_mostly_dead = files.saturating_sub(DEAD_FILES_MAX) * journal.geometry().file_len > dead_limit;
 
-        // Copying starts before the journal is full, because a pass needs room in it for extent lists.
-        let must_shrink = !accounts.is_empty() && (!may_grow || is_mostly_dead || journal.is_low_on_files());
+        let must_shrink = !accounts.is_empty() && (!may_grow || is_mostly_dead);
 
         BacklogStatus { may_grow, must_shrink, is_short_of_space }
     }

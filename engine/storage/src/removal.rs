@@ -13,7 +13,9 @@ use files::FileRemovals;
 
 use crate::PartitionId;
 use crate::log::partition_log::PartitionLog;
+use crate::log::segment::Segment;
 use crate::submit::Io;
+use crate::writeback::steps::removal_steps;
 
 #[derive(Debug)]
 enum RemovalJob {
@@ -22,14 +24,28 @@ enum RemovalJob {
 }
 
 /// Queued and running removals. Failures are logged; recovery removes the remaining files.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Removals {
     pub(crate) files: FileRemovals,
     pub(crate) dirs: DirRemovals,
     jobs: BTreeMap<OpId, RemovalJob>,
+    /// `corelog.syncfs.partitions.min`.
+    syncfs_partitions_min: usize,
+    /// Whether a removal has omitted its sync since the last [`Self::take_unsynced`].
+    has_unsynced: bool,
 }
 
 impl Removals {
+    pub(crate) fn new(syncfs_partitions_min: usize) -> Self {
+        Self {
+            files: FileRemovals::default(),
+            dirs: DirRemovals::default(),
+            jobs: BTreeMap::new(),
+            syncfs_partitions_min,
+            has_unsynced: false,
+        }
+    }
+
     pub(crate) fn in_flight(&self) -> usize {
         self.jobs.len()
     }
@@ -42,6 +58,25 @@ impl Removals {
     pub(crate) fn remove_files(&mut self, id: PartitionId, steps: Vec<Step>, io: &mut Io<'_>) {
         self.files.add(id, steps);
         self.poll(io);
+    }
+
+    /// Queues the removal of the segments that retention has `deleted`. Until the next checkpoint, recovery repeats it.
+    pub(crate) fn remove_expired(&mut self, log: &PartitionLog, deleted: &[Segment], io: &mut Io<'_>) {
+        let mut steps = removal_steps(log, deleted);
+
+        // On a saturated device, a sync for each of a thousand directories would delay that checkpoint for seconds.
+        if self.files.partition_count() + 1 >= self.syncfs_partitions_min {
+            self.has_unsynced = true;
+        } else {
+            steps.push(Step::SyncDir { path: log.dir() });
+        }
+        self.remove_files(log.id(), steps, io);
+    }
+
+    /// Returns whether the removals since the last call are durable only after a `syncfs`. None may be pending.
+    pub(crate) fn take_unsynced(&mut self) -> bool {
+        assert!(self.files.is_empty(), "a sync covers only completed removals");
+        core::mem::take(&mut self.has_unsynced)
     }
 
     /// Queues the directory of a deleted partition, to be removed after the jobs running in it.

@@ -6,7 +6,6 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use corelog_base::io::Step;
 use corelog_base::types::{Instant, Micros, Now, Offset};
 
 use crate::journal::{EntryKind, Journal, NewEntry};
@@ -16,7 +15,6 @@ use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
-use crate::writeback::steps::removal_steps;
 use crate::{AckPoint, Durability, PartitionId};
 
 /// The parts of the store that segment deletion borrows.
@@ -146,9 +144,7 @@ impl Retention {
 
         let deleted = cx.tails.update(log, |log, pool| log.advance_log_start(log.log_start, now.wall_ms, pool));
         if !deleted.is_empty() && log.may_have_files() {
-            let mut steps = removal_steps(log, &deleted);
-            steps.push(Step::SyncDir { path: log.dir() });
-            cx.removals.remove_files(id, steps, &mut cx.io);
+            cx.removals.remove_expired(log, &deleted, &mut cx.io);
         }
         for segment in &deleted {
             cx.reads.segment_removed(id, segment.base_offset);

@@ -235,9 +235,14 @@ impl Scheduler {
         self.commits.is_device_busy(now)
     }
 
+    /// Returns whether the device has shown that it has bandwidth beyond its commits.
+    pub(crate) fn has_spare(&self) -> bool {
+        self.spare.admits_optional_work()
+    }
+
     /// Returns whether the device has bandwidth for optional work. If not, the spare rate is raised to find out again.
     pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
-        if !self.commits.is_device_busy(now) || self.spare.admits_optional_work() {
+        if !self.commits.is_device_busy(now) || self.has_spare() {
             return true;
         }
         // A rate that no work tests must not grow far.

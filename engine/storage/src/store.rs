@@ -173,7 +173,7 @@ impl LogStore {
                 producer_limit.retry_window,
             ),
             producer_limit,
-            removals: Removals::default(),
+            removals: Removals::new(limits.syncfs_partitions_min),
             write_back,
             reads: Reads::new(limits.read_bytes, limits.segment_reads == SegmentReads::Splice),
             repairs: Repairs::new(limits.scrub, limits.seed),
@@ -264,6 +264,11 @@ impl LogStore {
     /// Replaces the compaction settings.
     pub fn set_cleaner(&mut self, config: CleanerConfig) {
         self.compactor.reconfigure(config);
+    }
+
+    /// Sets `corelog.journal.backlog.max.bytes`. A larger backlog is written back, whether or not the disk has spare bandwidth.
+    pub fn set_backlog_limit(&mut self, bytes: u64) {
+        self.write_back.set_backlog_limit(bytes);
     }
 
     /// Returns the compaction counters.
@@ -632,10 +637,6 @@ impl LogStore {
         }
 
         self.counts.tail_misses += 1;
-        // A coordinator reads its partition only once.
-        if matches!(request.owner, ReadOwner::Request | ReadOwner::Follower | ReadOwner::SharePartition) {
-            self.tails.record_miss();
-        }
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
         self.count_reads(id, request.owner.is_copy(), before);
@@ -652,6 +653,7 @@ impl LogStore {
             };
 
             let len = fetched.len();
+            self.tails.record_miss(len);
             self.counts.segment_bytes += len as u64;
             self.reads.counts.zero_copy_bytes += (len - fetched.memory()) as u64;
             counts.record_fetch(Some(if is_follower { 0 } else { len }));
@@ -1098,7 +1100,7 @@ impl LogStore {
         self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
         self.commits.submitted(self.journal.submitted_sequence(), now);
         self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
-        self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.unwritten_bytes());
+        self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.in_flight_bytes());
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.

@@ -1,7 +1,7 @@
 //! Shard-wide memory accounting and eviction for the partitions' in-memory tails. The oldest flushed chunks go first.
 //!
-//! Readers that keep up need little flushed data, so little is kept. Once a reader misses the cache, it may fill its whole
-//! budget for a while.
+//! Readers that keep up need little flushed data, so little is kept. The cache grows by the bytes that readers have
+//! to get from disk, until they no longer miss it or it reaches its budget.
 
 mod closed_chunks;
 
@@ -24,10 +24,9 @@ const SPARE_DIVISOR: usize = 16;
 const DOUBLING_DIVISOR: usize = 8;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
-/// Flushed data is limited to the budget divided by this, but to no less than [`CLEAN_BYTES_MIN`], while no reader lags.
-const CLEAN_DIVISOR: usize = 16;
+/// The flushed data that is kept while no reader lags.
 const CLEAN_BYTES_MIN: usize = 32 << 20;
-/// How long the whole budget is used after a miss.
+/// How long the cache keeps its size after the last miss.
 const LAG_HOLD: Micros = Micros::from_secs(600);
 
 /// Sums over all logs of a shard.
@@ -65,10 +64,11 @@ pub(crate) struct TailCache {
     pool: ChunkPool,
     closed_chunks: ClosedChunks,
     shrink_cursor: usize,
-    /// Whether a consumer or follower has missed the cache since the last eviction.
-    has_missed: bool,
-    /// The whole budget is used until this time.
-    uses_budget_until: Instant,
+    /// Bytes that readers got from disk since the last eviction.
+    missed_bytes: usize,
+    /// Further flushed bytes that are kept for lagging readers, until `lag_expires_at`.
+    lag_bytes: usize,
+    lag_expires_at: Instant,
 }
 
 impl TailCache {
@@ -87,8 +87,9 @@ impl TailCache {
             pool,
             closed_chunks: ClosedChunks::new(),
             shrink_cursor: 0,
-            has_missed: false,
-            uses_budget_until: Instant::ZERO,
+            missed_bytes: 0,
+            lag_bytes: 0,
+            lag_expires_at: Instant::ZERO,
         }
     }
 
@@ -164,9 +165,9 @@ impl TailCache {
         self.lent_bytes = bytes;
     }
 
-    /// Records that a consumer or follower had to read from disk.
-    pub(crate) fn record_miss(&mut self) {
-        self.has_missed = true;
+    /// Records that a reader got `bytes` from disk.
+    pub(crate) fn record_miss(&mut self, bytes: usize) {
+        self.missed_bytes += bytes;
     }
 
     /// Starts counting a log that recovery has filled.
@@ -284,13 +285,16 @@ impl TailCache {
     /// Returns the memory use above which flushed chunks are evicted.
     #[inline]
     fn target_memory(&mut self, now: Instant) -> usize {
-        if core::mem::take(&mut self.has_missed) {
-            self.uses_budget_until = self.uses_budget_until.max(now + LAG_HOLD);
+        if self.missed_bytes > 0 {
+            self.lag_bytes = self.limit.min(self.lag_bytes + self.missed_bytes);
+            self.lag_expires_at = self.lag_expires_at.max(now + LAG_HOLD);
+            self.missed_bytes = 0;
+        } else if now >= self.lag_expires_at {
+            self.lag_bytes = 0;
         }
-        if now < self.uses_budget_until {
-            return self.limit.saturating_sub(self.lent_bytes);
-        }
-        self.limit.min(self.accounts.dirty_bytes as usize + (self.limit / CLEAN_DIVISOR).max(CLEAN_BYTES_MIN))
+
+        let clean_bytes = CLEAN_BYTES_MIN + self.lag_bytes;
+        self.limit.saturating_sub(self.lent_bytes).min(self.accounts.dirty_bytes as usize + clean_bytes)
     }
 
     /// Evicts the flushed data that readers are unlikely to need, or that exceeds the limit.
@@ -327,7 +331,8 @@ impl TailCache {
 
     /// Fills the pool up to the limit and faults in its pages.
     pub(crate) fn prefault(&mut self, block: usize) {
-        self.uses_budget_until = Instant::MAX;
+        self.lag_bytes = self.limit;
+        self.lag_expires_at = Instant::MAX;
         self.pool.fill_to(self.limit.saturating_sub(self.accounts.memory), block);
     }
 }

@@ -14,7 +14,7 @@
 //! | more | write | carry, else seal |
 //! | more, in very many partitions | write | seal |
 //!
-//! A write is *deferred* if the pass is overdue on a busy device, or if its log already has a backlog. The records then stay
+//! A write is *deferred* if its log already has a backlog, or if write-back is behind on a busy device. The records then stay
 //! in the journal, and only their segment's other files are written. See [`crate::backlog`].
 //!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
@@ -74,9 +74,9 @@ const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
 /// Index entries buffered in memory before an active segment's index files are appended to.
 const INDEX_ENTRIES_BUFFERED: usize = 256;
 /// The dirty bytes that start a pass, unless the tail cache is small or checkpoints are large.
-const PASS_BYTES: u64 = 128 << 20;
+const PASS_BYTES: u64 = 64 << 20;
 /// A pass takes at least this many times the size of a checkpoint, as far as the tail cache allows.
-const PASS_CHECKPOINTS: u64 = 32;
+const PASS_CHECKPOINTS: u64 = 128;
 /// Journal files that the backlog no longer needs get a checkpoint of their own if no other frees them within this time.
 const RELEASE_DELAY: Micros = Micros::from_secs(5);
 /// Retry delay after a transient error such as a full disk.
@@ -207,6 +207,8 @@ pub(crate) struct WriteBack {
     syncfs_partitions_min: usize,
     pass: Pass,
     syncfs: SyncfsBatch,
+    /// Each attempt at the current checkpoint must first make removals durable.
+    has_unsynced_removals: bool,
     /// The partitions that the current pass has yet to handle.
     queue: VecDeque<PartitionId>,
     to_finalize: VecDeque<PartitionId>,
@@ -256,6 +258,7 @@ impl WriteBack {
             syncfs_partitions_min: limits.syncfs_partitions_min,
             pass: Pass::Idle,
             syncfs: SyncfsBatch::default(),
+            has_unsynced_removals: false,
             queue: VecDeque::new(),
             to_finalize: VecDeque::new(),
             dirty_trigger: pass_bytes,
@@ -282,6 +285,10 @@ impl WriteBack {
     #[inline]
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.out_of_space || self.copier.is_out_of_space()
+    }
+
+    pub(crate) fn set_backlog_limit(&mut self, bytes: u64) {
+        self.backlog_limits.bytes_max = bytes;
     }
 
     /// Returns the number of checkpoints and `syncfs` calls in flight.
@@ -513,14 +520,20 @@ impl WriteBack {
     fn begin_pass(&mut self, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Idle, "one pass runs at a time");
         self.assess_backlog(cx);
-        self.checkpoint_wanted = false;
+        let is_requested = core::mem::take(&mut self.checkpoint_wanted);
 
         let mut target = cx.journal.newest_ordinal().unwrap_or(0);
 
         // The last batch of a busy partition ends in a partial block, so it stays unflushed. With many partitions, most of
-        // those are in the previous file, and carrying them would be a second write.
+        // those are in the previous file, and carrying them would be a second write. A requested pass may have to
+        // release a corrupt file, so it leaves none.
         let has_room = !cx.journal.is_low_on_files() && !cx.journal.awaits_files();
-        if self.is_deferring(cx) && has_room && cx.journal.files_in_use() >= 3 && self.stop == Shutdown::Running {
+        if self.is_deferring(cx)
+            && has_room
+            && !is_requested
+            && cx.journal.files_in_use() >= 2
+            && self.stop == Shutdown::Running
+        {
             target = cx.journal.previous_ordinal().unwrap_or(target);
         }
         self.last_target = target;
@@ -623,9 +636,13 @@ impl WriteBack {
         match self.backlog_limits.policy {
             WriteBackPolicy::Required => true,
             WriteBackPolicy::Spare => {
-                self.stop == Shutdown::Running
-                    && cx.io.scheduler.is_device_busy(now)
-                    && self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
+                if self.stop != Shutdown::Running || !cx.io.scheduler.is_device_busy(now) {
+                    return false;
+                }
+
+                // Once write-back has fallen behind, even the lowest spare rate would be taken from producers.
+                let is_behind = !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare();
+                is_behind || self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
             }
         }
     }
@@ -667,9 +684,10 @@ impl WriteBack {
             return FlushAction::Done;
         }
 
-        // Carrying releases journal files without a small write to each segment, but frees no memory.
+        // Carrying releases journal files without a small write to each segment, but frees no memory. A deferred write
+        // is cheaper than either.
         let has_whole_blocks = small_plan.is_some();
-        let may_carry = if has_whole_blocks { !is_under_pressure } else { !seals };
+        let may_carry = if has_whole_blocks { !is_under_pressure && !defers } else { !seals };
         if blocks_release
             && may_carry
             && let Some(bytes) = bytes_to_carry(log, has_whole_blocks, progress, freed_files, cx.journal)
@@ -986,7 +1004,13 @@ impl WriteBack {
         let version = checkpoint::KIND.version;
         let incarnation = self.incarnation;
         let slot = Slot { version, generation, first_ordinal, incarnation, content };
-        let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
+        let mut steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
+
+        // The checkpoint forgets the deleted segments, so their files must not reappear after it.
+        self.has_unsynced_removals |= cx.removals.take_unsynced();
+        if self.has_unsynced_removals {
+            steps.insert(0, Step::SyncAll);
+        }
 
         self.pass = Pass::Checkpointing;
         self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal }, steps, cx);
@@ -1002,6 +1026,7 @@ impl WriteBack {
     fn checkpoint_written(&mut self, first_ordinal: u64, backlog_ordinal: u64, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
+        self.has_unsynced_removals = false;
         for log in cx.partitions.iter_mut() {
             log.compaction.checkpoint_written();
         }
@@ -1125,11 +1150,13 @@ fn cleaner_awaits_seal(p: &PartitionLog) -> bool {
 fn pass_bytes(tail_bytes: usize, checkpoint_len: usize) -> u64 {
     let tail_bytes = tail_bytes as u64;
     let usual = PASS_BYTES.min(tail_bytes / 4);
-    if tail_bytes < PASS_BYTES {
+    if tail_bytes < 2 * PASS_BYTES {
         // A small cache has no room for a longer pass.
         return usual;
     }
-    (PASS_CHECKPOINTS * checkpoint_len as u64).clamp(usual, tail_bytes / 2)
+
+    // The rest of the dirty limit takes the appends while the pass runs.
+    (PASS_CHECKPOINTS * checkpoint_len as u64).clamp(usual, tail_bytes / 3)
 }
 
 /// Appends an unflushed batch to the journal again, which must have room for it.

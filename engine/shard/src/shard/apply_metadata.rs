@@ -196,6 +196,7 @@ impl Shard {
         self.logs.set_move_rate(self.config.move_throttle);
         self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
         self.logs.set_cleaner(self.config.cleaner);
+        self.logs.set_backlog_limit(self.config.journal.backlog_bytes_max);
 
         // Topics inherit their defaults from the broker.
         for topic in self.metadata.image().topics() {

@@ -37,7 +37,7 @@ use crate::{LogEvents, PartitionId, StorageError};
 
 /// A round takes up to the tail cache's size divided by this, and this many bytes. Its first log may exceed that.
 const ROUND_DIVISOR: u64 = 8;
-const ROUND_BYTES_MAX: u64 = 128 << 20;
+const ROUND_BYTES_MAX: u64 = 64 << 20;
 /// Limits on the logs of a round and on the size of their extent lists, which bound the work of one poll.
 const ROUND_LOGS_MAX: usize = 2048;
 const ROUND_LIST_BYTES_MAX: u64 = 1 << 20;

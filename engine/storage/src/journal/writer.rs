@@ -165,6 +165,8 @@ pub struct Journal {
     /// The writes in flight, with the sequences of their commits.
     writes: Vec<(OpId, u64)>,
     unwritten_bytes: usize,
+    /// The part of them that is submitted.
+    in_flight_bytes: usize,
     /// Total since startup.
     submitted_bytes: u64,
     /// The number of `commits` for which durability was requested.
@@ -209,6 +211,7 @@ impl Journal {
             last_commit: Instant::ZERO,
             commits: VecDeque::new(),
             unwritten_bytes: 0,
+            in_flight_bytes: 0,
             submitted_bytes: 0,
             awaiting_sync: 0,
             syncing: None,
@@ -271,6 +274,12 @@ impl Journal {
     /// Returns the bytes buffered or in flight.
     pub fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
+    }
+
+    /// Returns the bytes of the writes in flight.
+    #[inline]
+    pub(crate) fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
     }
 
     /// Returns the ordinal of the oldest file in use, apart from those of the backlog.
@@ -722,6 +731,7 @@ impl Journal {
         actions.push(Action::Io { op, steps: smallvec![step] });
 
         self.writes.push((op, sequence));
+        self.in_flight_bytes += write_len;
         self.submitted_bytes += write_len as u64;
         self.awaiting_sync += usize::from(durable);
         self.commits.push_back(Commit {
@@ -801,6 +811,7 @@ impl Journal {
         }
 
         self.unwritten_bytes -= commit.write_len;
+        self.in_flight_bytes -= commit.write_len;
         if let Some(memory) = commit.memory.take() {
             self.pool.recycle(memory);
         }

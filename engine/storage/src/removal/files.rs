@@ -26,6 +26,11 @@ impl FileRemovals {
         self.counts.is_empty()
     }
 
+    /// Returns the number of partitions with unfinished removals.
+    pub(crate) fn partition_count(&self) -> usize {
+        self.counts.len()
+    }
+
     /// Returns the number of a partition's unfinished removals.
     pub(crate) fn pending_count(&self, id: PartitionId) -> usize {
         self.counts.get(&id).copied().unwrap_or(0)

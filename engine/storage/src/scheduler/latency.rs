@@ -14,6 +14,8 @@ use crate::JournalWatermarks;
 pub(super) const BUSY_TIME: Micros = Micros::from_millis(20);
 /// The minimum latency covers one to two windows of this length.
 const WINDOW: Micros = Micros::from_secs(10);
+/// With at most this many bytes in flight, a commit shows the latency of the device rather than its throughput.
+const SMALL_COMMIT_BYTES: u64 = 512 << 10;
 /// Large commits are expected to take longer, as on a device with this throughput.
 const BYTES_PER_MICROSECOND: u64 = 512;
 /// A commit is *delayed* beyond twice the minimum latency plus this.
@@ -58,7 +60,7 @@ struct Submission {
     last_sequence: u64,
     at: Instant,
     /// Includes earlier commits in flight, for which these may wait.
-    unwritten_bytes: u64,
+    in_flight_bytes: u64,
 }
 
 /// The minimum of the current and the previous window.
@@ -73,8 +75,11 @@ impl RecentMinimum {
     const EMPTY: Self = Self { current: u64::MAX, previous: u64::MAX, window_end: Instant::ZERO };
 
     /// Adds a sample and returns the minimum.
-    fn update(&mut self, now: Instant, sample: u64) -> u64 {
-        if now >= self.window_end {
+    ///
+    /// Only a small commit starts a window. On a saturated device all commits are large and slow, and their latency would
+    /// come to count as normal.
+    fn update(&mut self, now: Instant, sample: u64, in_flight_bytes: u64) -> u64 {
+        if now >= self.window_end && in_flight_bytes <= SMALL_COMMIT_BYTES {
             *self = Self { current: sample, previous: self.current, window_end: now + WINDOW };
         }
         self.current = self.current.min(sample);
@@ -118,11 +123,11 @@ impl CommitLatency {
 
     /// Records that the commits up to `sequence` have been submitted.
     #[inline]
-    pub(crate) fn handle_submitted(&mut self, now: Instant, sequence: u64, unwritten_bytes: usize) {
+    pub(crate) fn handle_submitted(&mut self, now: Instant, sequence: u64, in_flight_bytes: usize) {
         if sequence > self.submitted {
             self.submitted = sequence;
-            let unwritten_bytes = unwritten_bytes as u64;
-            self.in_flight.push_back(Submission { last_sequence: sequence, at: now, unwritten_bytes });
+            let in_flight_bytes = in_flight_bytes as u64;
+            self.in_flight.push_back(Submission { last_sequence: sequence, at: now, in_flight_bytes });
         }
     }
 
@@ -145,8 +150,8 @@ impl CommitLatency {
         }
 
         let recent = if is_synced { &mut self.synced_minimum } else { &mut self.unsynced_minimum };
-        let minimum = recent.update(now, now.0 - commit.at.0);
-        let transferred_at = commit.at + Micros(commit.unwritten_bytes / BYTES_PER_MICROSECOND);
+        let minimum = recent.update(now, now.0 - commit.at.0, commit.in_flight_bytes);
+        let transferred_at = commit.at + Micros(commit.in_flight_bytes / BYTES_PER_MICROSECOND);
         let delayed_from = transferred_at + Micros(2 * minimum) + DELAY_MARGIN;
         if now <= delayed_from {
             return;

@@ -104,6 +104,22 @@ fn overlapping_stalls_count_once() {
     assert_eq!(scheduler.commits.device_delay(), Micros(5_500 + 47_500));
 }
 
+#[test]
+fn lasting_saturation_does_not_come_to_count_as_normal() {
+    const LATENCY_US: u64 = 32_000;
+    let mut scheduler = scheduler();
+    commit(&mut scheduler, 1, 0, 1_000);
+
+    // A minute with four mebibytes in flight at 125 MB/s.
+    for sequence in 2..2_000 {
+        let before = scheduler.commits.device_delay();
+        let reached = JournalWatermarks { written: sequence, durable: sequence };
+        scheduler.commits.handle_submitted(Instant(sequence * LATENCY_US), sequence, 4 << 20);
+        scheduler.commits.handle_progress(Instant((sequence + 1) * LATENCY_US), reached);
+        assert!(scheduler.commits.device_delay().0 - before.0 > LATENCY_US / 2, "commit {sequence}");
+    }
+}
+
 /// Returns the spare rates of a minute with unlimited demand, given the delay per period at each rate.
 fn spare_rates(delay_us: impl Fn(u64) -> u64) -> Vec<u64> {
     let mut spare = SpareRate::new(1);

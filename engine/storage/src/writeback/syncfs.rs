@@ -12,6 +12,9 @@ use crate::writeback::segment_write::SegmentWrite;
 const WRITTEN_MAX: usize = 1024;
 /// Unsynced bytes also trigger one when they reach the tail cache size divided by this.
 const TAIL_DIVISOR: u64 = 16;
+/// So do this many write-backs with indexes. Those files are buffered, so the sync writes them all at once, and on a volume
+/// that limits its operations, commits wait behind them.
+const INDEXED_MAX: usize = 8;
 
 /// The write-backs waiting for a `syncfs`.
 #[derive(Debug, Default)]
@@ -23,6 +26,8 @@ pub(super) struct SyncfsBatch {
     written: Vec<SegmentWrite>,
     /// Total size of `written`.
     written_bytes: u64,
+    /// The number of `written` that have written indexes.
+    indexed: usize,
     is_syncing: bool,
 }
 
@@ -48,21 +53,25 @@ impl SyncfsBatch {
     pub(super) fn ended(&mut self, written: Option<SegmentWrite>) {
         self.writing -= 1;
         if let Some(write) = written {
-            if write.deferred.is_none() {
-                self.written_bytes += write.plan.to - write.plan.from;
-            }
+            // The batches of a deferred write also stay dirty until the sync.
+            self.written_bytes += write.plan.to - write.plan.from;
+            self.indexed += usize::from(write.indexed != (0, 0));
             self.written.push(write);
         }
     }
 
     /// Takes the batch to sync, if no more writes are in flight or a threshold is reached.
     pub(super) fn take_due(&mut self) -> Option<Vec<SegmentWrite>> {
-        let is_due = self.writing == 0 || self.written.len() >= WRITTEN_MAX || self.written_bytes >= self.bytes_max;
+        let is_due = self.writing == 0
+            || self.written.len() >= WRITTEN_MAX
+            || self.written_bytes >= self.bytes_max
+            || self.indexed >= INDEXED_MAX;
         if self.written.is_empty() || self.is_syncing || !is_due {
             return None;
         }
         self.is_syncing = true;
         self.written_bytes = 0;
+        self.indexed = 0;
         Some(core::mem::take(&mut self.written))
     }
 
@@ -86,6 +95,19 @@ mod tests {
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
         let lock = DirectoryLock::new(PartitionId(id)).acquire(Holder::WriteBack);
         SegmentWrite { lock, plan, indexed: (0, 0), deferred: None }
+    }
+
+    #[test]
+    fn indexes_are_synced_in_small_groups() {
+        let mut batch = SyncfsBatch::default();
+        batch.begin_pass(true, 1 << 30);
+        batch.begin();
+        for id in 0..INDEXED_MAX as u32 {
+            assert!(batch.take_due().is_none());
+            batch.begin();
+            batch.ended(Some(SegmentWrite { indexed: (1, 1), ..written(id) }));
+        }
+        assert_eq!(batch.take_due().map(|due| due.len()), Some(INDEXED_MAX));
     }
 
     #[test]

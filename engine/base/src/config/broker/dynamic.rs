@@ -225,6 +225,7 @@ const DYNAMIC: &[&str] = &[
     "config.providers",
     "cordoned.log.dirs",
     "corelog.durability",
+    "corelog.journal.backlog.max.bytes",
     "errors.deadletterqueue.auto.create.topics.enable",
     "errors.deadletterqueue.topic.name.prefix",
     "follower.fetch.last.tiered.offset.enable",

@@ -248,6 +248,52 @@ fn missing_journal_file_is_data_loss() {
 }
 
 #[test]
+fn missing_directory_is_refused_although_the_backlog_has_its_records() {
+    let store = filled(200_000);
+    let mut disk = store.disk.restart(0);
+    for path in disk.paths().iter().filter(|path| path.starts_with("topics/t-0/")) {
+        disk.erase(path);
+    }
+    disk.erase("topics/t-0");
+    let error = store.reopen(disk.clone()).err().expect("the loss is reported");
+    assert!(error.message.contains("topics/t-0 is missing"), "{}", error.message);
+
+    let mut accepted = store.reopen_accepting_loss(disk);
+    accepted.expects_corruption = true;
+    assert_eq!(accepted.offsets(0), Vec::from_iter(0..FILLED));
+}
+
+#[test]
+fn lowering_the_limit_completes_write_back_under_load() {
+    let mut store = filled(200_000).restart();
+    store.logs.set_backlog_limit(0);
+    (0..8).for_each(|_| store.commit(0, 4));
+    assert_eq!(store.logs.stats().backlog_bytes, 0);
+
+    store.stop();
+    assert!(store.segment_files() == Vec::from_iter((0..FILLED + 32).flat_map(batch)));
+}
+
+#[test]
+fn segments_that_expire_without_a_sync_do_not_outlast_the_next_checkpoint() {
+    let mut store = filled(200_000);
+    store.config.syncfs_partitions_min = 1;
+    let mut store = store.restart();
+    let has_first_segment =
+        |disk: &FaultDisk| disk.paths().iter().any(|path| path.contains("t-0/00000000000000000000"));
+    assert!(has_first_segment(&store.disk));
+
+    store.logs.begin_log_start(store.id(0), Offset(FILLED / 2));
+    store.run_until_idle();
+    store.logs.request_checkpoint();
+    store.run_until_idle();
+
+    for seed in 0..20 {
+        assert!(!has_first_segment(&store.crash(seed).disk), "seed {seed}");
+    }
+}
+
+#[test]
 fn quiet_partitions_do_not_keep_journal_files() {
     const QUIET: usize = 40;
     /// The files that recovery replays, the slack of the backlog, and the files that await a checkpoint or are free.
