@@ -49,6 +49,8 @@ fn options() -> Options {
         .argument("64M")
         .set("corelog.journal.file.bytes", "65536")
         .set("corelog.journal.files.max", "4")
+        // The cases need the segment files, whose write-back a slow disk would otherwise defer.
+        .set("corelog.journal.backlog.max.bytes", "0")
         .set("corelog.metadata.journal.file.bytes", "65536")
         .set("log.retention.ms", "-1")
         .set("corelog.segment.bytes.min", "4096")
