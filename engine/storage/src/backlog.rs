@@ -4,19 +4,21 @@
 //! [`Span`](crate::log::backlog::Span) to their log. [`read`] gets the bytes back, and [`copy`] writes them to the segment
 //! files later. Records that are deleted first are never written twice.
 //!
-//! Journal files are released oldest first, so the copier also works in that order. This module has the rules for when the
-//! backlog may grow, and when it must shrink.
+//! A journal file is freed once no span needs it. Segments are written in order, so the copier frees the oldest first. This
+//! module has the rules for when the backlog may grow, and when it must shrink.
 
 pub(crate) mod copy;
 pub(crate) mod read;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use corelog_base::config::WriteBackPolicy;
 
 use crate::disk_space::DiskSpace;
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
+use crate::log_table::LogTable;
 use crate::{LogLimits, PartitionId};
 
 /// A shard may have one span per this many bytes of its tail cache, which keeps checkpoints small beside a pass.
@@ -102,7 +104,7 @@ impl BacklogLimits {
 
     /// Compares the backlog with these limits and with the free disk space.
     pub(crate) fn status(&self, accounts: &BacklogAccounts, journal: &Journal, disk: &DiskSpace) -> BacklogStatus {
-        let files = accounts.first_ordinal().map_or(0, |first| journal.replay_ordinal().saturating_sub(first));
+        let files = accounts.first_ordinal().map_or(0, |first| journal.backlog_files_from(first) as u64);
         let is_within_limits =
             accounts.bytes < self.bytes_max && files < self.files_max && accounts.spans < self.spans_max;
 
@@ -116,6 +118,33 @@ impl BacklogLimits {
 
         BacklogStatus { may_grow, must_shrink, is_short_of_space }
     }
+}
+
+/// Removes the journal files that no span needs from `files`, and returns their ordinals. `files` has the ordinal and slot of
+/// each, and is sorted.
+pub(crate) fn take_unused_files(files: &mut Vec<(u64, u32)>, logs: &LogTable) -> Vec<u64> {
+    // For each ordinal at which the files of any span start, the highest at which they end.
+    let mut ranges = BTreeMap::new();
+    for span in logs.iter().flat_map(|log| log.backlog.spans()) {
+        let ordinals = span.ordinals();
+        let end = ranges.entry(ordinals.start).or_insert(ordinals.end);
+        *end = ordinals.end.max(*end);
+    }
+
+    let mut ranges = ranges.into_iter().peekable();
+    let mut needed_below = 0;
+    let mut unused = Vec::new();
+    for (ordinal, slot) in core::mem::take(files) {
+        while let Some((_, end)) = ranges.next_if(|(start, _)| *start <= ordinal) {
+            needed_below = end.max(needed_below);
+        }
+        if ordinal < needed_below {
+            files.push((ordinal, slot));
+        } else {
+            unused.push(ordinal);
+        }
+    }
+    unused
 }
 
 /// Returns the disk space that copying may need before it frees a journal file: the records of one pass.

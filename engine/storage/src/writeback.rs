@@ -39,7 +39,7 @@ use foreign_dir::ForeignDir;
 
 use crate::ab_file::Slot;
 use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
-use crate::backlog::{BacklogLimits, BacklogStatus};
+use crate::backlog::{BacklogLimits, BacklogStatus, take_unused_files};
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
@@ -97,8 +97,9 @@ enum WriteBackJob {
     LoadIndex { lock: LockToken, segment: Offset },
     /// Completes the files of an active segment at shutdown.
     Finalize { lock: LockToken },
-    /// Writes a checkpoint whose replay starts at `first_ordinal`, and whose backlog starts at `backlog_ordinal`.
-    Checkpoint { first_ordinal: u64, backlog_ordinal: u64 },
+    /// Writes a checkpoint whose replay starts at `first_ordinal`, and whose backlog starts at `backlog_ordinal`. It does not
+    /// need the journal files with the `unused` ordinals between the two.
+    Checkpoint { first_ordinal: u64, backlog_ordinal: u64, unused: Vec<u64> },
 }
 
 /// The phase of the current pass.
@@ -223,6 +224,8 @@ pub(crate) struct WriteBack {
     pub(crate) copier: Copier,
     /// The time of the pass that frees the journal files which the backlog no longer needs.
     release_at: Option<Instant>,
+    /// The size of the backlog in bytes at the last checkpoint of this process.
+    checkpointed_backlog: Option<u64>,
     /// Write every whole block: an append is blocked although little is dirty.
     writes_all: bool,
     /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
@@ -268,6 +271,7 @@ impl WriteBack {
             deferrals: Deferrals::default(),
             copier: Copier::default(),
             release_at: None,
+            checkpointed_backlog: None,
             writes_all: false,
             seals_all: false,
             has_many_partitions: false,
@@ -434,11 +438,16 @@ impl WriteBack {
         (self.pass_bytes.div_ceil(geometry.file_len) as usize).clamp(geometry.files_max / 2, geometry.files_max)
     }
 
-    /// Requests a checkpoint if that frees journal files which the backlog no longer needs.
+    /// Requests a checkpoint if that may free journal files which the backlog no longer needs.
     fn poll_release(&mut self, now: Instant, cx: &mut WriteBackContext<'_>) {
         let backlog = cx.tails.backlog();
         let needed = backlog.first_ordinal().unwrap_or(u64::MAX).min(cx.journal.replay_ordinal());
-        if needed <= cx.journal.retained_ordinal() || self.pass != Pass::Idle || self.stop != Shutdown::Running {
+
+        // A deleted topic can leave unused files behind older ones that are still needed.
+        let file_len = cx.journal.geometry().file_len;
+        let may_have_shrunk = self.checkpointed_backlog.is_none_or(|bytes| bytes >= backlog.bytes() + file_len);
+        let may_free = needed > cx.journal.retained_ordinal() || (may_have_shrunk && cx.journal.backlog_files() > 1);
+        if !may_free || self.pass != Pass::Idle || self.stop != Shutdown::Running {
             self.release_at = None;
             return;
         }
@@ -528,12 +537,7 @@ impl WriteBack {
         // those are in the previous file, and carrying them would be a second write. A requested pass may have to
         // release a corrupt file, so it leaves none.
         let has_room = !cx.journal.is_low_on_files() && !cx.journal.awaits_files();
-        if self.is_deferring(cx)
-            && has_room
-            && !is_requested
-            && cx.journal.files_in_use() >= 2
-            && self.stop == Shutdown::Running
-        {
+        if self.is_deferring(cx) && has_room && !is_requested && self.stop == Shutdown::Running {
             target = cx.journal.previous_ordinal().unwrap_or(target);
         }
         self.last_target = target;
@@ -836,9 +840,9 @@ impl WriteBack {
                 }
                 cx.slots.release(lock, cx.partitions, cx.removals);
             }
-            (WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal }, Ok(_)) => {
+            (WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, Ok(_)) => {
                 self.out_of_space = false;
-                self.checkpoint_written(first_ordinal, backlog_ordinal, cx);
+                self.checkpoint_written(first_ordinal, backlog_ordinal, &unused, cx);
 
                 self.was_incomplete = core::mem::take(&mut self.is_incomplete);
                 if self.was_incomplete {
@@ -996,7 +1000,10 @@ impl WriteBack {
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
         let backlog_ordinal = cx.tails.backlog().first_ordinal().unwrap_or(first_ordinal);
-        let backlog_files = cx.journal.slots_of(backlog_ordinal..first_ordinal);
+        let mut backlog_files = cx.journal.slots_of(backlog_ordinal..first_ordinal);
+        let unused = take_unused_files(&mut backlog_files, cx.partitions);
+        self.checkpointed_backlog = Some(cx.tails.backlog().bytes());
+
         let metadata_offset = status.metadata_offset;
         let content = Checkpoint { metadata_offset, journal_end, partitions, backlog_files }.to_bytes();
         self.pass_bytes = pass_bytes(cx.tails.limit(), content.len());
@@ -1013,7 +1020,7 @@ impl WriteBack {
         }
 
         self.pass = Pass::Checkpointing;
-        self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal }, steps, cx);
+        self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, steps, cx);
     }
 
     /// Returns the ordinal of the oldest journal file that has an unflushed batch, or else of the newest file.
@@ -1023,7 +1030,13 @@ impl WriteBack {
     }
 
     /// Ends the pass by releasing the journal files that the durable checkpoint does not need.
-    fn checkpoint_written(&mut self, first_ordinal: u64, backlog_ordinal: u64, cx: &mut WriteBackContext<'_>) {
+    fn checkpoint_written(
+        &mut self,
+        first_ordinal: u64,
+        backlog_ordinal: u64,
+        unused: &[u64],
+        cx: &mut WriteBackContext<'_>,
+    ) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
         self.has_unsynced_removals = false;
@@ -1033,6 +1046,7 @@ impl WriteBack {
 
         cx.journal.set_checkpoint_generation(self.generation);
         cx.journal.release_except_backlog(first_ordinal, backlog_ordinal);
+        cx.journal.free_unused(unused);
         while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
             self.by_journal_file.pop_front();
         }

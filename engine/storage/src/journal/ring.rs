@@ -1,7 +1,7 @@
 //! Journal file allocation and recycling.
 //!
 //! A file is used only after it is prepared: allocated and synced, along with its directory. It becomes free again once it
-//! is released, the backlog does not need it, *and* a commit in a later file is durable. Files are freed oldest first.
+//! is released, the backlog does not need it, *and* a commit in a later file is durable.
 //!
 //! A free file that the ring no longer needs is *retired*: shortened to its header block. It is not removed, because the
 //! file counts in the other headers and in the superblock would then report it as lost. Such a file is always either of
@@ -221,7 +221,11 @@ impl Ring {
         if self.retained_from == self.released_below {
             return 0;
         }
-        self.index_of(self.released_below) - self.index_of(self.retained_from)
+        self.backlog_files_from(self.retained_from)
+    }
+
+    pub(super) fn backlog_files_from(&self, ordinal: u64) -> usize {
+        self.index_of(self.released_below).saturating_sub(self.index_of(ordinal))
     }
 
     /// Iterates over the other files in use.
@@ -287,6 +291,15 @@ impl Ring {
         let below = self.retained_from.min(durable_ordinal);
         while let Some(used) = self.in_use.pop_front_if(|used| used.ordinal < below) {
             self.free.push_back(used.slot);
+        }
+    }
+
+    /// Frees a released file between those of the backlog.
+    pub(super) fn free_unused(&mut self, ordinal: u64) {
+        assert!(ordinal < self.released_below, "recovery does not replay the file");
+        if let Ok(index) = self.in_use.binary_search_by_key(&ordinal, |used| used.ordinal) {
+            self.free.push_back(self.in_use[index].slot);
+            self.in_use.remove(index);
         }
     }
 

@@ -137,6 +137,8 @@ pub struct RecoveredJournal {
     /// The ordinal from which files stay in use, and the slots of those before `first_needed`, by ordinal.
     pub(super) retained_from: u64,
     pub(super) backlog_files: BTreeMap<u64, u32>,
+    /// The ordinals of the backlog's files that are gone.
+    pub(crate) lost_backlog_files: Vec<u64>,
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
     pub(super) next_ordinal: u64,
@@ -283,6 +285,7 @@ impl Files {
                 first_needed,
                 retained_from: self.backlog_ordinal.min(first_needed),
                 backlog_files: BTreeMap::new(),
+                lost_backlog_files: Vec::new(),
                 end_crc: 0,
                 end_ordinal: 0,
                 end_incarnation: 0,
@@ -468,6 +471,7 @@ impl Scanner<'_> {
                 continue;
             }
 
+            recovered.lost_backlog_files.push(ordinal);
             recovered.corruption.push(Corruption {
                 path: recovered.geometry.path(slot),
                 bytes: 0..file_len,

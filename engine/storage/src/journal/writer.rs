@@ -302,6 +302,11 @@ impl Journal {
         self.ring.backlog_files()
     }
 
+    /// Returns the number of released files from `ordinal` on that are still in use.
+    pub(crate) fn backlog_files_from(&self, ordinal: u64) -> usize {
+        self.ring.backlog_files_from(ordinal)
+    }
+
     /// Returns the ordinal and slot of each file in use with an ordinal in `ordinals`.
     pub(crate) fn slots_of(&self, ordinals: core::ops::Range<u64>) -> Vec<(u64, u32)> {
         let files = self.ring.in_use().iter().filter(|used| ordinals.contains(&used.ordinal));
@@ -330,9 +335,10 @@ impl Journal {
         self.ring.in_use().back().map(|used| used.ordinal)
     }
 
-    /// The ordinal of the file in use before the newest. A crash can leave a gap between them.
+    /// The ordinal of the file before the newest, unless it is released. A crash can leave a gap between them.
     pub(crate) fn previous_ordinal(&self) -> Option<u64> {
-        self.ring.in_use().iter().nth_back(1).map(|used| used.ordinal)
+        let previous = self.ring.in_use().iter().nth_back(1)?.ordinal;
+        (previous >= self.replay_ordinal()).then_some(previous)
     }
 
     /// Returns the ordinal of the next file. A checkpoint that needs no replay records it.
@@ -915,6 +921,14 @@ impl Journal {
         assert!(ordinal <= self.next_ordinal, "cannot release a future ordinal");
         self.ring.release(ordinal, backlog_ordinal);
         self.ring.reclaim(self.durable_ordinal);
+    }
+
+    /// Frees the released files with these sorted ordinals, which the durable checkpoint's backlog does not need.
+    pub(crate) fn free_unused(&mut self, ordinals: &[u64]) {
+        // The file with the last durable commit is left to a later checkpoint.
+        for &ordinal in ordinals.iter().take_while(|ordinal| **ordinal < self.durable_ordinal) {
+            self.ring.free_unused(ordinal);
+        }
     }
 
     /// Records a durable checkpoint or snapshot generation in future commits. Call before [`Self::release`], so that

@@ -45,6 +45,11 @@ impl Span {
         self.from.into()..end.into()
     }
 
+    /// Returns the ordinals of the journal files that may have its batches and its list, which follows them.
+    pub(crate) fn ordinals(&self) -> Range<u64> {
+        self.first_ordinal..self.list.ordinal.saturating_add(1)
+    }
+
     /// Returns whether `next` can be the next span of the log.
     pub(crate) fn is_followed_by(&self, next: &Self) -> bool {
         if self.seals {

@@ -3,11 +3,12 @@
 //! Nothing takes effect before the next checkpoint: after a crash, recovery writes the same bytes again. The caller
 //! syncs the file system once for all partitions.
 
+use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Disk, IoError, Step};
+use corelog_base::io::{Disk, IoError, OpenMode, Step};
 use corelog_base::types::Offset;
 
 use super::run_chain;
@@ -75,6 +76,28 @@ pub(super) fn flush(
 
     assert!(p.unflushed().next().is_none() && p.written_point().offset == p.log_end(), "everything is in the segments");
     Ok(is_intact)
+}
+
+/// Returns the operations that free the space which a later [`flush`] takes for the backlog of `p`. They are valid as long as
+/// its checkpoint and journal are.
+pub(super) fn rollback(p: &PartitionLog, ids: &mut Ids) -> Vec<Vec<Step>> {
+    let mut operations = Vec::new();
+    let mut previous_segment = None;
+    for span in p.backlog.spans() {
+        if previous_segment.replace(span.segment) == Some(span.segment) {
+            continue;
+        }
+
+        let path = p.segment_path(span.segment);
+        if span.from == 0 {
+            operations.push(vec![Step::RemoveFile { path }]);
+        } else {
+            let file = ids.file();
+            let open = Step::Open { file, path, mode: OpenMode { create: false, ..OpenMode::WRITE } };
+            operations.push(vec![open, Step::SetLen { file, len: span.from.into() }, Step::Close { file }]);
+        }
+    }
+    operations
 }
 
 /// Reads the bytes of [`first_spans`] from the journal.

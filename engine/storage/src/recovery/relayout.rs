@@ -13,13 +13,13 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{IoError, LogLevel, is_full};
+use corelog_base::io::{IoError, LogLevel, Step, is_full};
 use corelog_base::types::{METADATA_SHARD, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
 use corelog_wire::ids::TopicId;
 
-use super::flush::flush;
+use super::flush::{flush, rollback};
 use super::layout::{Layout, remove_other_layouts};
 use super::log_dirs::LogDirStates;
 use super::offline::{OfflineReplicas, write_offline_state};
@@ -27,7 +27,7 @@ use super::partition_dirs::UnclaimedDirs;
 use super::repair::Scope;
 use super::replay::Replay;
 use super::shard_files::{RecoveredShard, ShardFiles, open_old_shards, prepare_shard, read_shards};
-use super::{Recovery, StartError, start_error};
+use super::{Recovery, StartError, run_chain, start_error};
 use crate::PartitionId;
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::journal::RecoveredJournal;
@@ -55,7 +55,8 @@ impl LayoutChange<'_> {
         superblock: &mut Superblock,
     ) -> Result<(), StartError> {
         let Self { old, new, dirs, image, config, .. } = self;
-        let (moved, offline) = self.flush_old_layouts(recovery, files, superblock)?;
+        let mut rollback = Vec::new();
+        let (moved, offline) = self.flush_old_layouts(recovery, files, superblock, &mut rollback)?;
         let has_offline_state = !offline.dirs.is_empty();
         if has_offline_state {
             write_offline_state(recovery, &offline, new.generation)?;
@@ -67,7 +68,7 @@ impl LayoutChange<'_> {
             let checkpoint =
                 Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error))?;
+            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }
 
         dirs.sync(recovery)?;
@@ -105,6 +106,7 @@ impl LayoutChange<'_> {
         recovery: &mut Recovery<'_>,
         files: Vec<ShardFiles>,
         superblock: &Superblock,
+        rollback: &mut Vec<Vec<Step>>,
     ) -> Result<(Vec<Vec<PartitionCheckpoint>>, OfflineState), StartError> {
         let Self { old, new, dirs, image, config, .. } = *self;
         let contents = superblock.contents();
@@ -112,6 +114,7 @@ impl LayoutChange<'_> {
         self.offline.reveal_held_dirs(recovery, dirs, image, BrokerId(config.node_id))?;
         let mut flusher = Flusher {
             change: self,
+            rollback,
             block: contents.block as usize,
             unclaimed: UnclaimedDirs::list(recovery, dirs.online())?,
             moved: vec![Vec::new(); new.shards as usize],
@@ -150,16 +153,27 @@ impl LayoutChange<'_> {
         Ok((flusher.moved, offline))
     }
 
-    /// Abandons the change. If the disk is full, frees the space taken by the new layout.
-    fn abort(&self, recovery: &mut Recovery<'_>, error: &IoError) -> StartError {
+    /// Abandons the change. If the disk is full, frees the space taken by the new layout and by copies of the backlog.
+    fn abort(&self, recovery: &mut Recovery<'_>, error: &IoError, rollback: &mut Vec<Vec<Step>>) -> StartError {
         if !is_full(error) {
             return start_error(error);
         }
         // Best effort: the next start removes what is left.
         let _ = remove_other_layouts(recovery, self.dirs, self.offline, self.old);
+
+        // A running broker needs this space, to copy the backlog one journal file at a time.
+        let hint = if rollback.is_empty() {
+            ""
+        } else {
+            " and set corelog.journal.backlog.max.bytes=0 to write the backlog back first"
+        };
+        for steps in rollback.drain(..) {
+            let _ = run_chain(recovery.disk, steps);
+        }
+
         start_error(format!(
             "no space to convert the data directory to {} shards instead of {}: {}; free disk space or \
-             start with --cores {}",
+             start with --cores {}{hint}",
             self.new.shards, self.old.shards, error, self.old.shards
         ))
     }
@@ -168,6 +182,8 @@ impl LayoutChange<'_> {
 /// The state of a layout change while it flushes partitions.
 struct Flusher<'a> {
     change: &'a LayoutChange<'a>,
+    /// The operations that remove the copies of the backlog again.
+    rollback: &'a mut Vec<Vec<Step>>,
     block: usize,
     unclaimed: UnclaimedDirs,
     /// The partition checkpoints for each new shard.
@@ -256,10 +272,16 @@ impl Flusher<'_> {
         journal: &RecoveredJournal,
         mut p: PartitionLog,
     ) -> Result<(), StartError> {
-        replay.restore(&mut p, recovery)?;
+        let referenced = replay.restore(&mut p, recovery)?;
         self.unclaimed.claim(recovery, &mut p)?;
+
+        // Batches that release 0.3.0 has referenced are only in the segment, beyond the written point.
+        if referenced.is_empty() {
+            self.rollback.extend(rollback(&p, &mut recovery.ids));
+        }
+
         let is_intact = flush(recovery.disk, &mut p, journal, self.block, &mut recovery.ids)
-            .map_err(|error| self.change.abort(recovery, &error))?;
+            .map_err(|error| self.change.abort(recovery, &error, self.rollback))?;
         if !is_intact {
             let message = format!("the journal's backlog of {} is corrupt, and acknowledged records are lost", p.dir());
             recovery.accept_replica_loss(Scope::Log(&p), message)?;

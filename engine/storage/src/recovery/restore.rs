@@ -16,6 +16,8 @@ use super::shard_files::RecoveredShard;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::compaction::replacement;
 use crate::journal::Journal;
+use crate::log::backlog::Span;
+use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
 use crate::writeback::WriteBack;
 use crate::{Device, LogLimits, LogStore, MoveThrottle};
@@ -45,6 +47,7 @@ impl StoreBuilder<'_> {
         mut ids: Ids,
     ) -> Result<(ShardTopology, LogStore), StartError> {
         let Self { config, image, .. } = *self;
+        let lost_files = core::mem::take(&mut shard.journal.lost_backlog_files);
         let mut journal = Journal::start(recovery.disk, shard.journal, recovery.incarnation, &mut ids)?;
         journal.set_checkpoint_generation(shard.generation);
 
@@ -85,6 +88,7 @@ impl StoreBuilder<'_> {
             if unclaimed.claim(recovery, logs.partition_mut(id))? {
                 logs.write_log_start(id);
             }
+            report_lost_backlog(recovery, logs.partition(id), &lost_files);
             logs.account_recovered(id);
         }
 
@@ -102,6 +106,24 @@ impl StoreBuilder<'_> {
         }
         Ok((shard.topology, logs))
     }
+}
+
+/// Names the offsets of `log` that the journal files with the ordinals `lost_files` may have held.
+fn report_lost_backlog(recovery: &mut Recovery<'_>, log: &PartitionLog, lost_files: &[u64]) {
+    let spans = log.backlog.spans();
+    let is_affected = |span: &Span| lost_files.iter().any(|ordinal| span.ordinals().contains(ordinal));
+    let Some(first) = spans.iter().find(|span| is_affected(span)) else { return };
+    let last = spans.iter().rposition(is_affected).expect("one was found");
+
+    // The first batch of the next span may begin in a lost block.
+    let end = spans.get(last + 2).map_or(log.log_end(), |span| span.offset);
+    recovery.report.warn(format!(
+        "{}-{} may have lost records between offsets {} and {end}, which consumers cannot pass; unless it has other \
+         replicas, move their offsets to {end}, or delete the records before it",
+        log.topic(),
+        log.index(),
+        first.offset
+    ));
 }
 
 /// Finishes interrupted segment replacements and removes obsolete producer snapshots.

@@ -156,6 +156,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "(if MUTANT { self.by_age.last() } else { self.by_age.first() }).map(",
     },
     Mutant {
+        name: "file-with-lists-unused",
+        breaks: "a journal file that has only the lists of spans is freed",
+        file: SPANS,
+        original: "self.list.ordinal.saturating_add(1)",
+        mutated: "self.list.ordinal.saturating_add(u64::from(!MUTANT))",
+    },
+    Mutant {
         name: "copied-bytes-still-counted",
         breaks: "the size of the backlog never decreases",
         file: ACCOUNTS,

@@ -294,6 +294,47 @@ fn segments_that_expire_without_a_sync_do_not_outlast_the_next_checkpoint() {
 }
 
 #[test]
+fn files_behind_an_older_backlog_are_freed_without_copying_it() {
+    let mut store = filled(200_000).restart();
+    let kept_files = store.logs.stats().backlog_files;
+    (0..40).for_each(|_| store.commit(2, 4));
+    assert!(store.logs.stats().backlog_files > kept_files + 10);
+
+    store.disk.inject(Fault { on: StepKind::Write, path: ".log".to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
+    store.logs.begin_log_start(store.id(2), Offset(160));
+    (0..8).for_each(|_| store.run_for_a_second());
+
+    // The last batches of partition 0 were deferred by the first pass after the restart.
+    let stats = store.logs.stats();
+    assert!(stats.backlog_files <= kept_files + 5 && stats.backlog_written_bytes == 0, "{kept_files}: {stats:?}");
+
+    // The freed files are reused.
+    store.disk.heal();
+    store.run_for_a_second();
+    for seed in 0..20 {
+        store.commit(2, 4);
+        assert_eq!(store.crash(seed).offsets(0), Vec::from_iter(0..FILLED), "seed {seed}");
+    }
+}
+
+#[test]
+fn change_of_core_count_that_fills_the_disk_returns_the_space() {
+    let store = filled(200_000);
+    let mut disk = store.disk.restart(0);
+    disk.set_capacity(disk.total_bytes() - disk.free_bytes() + 400_000);
+
+    let error = recover(&mut disk, store.config.clone(), &Store::options(store.now, 2)).err().expect("the start fails");
+    assert!(error.message.contains("corelog.journal.backlog.max.bytes=0"), "{}", error.message);
+    assert!(!disk.paths().iter().any(|path| path.ends_with(".log")), "{:?}", disk.paths());
+
+    for disk in [disk.kill(0), disk.restart(1)] {
+        let mut store = store.reopen(disk).unwrap().restart_without_backlog();
+        store.drain(|_| {});
+        assert_eq!(store.offsets(0), Vec::from_iter(0..FILLED));
+    }
+}
+
+#[test]
 fn quiet_partitions_do_not_keep_journal_files() {
     const QUIET: usize = 40;
     /// The files that recovery replays, the slack of the backlog, and the files that await a checkpoint or are free.
