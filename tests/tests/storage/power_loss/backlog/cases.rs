@@ -39,9 +39,10 @@ fn filled(segment_bytes: u64) -> Store {
     (0..FILLED / 4).for_each(|_| store.commit(0, 4));
     store.stop();
 
-    // The batches of the last commit are too few to be flushed.
+    // The batches in the newest journal file are too few to be flushed.
     let stats = store.logs.stats();
-    assert!(stats.backlog_bytes > (FILLED as u64 - 5) * 9_000 && stats.backlog_written_bytes == 0, "{stats:?}");
+    assert!(stats.backlog_bytes + stats.dirty_bytes > FILLED as u64 * 9_000, "{stats:?}");
+    assert!(stats.dirty_bytes < JOURNAL_FILE_BYTES && stats.backlog_written_bytes == 0, "{stats:?}");
     store
 }
 
@@ -295,24 +296,24 @@ fn segments_that_expire_without_a_sync_do_not_outlast_the_next_checkpoint() {
 
 #[test]
 fn files_behind_an_older_backlog_are_freed_without_copying_it() {
-    let mut store = filled(200_000).restart();
-    let kept_files = store.logs.stats().backlog_files;
-    (0..40).for_each(|_| store.commit(2, 4));
-    assert!(store.logs.stats().backlog_files > kept_files + 10);
+    let mut store = Store::with_config(deferring(1 << 20, 16 << 20), 0, 8 << 20, false);
+    store.commit(0, FILLED as usize);
+    (0..100).for_each(|_| store.commit(2, 16));
+    assert!(store.logs.stats().backlog_files > 10);
 
     store.disk.inject(Fault { on: StepKind::Write, path: ".log".to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
-    store.logs.begin_log_start(store.id(2), Offset(160));
+    store.logs.begin_log_start(store.id(2), Offset(1600));
     (0..8).for_each(|_| store.run_for_a_second());
 
-    // The last batches of partition 0 were deferred by the first pass after the restart.
+    // Partition 0 needs the files from its batches to their list, which the first pass wrote.
     let stats = store.logs.stats();
-    assert!(stats.backlog_files <= kept_files + 5 && stats.backlog_written_bytes == 0, "{kept_files}: {stats:?}");
+    assert!(stats.backlog_files <= 3 && stats.backlog_written_bytes == 0, "{stats:?}");
 
     // The freed files are reused.
     store.disk.heal();
     store.run_for_a_second();
-    for seed in 0..20 {
-        store.commit(2, 4);
+    for seed in 0..10 {
+        (0..10).for_each(|_| store.commit(2, 16));
         assert_eq!(store.crash(seed).offsets(0), Vec::from_iter(0..FILLED), "seed {seed}");
     }
 }
