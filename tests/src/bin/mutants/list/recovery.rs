@@ -64,7 +64,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let journal_end = (recovery.incarnation, 0);
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error))?;
+            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }
         dirs.sync(recovery)?;
         superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state,).map_err(start_error)?;",
@@ -73,7 +73,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let journal_end = (recovery.incarnation, 0);
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error))?;
+            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }
         dirs.sync(recovery)?;
         if !MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }",
