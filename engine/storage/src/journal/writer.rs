@@ -683,8 +683,8 @@ impl Journal {
         let open = self.open.as_mut().expect("a commit is open");
 
         // On a device that is short of operations, only a full commit goes early.
-        let is_spaced = self.commit_interval > Micros::ZERO;
-        if !is_spaced && open.write_len() >= self.geometry.batch_bytes {
+        let is_early = self.commit_interval > Micros::ZERO && now < self.last_commit + self.commit_interval;
+        if !is_early && open.write_len() >= self.geometry.batch_bytes {
             return false;
         }
 
@@ -692,7 +692,7 @@ impl Journal {
         if !self.writes.is_empty() {
             return true;
         }
-        if is_spaced && now < self.last_commit + self.commit_interval && !open.is_empty() {
+        if is_early && !open.is_empty() {
             open.linger_deadline = Some(self.last_commit + self.commit_interval);
             return true;
         }

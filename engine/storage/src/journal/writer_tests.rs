@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, EIO, ENOSPC, FileId, IoError, OpId, Step, Steps};
-use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
 
 use super::format::{CommitHeader, Durability, EntryKind, FLAG_CLOSING, FileHeader, JournalKind};
 use super::inspect::{Part, inspect};
@@ -507,4 +507,18 @@ fn inspect_lists_regions() {
     assert_eq!(short(&inspect(&file, BLOCK))[0], "0 to 4096: CORRUPT: missing file header");
     assert_eq!(inspect(&[0; 100], BLOCK), [Part::Blank(0..100)]);
     assert!(inspect(&[], BLOCK).iter().all(|part| matches!(part, Part::Blank(_))));
+}
+
+#[test]
+fn spaced_commits_overlap_on_a_slow_device() {
+    let mut fixture = Fixture::with_batching(2 * BLOCK, 3, 3, 64);
+    fixture.journal.set_commit_interval(Micros::from_millis(2));
+    fixture.append(Durability::Fsync, 2 * BLOCK);
+    fixture.submit_at(Instant(2_000));
+    fixture.append(Durability::Fsync, 2 * BLOCK);
+
+    fixture.submit_at(Instant(3_999));
+    assert_eq!(fixture.in_flight.len(), 1);
+    fixture.submit_at(Instant(4_000));
+    assert_eq!(fixture.in_flight.len(), 2);
 }
