@@ -67,6 +67,7 @@ pub(super) const KEYED_RECORD_BYTES: usize = 1000;
 const CATCH_UP: &str = "consume --fill 20000000 --topic long --keep";
 /// With many keys, all partitions grow at the same rate, so that retention by size acts like retention by time.
 const MAX: &str = "partitions-100 --rate max --record-size 990 --keys uniform:1000000";
+const SMALL_BATCHES: &str = "partitions-100 --rate max --batch-bytes 1000 --keys uniform:1000000";
 const ZSTD: &str = "partitions-100 --rate max --compression zstd";
 const IDLE: &str = "produce --clients 1 --rate 100";
 const AT_10_MB: &str = "partitions-100 --rate 48000";
@@ -117,6 +118,7 @@ pub(super) const ROWS: &[Row] = &[
     maximum("limited", "max-4", 4),
     maximum("limited", "max-100", 100),
     maximum("limited", "max-1000", 1000),
+    run("limited", "small-batches", SMALL_BATCHES, 100),
     keyed("librdkafka", KeyedProducer::Librdkafka),
     keyed("java", KeyedProducer::Java),
     latency("limited", "10mb-4", AT_10_MB, 4).retaining(200),
