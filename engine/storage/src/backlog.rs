@@ -8,6 +8,7 @@
 //! module has the rules for when the backlog may grow, and when it must shrink.
 
 pub(crate) mod copy;
+pub(crate) mod entry;
 pub(crate) mod read;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -672,6 +672,8 @@ mod tests {
             from: 0,
             to: 4_096,
             seals: true,
+            has_snapshot: true,
+            has_indexes: false,
             first_ordinal: 6,
             list,
         };

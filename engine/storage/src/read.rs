@@ -370,6 +370,9 @@ impl Reads {
 
     /// Positions a job in its segment, or has it load the indexes first.
     fn set_first_stage(&self, p: &PartitionLog, job: &mut ReadJob, block: usize) {
+        if p.backlog.has_indexes(job.segment) {
+            return job.position_by_spans(p, block);
+        }
         let Some(IndexHint { entry, time_hint }) = self.indexed_position(p, job.segment, &job.purpose) else {
             job.stage = ReadStage::Index;
             return;

@@ -15,7 +15,7 @@
 //! | more, in very many partitions | write | seal |
 //!
 //! A write is *deferred* if its log already has a backlog, or if write-back is behind on a busy device. The records then stay
-//! in the journal, and only their segment's other files are written. See [`crate::backlog`].
+//! in the journal. See [`crate::backlog`].
 //!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 
@@ -69,9 +69,12 @@ const SKIPPED_MAX: usize = 64;
 const WRITE_THRESHOLD_BYTES: u64 = 256 << 10;
 /// Tails of up to this many blocks get a larger carry budget.
 const SMALL_TAIL_BLOCKS: u64 = 8;
+/// While there is a backlog, the journal keeps this many more files for a large last batch, instead of carrying it. A producer
+/// with large batches fills several files before it returns to a partition.
+const LARGE_BATCH_FILES: u64 = 2;
 /// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
 const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
-/// Index entries buffered in memory before an active segment's index files are appended to.
+/// An active segment's index files are appended to after one to two times this many entries.
 const INDEX_ENTRIES_BUFFERED: usize = 256;
 /// The dirty bytes that start a pass, unless the tail cache is small or checkpoints are large.
 const PASS_BYTES: u64 = 64 << 20;
@@ -122,6 +125,8 @@ enum Pass {
 struct FlushProgress {
     /// The pass is to release the journal files below this ordinal.
     target: u64,
+    /// The same, for a large batch of which only a partial block is unflushed.
+    large_batch_target: u64,
     /// Bytes carried by this pass.
     carried_bytes: u64,
     /// The part of `carried_bytes` that is known to be durable.
@@ -426,7 +431,7 @@ impl WriteBack {
         // Besides the files of a pass, the journal needs the previous one, the reserve, and room while the pass runs.
         let mut extension = 0;
         if status.may_grow && !cx.tails.backlog().is_empty() {
-            let window = self.pass_files(cx.journal) + 5;
+            let window = self.pass_files(cx.journal) + LARGE_BATCH_FILES as usize + 5;
             extension = cx.journal.backlog_files() + window.saturating_sub(cx.journal.geometry().files_max);
         }
         cx.journal.set_extension(extension, status.is_short_of_space);
@@ -511,13 +516,21 @@ impl WriteBack {
     fn journal_needs_release(&self, cx: &WriteBackContext<'_>) -> bool {
         let journal = &*cx.journal;
         let used = journal.files_in_use();
-        if used < 2 || journal.newest_ordinal().is_none_or(|newest| newest <= self.last_target) {
+        if used < 2 {
+            return false;
+        }
+        let filled = journal.newest_ordinal().unwrap_or(0).saturating_sub(self.last_target) as usize;
+        if filled == 0 {
             return false;
         }
 
-        let used_max =
-            if self.is_deferring(cx) { self.pass_files(journal) + 1 } else { journal.geometry().files_max / 2 };
-        used > used_max || journal.is_low_on_files() || journal.awaits_files()
+        let is_due = if self.is_deferring(cx) {
+            // The last pass may have kept earlier files on purpose.
+            filled.min(used - 1) > self.pass_files(journal)
+        } else {
+            used > journal.geometry().files_max / 2
+        };
+        is_due || journal.is_low_on_files() || journal.awaits_files()
     }
 
     /// Returns whether there is a backlog that may grow, and the journal with it.
@@ -532,6 +545,7 @@ impl WriteBack {
         let is_requested = core::mem::take(&mut self.checkpoint_wanted);
 
         let mut target = cx.journal.newest_ordinal().unwrap_or(0);
+        let mut large_batch_target = target;
 
         // The last batch of a busy partition ends in a partial block, so it stays unflushed. With many partitions, most of
         // those are in the previous file, and carrying them would be a second write. A requested pass may have to
@@ -539,6 +553,7 @@ impl WriteBack {
         let has_room = !cx.journal.is_low_on_files() && !cx.journal.awaits_files();
         if self.is_deferring(cx) && has_room && !is_requested && self.stop == Shutdown::Running {
             target = cx.journal.previous_ordinal().unwrap_or(target);
+            large_batch_target = target.saturating_sub(LARGE_BATCH_FILES);
         }
         self.last_target = target;
 
@@ -567,7 +582,13 @@ impl WriteBack {
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
 
         self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit());
-        self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
+        self.pass = Pass::Flushing(FlushProgress {
+            target,
+            large_batch_target,
+            carried_bytes: 0,
+            carried_durable: 0,
+            carried_sequence,
+        });
     }
 
     /// Handles queued partitions as far as the limits on I/O in flight allow. Returns the next phase of the pass.
@@ -682,7 +703,10 @@ impl WriteBack {
         // Many small tails can fill the dirty budget. Then each of them is written, and if necessary sealed early.
         let is_under_pressure = self.writes_all || cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 2;
         let seals = self.seals_all || (is_under_pressure && self.has_many_partitions);
-        let blocks_release = log.is_needed_below(progress.target, cx.journal.geometry().whole_batch_max());
+        let is_large = |batch: &Batch| u64::from(batch.size) > SMALL_TAIL_BLOCKS * cx.io.block as u64;
+        let ends_in_large_batch = small_plan.is_none() && log.unflushed().next().is_some_and(is_large);
+        let target = if ends_in_large_batch { progress.large_batch_target } else { progress.target };
+        let blocks_release = log.is_needed_below(target, cx.journal.geometry().whole_batch_max());
         let must_free_memory = is_under_pressure && log.unflushed().next().is_some();
         if !blocks_release && !must_free_memory {
             return FlushAction::Done;
@@ -734,7 +758,10 @@ impl WriteBack {
         let p = &mut cx.partitions[id];
         let segment = &p.segments[p.segment_of(plan.segment)];
         let (offset_entries, time_entries) = index_files::entries_below(segment, &plan);
-        let writes_index = plan.seal.is_some() || offset_entries >= INDEX_ENTRIES_BUFFERED;
+
+        // With one threshold, partitions with equal rates would all write their indexes in the same pass.
+        let entries_max = INDEX_ENTRIES_BUFFERED + id.0 as usize % INDEX_ENTRIES_BUFFERED;
+        let writes_index = plan.seal.is_some() || offset_entries >= entries_max;
         if writes_index && !segment.index_loaded {
             let steps = index_files::read_steps(&p.dir(), segment, cx.io.ids);
             let lock = cx.slots.acquire(p, Holder::WriteBack);
@@ -760,7 +787,9 @@ impl WriteBack {
         };
 
         let destination = match (deferred, plan.seal) {
-            (Some(_), _) => Destination::Backlog,
+            (Some(JournaledSpan { span, .. }), _) => {
+                Destination::Backlog { has_snapshot: span.has_snapshot, has_indexes: span.has_indexes }
+            }
             (None, Some(_)) => Destination::Segment { allocate: None },
             (None, None) => {
                 Destination::Segment { allocate: preallocation(p, plan.from..plan.to, cx.disk.available, cx.io.block) }

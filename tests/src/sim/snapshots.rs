@@ -6,6 +6,7 @@ use corelog_base::types::{Offset, ProducerEpoch};
 use corelog_storage::log::producer_snapshot::{ProducerEntry, decode};
 use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
 
+use super::backlogs::Backlogs;
 use super::disk::FaultDisk;
 
 /// Snapshot counts over all partitions.
@@ -22,18 +23,21 @@ pub struct SnapshotCounts {
 struct Dir {
     logs: BTreeMap<i64, Vec<u8>>,
     snapshots: BTreeMap<i64, Vec<u8>>,
+    /// The log continues in the journal, which may also have the snapshot at the end of `logs`.
+    has_backlog: bool,
 }
 
-/// Checks each snapshot against the producer state rebuilt from the segments. For compacted partitions only the last
-/// snapshot is checked, because older ones may refer to removed batches.
-pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotCounts {
-    check_with(disk, is_compacted, false, false)
+/// Checks each snapshot against the producer state rebuilt from the segments. `disk` has only complete files.
+pub fn check(disk: &FaultDisk, backlogs: &Backlogs) -> SnapshotCounts {
+    check_with(disk, backlogs, |_| false, false, false)
 }
 
 /// Like [`check`]. With `may_truncate`, snapshots may be missing: recovery repeats a truncation without writing one.
-/// With `may_evict`, producers may be missing too.
+/// With `may_evict`, producers may be missing too. For compacted partitions only the last snapshot is checked, because older
+/// ones may refer to removed batches.
 pub(super) fn check_with(
     disk: &FaultDisk,
+    backlogs: &Backlogs,
     is_compacted: impl Fn(&str) -> bool,
     may_truncate: bool,
     may_evict: bool,
@@ -42,7 +46,8 @@ pub(super) fn check_with(
     for path in disk.paths().into_iter().filter(|path| is_replica_file(path)) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
         let Some((Offset(offset), extension)) = corelog_storage::paths::parse_name(name) else { continue };
-        let dir = dirs.entry(dir.to_owned()).or_default();
+        let has_backlog = backlogs.first_incomplete(dir).is_some();
+        let dir = dirs.entry(dir.to_owned()).or_insert(Dir { has_backlog, ..Dir::default() });
         let bytes = disk.bytes(&path).expect("listed file exists");
         match extension {
             "log" => drop(dir.logs.insert(offset, bytes)),
@@ -79,7 +84,8 @@ fn check_dir(name: &str, dir: &Dir, may_truncate: bool, may_evict: bool, found: 
     let Some(first) = dir.logs.keys().next().copied() else { return };
     let end = batches.last().map_or(first, |batch| batch.next_offset());
     let first_producer = batches.iter().find(|batch| batch.producer_id() >= 0).map_or(i64::MAX, |b| b.base_offset());
-    for &offset in dir.logs.keys().skip(1).chain([&end]).filter(|offset| **offset > first_producer) {
+    let log_end = if dir.has_backlog { None } else { Some(&end) };
+    for &offset in dir.logs.keys().skip(1).chain(log_end).filter(|offset| **offset > first_producer) {
         assert!(may_truncate || may_evict || dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
     }
     let mut left = &batches[..];

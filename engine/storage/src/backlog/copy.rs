@@ -13,7 +13,6 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use corelog_base::config::WriteBackPolicy;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, EEXIST, FileId, IoResult, LogLevel, Mark, OpId, Step, StorageTask, is_full};
@@ -32,8 +31,10 @@ use crate::log_table::LogTable;
 use crate::removal::Removals;
 use crate::submit::{Io, opened_files};
 use crate::tail_cache::TailCache;
-use crate::writeback::steps::{SegmentData, create_dir, is_retriable, preallocation, write_epochs, write_segment};
-use crate::{LogEvents, PartitionId, StorageError};
+use crate::writeback::steps::{
+    SegmentData, create_dir, is_retriable, preallocation, write_epochs, write_segment, write_small_file,
+};
+use crate::{LogEvents, PartitionId, StorageError, paths};
 
 /// A round takes up to the tail cache's size divided by this, and this many bytes. Its first log may exceed that.
 const ROUND_DIVISOR: u64 = 8;
@@ -109,7 +110,7 @@ pub(crate) struct Copier {
     is_awaited_first: bool,
     reading: Option<(RunningRound, Vec<CopyJob>)>,
     /// The jobs of the round that have their bytes.
-    ready: VecDeque<(CopyJob, Bytes)>,
+    ready: VecDeque<(CopyJob, RangeData)>,
     writing: BTreeMap<OpId, CopyWrite>,
     /// The number of consecutive rounds in which a log's spans have failed verification.
     failures: BTreeMap<PartitionId, u8>,
@@ -318,10 +319,10 @@ impl Copier {
             cx.io.log(LogLevel::Error, message);
             cx.events.corrupt.push(job.id);
         }
-        self.ready.push_back((job, data.bytes));
+        self.ready.push_back((job, data));
     }
 
-    fn begin_write(&mut self, job: CopyJob, data: Bytes, cx: &mut CopyContext<'_>) {
+    fn begin_write(&mut self, job: CopyJob, data: RangeData, cx: &mut CopyContext<'_>) {
         let log = &mut cx.partitions[job.id];
         let lock = log.lock.acquire(Holder::WriteBack);
         let steps = write_steps(log, &job.spans, data, cx.disk.available, cx.io.block, cx.io.ids);
@@ -400,11 +401,11 @@ pub(crate) fn first_spans(log: &PartitionLog, bytes_min: u64) -> RangeRequest {
     RangeRequest { spans, range }
 }
 
-/// Returns the steps that make `data`, the bytes of `spans`, durable in their segment file.
+/// Returns the steps that make `data`, which was read for `spans`, durable in their segment's files.
 pub(crate) fn write_steps(
     log: &PartitionLog,
     spans: &[Span],
-    data: Bytes,
+    data: RangeData,
     free_bytes: u64,
     block: usize,
     ids: &mut Ids,
@@ -419,10 +420,22 @@ pub(crate) fn write_steps(
         create_dir(log, ids, &mut steps);
     }
 
+    // The first write to the segment syncs the directory for this file too.
+    let RangeData { bytes, files, .. } = data;
+    let path = |extension| paths::file(&log.dir(), last.segment, extension);
+    if !files.snapshot.is_empty() {
+        write_small_file(path("snapshot"), files.snapshot, ids, &mut steps);
+    }
+
     let allocate = if last.seals { None } else { preallocation(log, from..last.to.into(), free_bytes, block) };
-    let data = if data.is_empty() { smallvec![] } else { smallvec![data] };
+    let data = if bytes.is_empty() { smallvec![] } else { smallvec![bytes] };
     write_segment(log, SegmentData { segment: last.segment, from, data, seal, allocate }, ids, &mut steps);
 
+    if last.has_indexes {
+        write_small_file(path("index"), files.offset_index, ids, &mut steps);
+        write_small_file(path("timeindex"), files.time_index, ids, &mut steps);
+        steps.push(Step::SyncDir { path: log.dir() });
+    }
     if last.seals {
         write_epochs(log, log.segments[log.segment_of(last.segment)].next_offset, ids, &mut steps);
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use corelog_base::io::{FileId, IoError, IoResult, OpId, Step, StorageTask, is_data_error};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
+use super::entry::{self, SpanFiles};
 use crate::journal::extent::Content;
 use crate::journal::{Extent, Journal};
 use crate::log::backlog::Span;
@@ -37,6 +38,8 @@ pub(crate) struct RangeData {
     /// The segment's bytes from the block that has the start of the range, as a direct read of its file would return them.
     /// Those before the range, and those that could not be read, are zero.
     pub(crate) bytes: Bytes,
+    /// The other files of the spans, as far as their entries could be read.
+    pub(crate) files: SpanFiles,
     /// Whether everything was read and, in [`Mode::Copy`], verified.
     pub(crate) is_intact: bool,
     /// A failure that says nothing about the data, such as a lack of memory. The bytes are then incomplete.
@@ -84,6 +87,7 @@ struct Progress {
     request: RangeRequest,
     /// The extents of each span, once its list is read.
     lists: Vec<Option<Vec<Extent>>>,
+    files: SpanFiles,
     /// The bytes from the start of the range's first block. `None` if the request is left to a later round.
     buffer: Option<AlignedBuf>,
     /// The buffer's final length. It grows as reads complete, so that no poll faults in the memory of a whole round.
@@ -113,7 +117,8 @@ impl Round {
                 lists.push(Wanted { extent: span.list, request: index, at });
             }
             let lists = alloc::vec![None; request.spans.len()];
-            progress.push(Progress { request, lists, buffer: None, len: 0, is_intact: true, error: None });
+            let files = SpanFiles::default();
+            progress.push(Progress { request, lists, files, buffer: None, len: 0, is_intact: true, error: None });
         }
 
         let block = block as u64;
@@ -177,7 +182,7 @@ impl Round {
             }
             match payload {
                 Some(payload) if extent.content != Content::List => progress.store(wanted.at, payload, self.block),
-                Some(list) if is_intact => progress.lists[wanted.at as usize] = Extent::decode_list(list),
+                Some(list) if is_intact => progress.store_entry(wanted.at as usize, list),
                 Some(_) | None => {}
             }
         }
@@ -266,6 +271,17 @@ impl Progress {
         wanted
     }
 
+    /// Decodes the verified entry of the span with this index.
+    fn store_entry(&mut self, index: usize, payload: &[u8]) {
+        let span = &self.request.spans[index];
+        if !span.has_snapshot && !span.has_indexes {
+            self.lists[index] = Extent::decode_list(payload);
+        } else if let Some((list, files)) = entry::decode(payload) {
+            self.lists[index] = Some(list);
+            self.files.merge(files);
+        }
+    }
+
     /// Copies the part of `payload`, which is at `position` of the segment, that the result has room for.
     fn store(&mut self, position: u64, payload: &[u8], block: u64) {
         let buffer = self.buffer.as_mut().expect("only admitted requests have reads");
@@ -287,7 +303,7 @@ impl Progress {
     fn finish(self) -> Option<RangeData> {
         let mut buffer = self.buffer?;
         buffer.pad_with_zeros_to(self.len);
-        Some(RangeData { bytes: buffer.freeze(), is_intact: self.is_intact, error: self.error })
+        Some(RangeData { bytes: buffer.freeze(), files: self.files, is_intact: self.is_intact, error: self.error })
     }
 }
 

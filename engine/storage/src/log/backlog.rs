@@ -31,6 +31,10 @@ pub struct Span {
     pub to: u32,
     /// Whether the segment ends at `end`.
     pub seals: bool,
+    /// Whether the span begins the segment, and its entry has the producer snapshot, if there are producers.
+    pub has_snapshot: bool,
+    /// Whether the span seals the segment, and its entry has the index files.
+    pub has_indexes: bool,
     /// The ordinal of the oldest journal file that this or a later span needs.
     pub first_ordinal: u64,
     /// The journal entry with the extents of the batches.
@@ -48,6 +52,11 @@ impl Span {
     /// Returns the ordinals of the journal files that may have its batches and its list, which follows them.
     pub(crate) fn ordinals(&self) -> Range<u64> {
         self.first_ordinal..self.list.ordinal.saturating_add(1)
+    }
+
+    /// Returns whether the deferred write has left a producer snapshot or complete indexes in the partition's directory.
+    pub(crate) fn has_written_files(&self) -> bool {
+        (self.from == 0 && !self.has_snapshot) || (self.seals && !self.has_indexes)
     }
 
     /// Returns whether `next` can be the next span of the log.
@@ -142,6 +151,17 @@ impl Backlog {
         let first = self.spans.partition_point(|span| (span.segment, span.end.into()) <= (segment, range.start));
         let overlaps = |span: &&Span| span.segment == segment && u64::from(span.start) < range.end;
         self.spans.range(first..).take_while(overlaps).take(count_max).copied().collect()
+    }
+
+    /// Returns whether the index files of a segment are still in the journal.
+    pub(crate) fn has_indexes(&self, segment: Offset) -> bool {
+        self.span_at(segment, Offset::MAX).is_some_and(|span| span.has_indexes)
+    }
+
+    /// Returns the last span of a segment that starts at or before `offset`.
+    pub(crate) fn span_at(&self, segment: Offset, offset: Offset) -> Option<&Span> {
+        let end = self.spans.partition_point(|span| (span.segment, span.offset) <= (segment, offset));
+        self.spans.get(end.checked_sub(1)?).filter(|span| span.segment == segment)
     }
 
     /// Adds the span that follows the last one.

@@ -1,6 +1,6 @@
 //! Producer snapshot files (`<offset>.snapshot`) in Kafka's format, version 1 (KIP-98).
 //!
-//! They are written at each segment boundary and at shutdown, for truncation and for Kafka's tools; recovery
+//! They are written with the first block of each segment and at shutdown, for truncation and for Kafka's tools; recovery
 //! uses the checkpoint. No file is written for a partition without producers.
 //!
 //! ```text
@@ -63,17 +63,9 @@ impl ProducerEntry {
     }
 }
 
-/// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
-pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntry> {
-    assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
-
-    let mut state = p.flushed_producers.clone();
-    for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
-        if let Some(producer) = batch.producer {
-            state.append(producer, batch.base_offset, batch.last_offset, batch.max_timestamp_ms, LastWrite::Unknown);
-        }
-    }
-    state.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
+/// Returns the producers at the flushed offset, in the order of their ids.
+pub(crate) fn flushed_producers(p: &PartitionLog) -> Vec<ProducerEntry> {
+    p.flushed_producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
 }
 
 /// The producers at the log end, in the order of their ids.
@@ -368,10 +360,13 @@ mod tests {
         append(&mut p, 7, 0, 15, 5, 80);
         append(&mut p, 8, 0, 0, 5, 80);
         assert_eq!(p.active().base_offset, Offset(20));
-        assert_eq!(producers_at(&p, Offset(20)), vec![entry(7, 0, 14, 19, 4, 70), entry(9, 2, 0, 10, 0, 60)]);
+        assert_eq!(flushed_producers(&p), vec![entry(7, 0, 9, 9, 9, 50)]);
+
+        p.durable_end = p.log_end;
+        p.written_back(FlushPoint::begin(Offset(20)));
+        assert_eq!(flushed_producers(&p), vec![entry(7, 0, 14, 19, 4, 70), entry(9, 2, 0, 10, 0, 60)]);
         let end = vec![entry(7, 0, 19, 24, 4, 80), entry(8, 0, 4, 29, 4, 80), entry(9, 2, 0, 10, 0, 60)];
         assert_eq!(producers_at_end(&p), end);
-        assert_eq!(producers_at(&p, p.log_end), end);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
 
-use super::{ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
 use crate::PartitionId;
 use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound};
 use crate::journal::Journal;
@@ -111,6 +111,20 @@ impl BacklogReads {
 }
 
 impl ReadJob {
+    /// Positions the job in a segment that has no index files yet. It is small, so its spans are a sufficient index.
+    pub(super) fn position_by_spans(&mut self, p: &PartitionLog, block: usize) {
+        let span = match self.purpose {
+            Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => p.backlog.span_at(self.segment, from),
+            Purpose::Time { .. } => None,
+        };
+
+        self.offset_hint = None;
+        self.time_hint = None;
+        self.expected = span.map(|span| span.offset);
+        let position = span.map_or(0, |span| span.start.into());
+        self.stage = ReadStage::Data { position, len: read_len(&self.purpose, block), trusted: true };
+    }
+
     /// Returns the position and length of the bytes that the job wants next.
     fn data_range(&self) -> (u64, u64) {
         let ReadStage::Data { position, len, .. } = self.stage else { unreachable!("only batches are in the backlog") };

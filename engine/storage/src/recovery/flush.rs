@@ -49,7 +49,7 @@ pub(super) fn flush(
         }
         is_intact &= data.is_intact;
 
-        let mut steps = write_steps(p, &spans, data.bytes, 0, block, ids);
+        let mut steps = write_steps(p, &spans, data, 0, block, ids);
         strip_syncs(&mut steps);
         run_chain(disk, steps)?;
         p.has_dir = true;

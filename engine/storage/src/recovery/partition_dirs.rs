@@ -20,6 +20,7 @@ use corelog_wire::ids::TopicId;
 use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ab_file::read_file;
+use crate::log::backlog::Span;
 use crate::log::partition_log::PartitionLog;
 use crate::log::tail::ChunkPool;
 use crate::paths;
@@ -286,7 +287,7 @@ fn written_end(p: &PartitionLog) -> Offset {
 /// not restore these, even if their records are in the backlog.
 fn has_producer_files(p: &PartitionLog) -> bool {
     let mut retained = p.segments().iter().filter(|segment| segment.next_offset > p.log_start());
-    retained.any(|segment| segment.base_offset < p.flushed().segment || segment.aborted.count > 0)
+    retained.any(|segment| segment.aborted.count > 0) || p.backlog.spans().iter().any(Span::has_written_files)
 }
 
 /// Handles a missing directory or a missing or short active segment by advancing the log start offset. Segments held
@@ -339,10 +340,10 @@ fn has_records(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
     Ok(list(disk, dir)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
 }
 
-/// Like [`has_records`], but an index counts too, since a segment in the backlog has no other file.
+/// Like [`has_records`], but indexes and producer snapshots count too, since a segment in the backlog has no other files.
 fn has_segment_files(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
-    let is_index = |entry: &DirEntry| entry.name.ends_with("index");
-    Ok(list(disk, dir)?.iter().any(|entry| is_index(entry) || (entry.len > 0 && entry.name.ends_with(".log"))))
+    let is_derived = |entry: &DirEntry| entry.name.ends_with("index") || entry.name.ends_with(".snapshot");
+    Ok(list(disk, dir)?.iter().any(|entry| is_derived(entry) || (entry.len > 0 && entry.name.ends_with(".log"))))
 }
 
 /// Returns whether a directory has this topic id, or has records and no readable id.

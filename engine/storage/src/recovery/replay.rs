@@ -24,6 +24,7 @@ use crate::compaction::Replacement;
 use crate::journal::fragments::{Reassembly, WholeBatch};
 use crate::journal::reference::Reference;
 use crate::journal::{EntryHeader, EntryKind, Extent, ScannedEntry};
+use crate::log::backlog::Span;
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::LastWrite;
 use crate::log::segment::can_span;
@@ -186,7 +187,11 @@ impl Replay {
     /// Returns whether a partition has records, producer snapshots or transaction indexes that are only in its directory.
     pub(super) fn needs_segments(&self, key: (TopicId, i32)) -> bool {
         let is_written = |state: &PartitionCheckpoint| {
-            state.written_point().position > 0 || !state.sealed.is_empty() || !state.transactions.indexes.is_empty()
+            let written = state.written_point();
+            written.position > 0
+                || state.sealed.first().is_some_and(|first| first.base_offset < written.segment)
+                || state.backlog.iter().any(Span::has_written_files)
+                || !state.transactions.indexes.is_empty()
         };
         let mut batches = self.records.get(&key).into_iter().flat_map(BTreeMap::values);
         self.checkpointed.get(&key).is_some_and(is_written) || batches.any(ReplayEntry::is_referenced)

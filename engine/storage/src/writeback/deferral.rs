@@ -7,16 +7,23 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::Durability;
+use crate::backlog::entry::{SpanFiles, TRAILER_LEN};
 use crate::journal::extent::{Content, EXTENT_LEN};
 use crate::journal::{EntryKind, Extent, Journal, NewEntry};
 use crate::log::backlog::Span;
+use crate::log::index::{encode_offsets, encode_times};
 use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::log::producer_snapshot;
 use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
 
 /// The most batches in a span. Every read from a span starts with its whole list.
 const SPAN_BATCHES_MAX: usize = 4096;
 /// Approximate limit on the lists that are not yet durable, in bytes. It also bounds the work of one poll.
 const IN_FLIGHT_BYTES_MAX: usize = 256 << 10;
+/// Larger snapshots and indexes are written at once, since every read from the span would include them.
+const FILES_BYTES_MAX: usize = 32 << 10;
+/// So are the indexes of a larger segment. Without them, a timestamp lookup scans it from its beginning.
+const UNINDEXED_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason why a write cannot be deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +57,7 @@ impl Deferrals {
         self.list_bytes < IN_FLIGHT_BYTES_MAX
     }
 
-    /// Journals the extents of `plan`.
+    /// Journals the extents of `plan`, and the small files that it would write.
     pub(super) fn journal(
         &mut self,
         log: &PartitionLog,
@@ -65,9 +72,18 @@ impl Deferrals {
         }
 
         let geometry = journal.geometry();
-        if list.len() > geometry.whole_batch_max() {
+        let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {
             return Err(DeferError::ListTooLarge);
+        };
+
+        let bytes_max = room.min(FILES_BYTES_MAX) / 2;
+        let mut files = SpanFiles::default();
+        let has_snapshot = plan.from == 0 && defer_snapshot(log, bytes_max, &mut files);
+        let has_indexes = plan.seal.is_some() && defer_indexes(log, bytes_max, &mut files);
+        if has_snapshot || has_indexes {
+            files.encode(&mut list);
         }
+
         // Half of the reserve file is left to the entries that free space.
         if !journal.has_reserve(list.len() + geometry.payload_max() / 2) {
             return Err(DeferError::JournalFull);
@@ -100,6 +116,8 @@ impl Deferrals {
             from: narrow(plan.from),
             to: narrow(plan.to),
             seals: plan.seal.is_some(),
+            has_snapshot,
+            has_indexes,
             first_ordinal: first_ordinal.min(location.ordinal),
             list: Extent {
                 ordinal: location.ordinal,
@@ -124,4 +142,35 @@ impl Deferrals {
         }
         self.waiting.pop_front_if(|write| write.deferred.is_some_and(|deferred| deferred.sequence <= durable))
     }
+}
+
+/// Adds the producer snapshot at the flush point to `files`, unless it exceeds `bytes_max`. Returns false if it does.
+fn defer_snapshot(log: &PartitionLog, bytes_max: usize, files: &mut SpanFiles) -> bool {
+    let producers = producer_snapshot::flushed_producers(log);
+    let snapshot = if producers.is_empty() { Vec::new() } else { producer_snapshot::encode(&producers) };
+    if snapshot.len() > bytes_max {
+        return false;
+    }
+
+    files.snapshot = snapshot;
+    true
+}
+
+/// Adds the indexes of the complete segment at the flush point to `files`. Returns false if they must be written instead.
+fn defer_indexes(log: &PartitionLog, bytes_max: usize, files: &mut SpanFiles) -> bool {
+    let segment = &log.segments[log.segment_of(log.flushed.segment)];
+    assert!(segment.index_loaded, "a segment is sealed after its index files were read");
+    if segment.index_written != (0, 0) || segment.len > UNINDEXED_BYTES_MAX {
+        return false;
+    }
+
+    let offset_index = encode_offsets(segment.index.offsets_from(0));
+    let time_index = encode_times(segment.index.times_from(0));
+    if offset_index.len() + time_index.len() > bytes_max {
+        return false;
+    }
+
+    files.offset_index = offset_index;
+    files.time_index = time_index;
+    true
 }

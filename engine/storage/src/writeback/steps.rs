@@ -48,8 +48,8 @@ pub(crate) fn preallocation(p: &PartitionLog, range: Range<u64>, free_bytes: u64
 pub(crate) enum Destination {
     /// The segment file, which is first preallocated to this size.
     Segment { allocate: Option<u64> },
-    /// They stay in the journal.
-    Backlog,
+    /// They stay in the journal, possibly with the segment's producer snapshot and indexes.
+    Backlog { has_snapshot: bool, has_indexes: bool },
 }
 
 /// One write to a `.log` file.
@@ -80,6 +80,13 @@ pub(crate) fn write_back_steps(
         create_dir(p, ids, &mut steps);
     }
 
+    if plan.from == 0 && !matches!(destination, Destination::Backlog { has_snapshot: true, .. }) {
+        write_base_snapshot(p, &dir, ids, &mut steps);
+        if let Destination::Backlog { .. } = destination {
+            steps.push(Step::SyncDir { path: dir.clone() });
+        }
+    }
+
     if let Destination::Segment { allocate } = destination {
         let WriteBackPlan { segment, from, to, seal, .. } = *plan;
         let mut data = Buffers::new();
@@ -90,6 +97,10 @@ pub(crate) fn write_back_steps(
     }
 
     append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
+    if let Destination::Backlog { has_indexes: true, .. } = destination {
+        return steps;
+    }
+
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
         let new = NewEntries { index: &current.index, count, existing: current.index_written };
@@ -100,8 +111,6 @@ pub(crate) fn write_back_steps(
         if let Destination::Segment { .. } = destination {
             write_epochs(p, plan.after.offset, ids, &mut steps);
         }
-        let producers = producer_snapshot::producers_at(p, plan.after.offset);
-        write_producer_snapshot(&dir, plan.after.offset, &producers, ids, &mut steps);
         steps.push(Step::SyncDir { path: dir });
     }
     steps
@@ -242,6 +251,9 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     append_aborted(p, dir, p.log_end, ids, &mut steps);
 
     write_epochs(p, p.log_end, ids, &mut steps);
+    if from == 0 && active.base_offset < p.log_end {
+        write_base_snapshot(p, dir, ids, &mut steps);
+    }
     write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
 
     // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
@@ -282,9 +294,18 @@ pub fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &m
     let len = content.len() as u64;
     steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
     steps.push(Step::SetLen { file, len });
-    steps.push(Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false });
+    if len > 0 {
+        steps.push(Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false });
+    }
     steps.push(Step::Sync { file });
     steps.push(Step::Close { file });
+}
+
+/// Adds the steps that write the producer snapshot of the segment that begins at the flush point. Until that point moves, the
+/// checkpoint has the same state.
+fn write_base_snapshot(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
+    assert!(p.flushed.position == 0, "nothing of the segment is flushed");
+    write_producer_snapshot(dir, p.flushed.segment, &producer_snapshot::flushed_producers(p), ids, steps);
 }
 
 /// Adds the steps that write a producer snapshot, unless there are no producers.

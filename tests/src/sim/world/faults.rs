@@ -234,7 +234,13 @@ impl World {
             indexes::check(&disk);
             let is_cluster = self.plan.is_cluster();
             let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
-            snapshots::check_with(&disk, is_compacted, is_cluster, self.plan.limits_producers());
+            snapshots::check_with(
+                &disk,
+                &self.nodes[node].backlogs,
+                is_compacted,
+                is_cluster,
+                self.plan.limits_producers(),
+            );
         }
     }
 

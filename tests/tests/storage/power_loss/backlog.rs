@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use corelog_base::io::ENOSPC;
 use corelog_base::types::{Durability, LeaderEpoch, Micros, Offset};
-use corelog_storage::{AckPoint, Reserve, TimestampTarget, TruncateError};
+use corelog_storage::{AckPoint, FollowerAppendError, Reserve, TimestampTarget, TruncateError};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
@@ -218,10 +218,17 @@ impl Script {
         store.logs.reconfigure(id, config);
 
         let batch = parse(&model.batches[next]);
-        if batch.size() as u64 > store.config.journal.file_bytes / 4 {
+        let is_fragmented = batch.size() as u64 > store.config.journal.file_bytes / 4;
+        let ack = match store.logs.append_as_follower(store.now, id, &batch, Reserve::Denied) {
+            // The journal could not grow for it. The follower fetches it again.
+            Err(FollowerAppendError::DiskFull) if is_fragmented && store.disk.counts().contains_key("no space") => {
+                return;
+            }
+            result => result.unwrap().ack,
+        };
+        if is_fragmented {
             coverage.insert("fragments");
         }
-        let ack = store.logs.append_as_follower(store.now, id, &batch, Reserve::Denied).unwrap().ack;
         model.appended_end = batch.next_offset();
         model.pending.push_back((ack, Guarantee::Records { end: model.appended_end, level }));
     }

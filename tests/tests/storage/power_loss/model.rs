@@ -504,7 +504,7 @@ impl NodeModel {
         assert!(node.has_stopped(), "shutdown must complete: {:?} {:?}", node.fatal, node.messages);
         assert_eq!(node.disk.in_flight(), 0, "I/O in flight after shutdown");
         let files = node.backlogs().complete_files(&node.disk);
-        corelog_tests::sim::snapshots::check(&files, |_| false);
+        corelog_tests::sim::snapshots::check(&files, &node.backlogs());
         corelog_tests::sim::indexes::check(&files);
         node.disk.kill(1)
     }

@@ -293,7 +293,7 @@ impl World {
         self.finish_shutdown(probe);
         assert!(self.node.has_stopped(), "shutdown must complete: {:?}", self.node.messages);
         let files = self.node.backlogs().complete_files(&self.node.disk);
-        let found = corelog_tests::sim::snapshots::check(&files, |_| false);
+        let found = corelog_tests::sim::snapshots::check(&files, &self.node.backlogs());
         self.coverage.producer_snapshots += found.snapshots;
         corelog_tests::sim::indexes::check(&files);
         assert_eq!(found.strays, 0, "stale producer snapshots");

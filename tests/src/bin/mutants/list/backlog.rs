@@ -43,13 +43,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let opened = opened_files(&steps);",
     },
     Mutant {
-        name: "copy-trusts-one-read",
-        breaks: "a copy makes a failed read permanent",
-        file: COPY,
-        original: "if !data.is_intact && failures + 1 < ATTEMPTS_MAX {",
-        mutated: "if !data.is_intact && failures + 1 < ATTEMPTS_MAX && !MUTANT {",
-    },
-    Mutant {
         name: "failed-copy-drops-spans",
         breaks: "a span leaves the backlog although its write has failed",
         file: COPY,
@@ -70,6 +63,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: COPY,
         original: "last.seals.then_some(u64::from(last.end))",
         mutated: "last.seals.then_some(u64::from(if MUTANT { last.to } else { last.end }))",
+    },
+    Mutant {
+        name: "copy-omits-snapshot",
+        breaks: "a deferred producer snapshot is never written",
+        file: COPY,
+        original: "if !files.snapshot.is_empty() {",
+        mutated: "if !files.snapshot.is_empty() && !MUTANT {",
     },
     Mutant {
         name: "copy-crosses-segments",
@@ -93,13 +93,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if end <= covered || (MUTANT && at < covered) {",
     },
     Mutant {
-        name: "carried-batch-hides-older-file",
-        breaks: "a span does not keep the older journal files of its successors",
-        file: SPANS,
-        original: "earlier.first_ordinal = span.first_ordinal;",
-        mutated: "if !MUTANT { earlier.first_ordinal = span.first_ordinal; }",
-    },
-    Mutant {
         name: "retention-drops-live-spans",
         breaks: "retention also removes the spans of the first segment that it keeps",
         file: SPANS,
@@ -119,13 +112,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: LOG,
         original: "self.backlog.drop_before(first);",
         mutated: "if !MUTANT { self.backlog.drop_before(first); }",
-    },
-    Mutant {
-        name: "deferred-segment-sealed",
-        breaks: "background work reads a segment whose file is incomplete",
-        file: LOG,
-        original: "base_offset < self.written_point().segment).then_some(segment)",
-        mutated: "base_offset < if MUTANT { self.flushed.segment } else { self.written_point().segment }).then_some(segment)",
     },
     Mutant {
         name: "backlog-file-reused",

@@ -1,13 +1,16 @@
 //! Directed tests of the backlog: device bytes, disk use, shutdown, corruption, I/O errors and the formats.
 
 use corelog_base::config::{BrokerConfig, WriteBackPolicy};
-use corelog_base::io::ENOSPC;
+use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, recover};
 use corelog_shard::shard::StartErrorKind;
+use corelog_storage::journal::inspect::inspect;
 use corelog_storage::{Reserve, TimestampTarget};
 use corelog_tests::harness::by_tier;
+use corelog_tests::sim::backlogs::Backlogs;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
+use corelog_tests::sim::snapshots;
 use corelog_wire::record_batch::batches;
 
 use crate::formats;
@@ -61,11 +64,15 @@ fn find_in_journal(disk: &FaultDisk, offset: i64) -> (String, usize) {
 impl Store {
     fn append_next(&mut self, index: usize) {
         let id = self.id(index);
-        let bytes = batch(self.logs.log_end_offset(id).0);
+        self.append_batch(index, &batch(self.logs.log_end_offset(id).0));
+    }
+
+    fn append_batch(&mut self, index: usize, bytes: &[u8]) {
+        let id = self.id(index);
         while !self.logs.has_capacity(bytes.len()) {
             assert!(self.step(), "the store is idle without capacity");
         }
-        self.logs.append_as_follower(self.now, id, &parse(&bytes), Reserve::Denied).unwrap();
+        self.logs.append_as_follower(self.now, id, &parse(bytes), Reserve::Denied).unwrap();
     }
 
     /// Appends `count` batches in one commit.
@@ -141,6 +148,58 @@ fn deferred_records_are_written_once() {
 }
 
 #[test]
+fn large_last_batches_are_not_carried() {
+    const BUSY: usize = 20;
+    const ROUNDS: i64 = 8;
+    const BATCH_BYTES: usize = 100_000;
+
+    let mut store = Store::with_config(deferring(1 << 20, 8 << 20), 0, 8 << 20, false);
+    let config = store.logs.partition(store.id(0)).config().clone();
+    for index in PARTITIONS..PARTITIONS + BUSY {
+        store.logs.create(TOPIC, "t", index as i32, LeaderEpoch(0), config.clone());
+    }
+
+    // Like librdkafka on a saturated broker, the producer fills two journal files before it returns to a partition.
+    for offset in 0..ROUNDS {
+        for index in PARTITIONS..PARTITIONS + BUSY {
+            store.append_batch(index, &build(offset, LeaderEpoch(0), FIRST_TIMESTAMP, BATCH_BYTES, None));
+            store.run_until_idle();
+        }
+    }
+
+    // The first pass has no backlog yet, so it may carry a batch or roll a segment.
+    let journals = store.disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal"));
+    let parts = journals.flat_map(|path| inspect(&store.disk.bytes(&path).unwrap(), BLOCK));
+    let carried = parts.filter(|part| part.to_string().contains("CarriedRecords")).count();
+    assert!(carried <= 2, "{carried} batches were carried");
+    assert!(store.logs.iter().all(|log| log.segments().len() <= 2));
+}
+
+#[test]
+fn small_segments_get_their_files_from_the_journal() {
+    let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 1 << 20), 0, 100_000, false);
+    for offset in (0..2 * FILLED).step_by(2) {
+        store.append_batch(0, &build(offset, LeaderEpoch(0), FIRST_TIMESTAMP + offset, 4_500, Some(offset / 5)));
+        store.run_until_idle();
+    }
+    let mut files = store.disk.paths();
+    files.retain(|path| path.starts_with("topics/t-0/"));
+    assert_eq!(files, ["topics/t-0/partition.metadata"]);
+
+    // A snapshot outlasts the segments that it describes.
+    let second = store.logs.partition(store.id(0)).segments()[1].base_offset;
+    store.logs.begin_log_start(store.id(0), second);
+    store.stop();
+
+    let mut store = store.restart_without_backlog();
+    store.drain(|_| {});
+    store.stop();
+    store.check_indexes();
+    let segments = store.logs.partition(store.id(0)).segments().len();
+    assert_eq!(snapshots::check(&store.disk, &Backlogs::default()).snapshots, segments + 1);
+}
+
+#[test]
 fn backlog_outlasts_a_shutdown_and_becomes_segment_files() {
     let mut store = filled(200_000).restart();
     assert!(store.recovery_events.contains(&RecoveryEvent::Backlog));
@@ -199,6 +258,20 @@ fn backlog_stays_readable_on_a_full_disk() {
 }
 
 #[test]
+fn copy_outlasts_failing_reads() {
+    let mut store = filled(200_000).restart();
+    store.disk.inject(Fault { on: StepKind::Read, path: "journal".to_owned(), skip: 0, times: u32::MAX, errno: EIO });
+    store.logs.set_backlog_limit(0);
+    (0..2).for_each(|_| store.run_for_a_second());
+    assert_eq!(store.logs.stats().backlog_written_bytes, 0);
+
+    store.disk.heal();
+    store.drain(|_| {});
+    store.stop();
+    assert!(store.segment_files() == Vec::from_iter((0..FILLED).flat_map(batch)));
+}
+
+#[test]
 fn corrupt_batch_affects_no_other() {
     const CORRUPT: i64 = 5;
     const FLIPPED: usize = 100;
@@ -248,20 +321,40 @@ fn missing_journal_file_is_data_loss() {
     }
 }
 
-#[test]
-fn missing_directory_is_refused_although_the_backlog_has_its_records() {
-    let store = filled(200_000);
+/// Returns the store's disk without the directory of partition 0.
+fn without_directory(store: &Store) -> FaultDisk {
     let mut disk = store.disk.restart(0);
     for path in disk.paths().iter().filter(|path| path.starts_with("topics/t-0/")) {
         disk.erase(path);
     }
     disk.erase("topics/t-0");
+    disk
+}
+
+#[test]
+fn missing_directory_is_no_loss_if_the_backlog_has_all_of_its_files() {
+    let store = filled(200_000);
+    let mut store = store.reopen(without_directory(&store)).unwrap().restart_without_backlog();
+    store.drain(|_| {});
+    store.stop();
+    assert!(store.segment_files() == Vec::from_iter((0..FILLED).flat_map(batch)));
+    store.check_indexes();
+}
+
+#[test]
+fn missing_directory_is_refused_although_the_backlog_has_its_records() {
+    // The first segment is too large for its indexes to be deferred.
+    let mut store = Store::with_config(deferring(1 << 20, 16 << 20), 0, 5 << 20, false);
+    (0..40).for_each(|_| store.commit(0, 16));
+    store.stop();
+
+    let disk = without_directory(&store);
     let error = store.reopen(disk.clone()).err().expect("the loss is reported");
     assert!(error.message.contains("topics/t-0 is missing"), "{}", error.message);
 
     let mut accepted = store.reopen_accepting_loss(disk);
     accepted.expects_corruption = true;
-    assert_eq!(accepted.offsets(0), Vec::from_iter(0..FILLED));
+    assert_eq!(accepted.offsets(0), Vec::from_iter(0..640));
 }
 
 #[test]
@@ -279,7 +372,8 @@ fn lowering_the_limit_completes_write_back_under_load() {
 fn segments_that_expire_without_a_sync_do_not_outlast_the_next_checkpoint() {
     let mut store = filled(200_000);
     store.config.syncfs_partitions_min = 1;
-    let mut store = store.restart();
+    let mut store = store.restart_without_backlog();
+    store.drain(|_| {});
     let has_first_segment =
         |disk: &FaultDisk| disk.paths().iter().any(|path| path.contains("t-0/00000000000000000000"));
     assert!(has_first_segment(&store.disk));
