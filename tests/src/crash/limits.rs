@@ -1,7 +1,8 @@
 //! Resource exhaustion tests: file descriptors and memory.
 
 use std::fs;
-use std::io::{Error, Result};
+use std::io::{Error, ErrorKind, Read, Result};
+use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -43,17 +44,29 @@ pub fn run_out_of_descriptors(world: &mut World) {
     // Make sure that these connections are accepted before the flood.
     world.load(&mut clients, 10).expect("response");
     let address = world.broker.address();
-    let flood: Vec<_> = (0..CONNECTIONS).map(|_| Client::connect(address).expect("connect")).collect();
+    let flood: Vec<_> = (0..CONNECTIONS).map(|_| TcpStream::connect(address).expect("connect")).collect();
     let acks = world.random_ack_count();
     world.load(&mut clients, acks).expect("produce during the flood");
     world.await_responses(&mut clients);
-    drop(flood);
+
+    // A connection counts against the limit until the broker has closed its side.
+    flood.into_iter().for_each(close_and_wait);
     let mut clients = world.clients().expect("connect");
     world.load(&mut clients, acks).expect("produce after the flood");
     world.broker.kill();
     world.drain_after_crash(&mut clients);
     world.restart();
     world.check();
+}
+
+/// Closes a connection without requests, and waits until the broker has done the same.
+fn close_and_wait(mut stream: TcpStream) {
+    stream.set_read_timeout(Some(EXIT_TIMEOUT)).expect("set the timeout");
+
+    // This fails if the broker has already reset the connection.
+    let _ = stream.shutdown(Shutdown::Write);
+    let result = stream.read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(result, Ok(0) | Err(ErrorKind::ConnectionReset)), "the connection stays open: {result:?}");
 }
 
 /// A memory cgroup that is removed on drop.
