@@ -30,8 +30,9 @@ const HEAVY_PRODUCERS: [usize; 2] = [0, 1];
 const HEAVY_PHASE: Duration = Duration::from_secs(6);
 /// Long enough for recovery to write the replayed records at the rate limit, twice if it is interrupted.
 const RECOVERY_PHASE: Duration = Duration::from_secs(8);
-/// Long enough for the backlog to be copied.
-const LIGHT_PHASE: Duration = Duration::from_secs(33);
+/// Long enough for the backlog to be copied. The 20 s before it can leave 34 MB. Each of the two logs may read all of that, and
+/// it is written once, which takes 51 s at the rate limit. The reader and the light producers use the disk too.
+const LIGHT_PHASE: Duration = Duration::from_secs(75);
 
 impl Plan {
     /// Returns the plan of [`super::Scenario::Overload`]. The load is heavy until a crash, heavy again, light until
