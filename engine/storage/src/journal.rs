@@ -17,6 +17,7 @@
 //! fail.
 
 mod commit;
+pub mod compact_entry;
 mod demand;
 pub mod extent;
 pub mod format;

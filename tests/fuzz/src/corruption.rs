@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use corelog_storage::journal::compact_entry::{BATCH_FIELDS_LEN, batch_position};
 use corelog_storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, next_entry};
 
 use crate::disk::BLOCK;
@@ -188,6 +189,14 @@ fn seal_commit(commit: &mut [u8], new_crcs: &mut HashMap<[u8; 4], [u8; 4]>) {
     let mut end = COMMIT_HEADER_LEN;
     let mut headers_crc = 0;
     for _ in 0..count {
+        if let Some(position) = commit.get(at..).and_then(batch_position) {
+            let Some(len) = commit.get_mut(at + position..).and_then(seal_batch) else { break };
+            headers_crc = crc32c::crc32c_append(headers_crc, &commit[at..at + position + BATCH_FIELDS_LEN]);
+            end = at + position + len;
+            at = next_entry(end);
+            continue;
+        }
+
         let Some(entry) = commit.get(at..).filter(|rest| rest.len() >= ENTRY_HEADER_LEN) else { break };
         let len = u32::from_le_bytes(take(entry, 8)) as usize;
         if entry.len() - ENTRY_HEADER_LEN < len {
@@ -208,7 +217,15 @@ fn seal_commit(commit: &mut [u8], new_crcs: &mut HashMap<[u8; 4], [u8; 4]>) {
     new_crcs.insert(before, take(commit, 4));
 }
 
-/// Seals an entry. Batch fields outside the batch CRC are set to match the entry header.
+/// Seals the batch with which `bytes` start, and returns its length. Returns `None` if it is incomplete.
+fn seal_batch(bytes: &mut [u8]) -> Option<usize> {
+    let len = u32::from_be_bytes(take(bytes.get(..BATCH_FIELDS_LEN)?, 8)) as usize + 12;
+    let crc = crc32c::crc32c(bytes.get(21..len)?);
+    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    Some(len)
+}
+
+/// Seals an entry with a full header. Batch fields outside the batch CRC are set to match the entry header.
 fn seal_entry(entry: &mut [u8]) {
     let (header, payload) = entry.split_at_mut(ENTRY_HEADER_LEN);
     let is_records = matches!(header[4], 1 | 2);

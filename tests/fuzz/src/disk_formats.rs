@@ -44,7 +44,7 @@ pub fn data_directory(input: &[u8]) {
 
 /// Scans a corrupted journal, which must yield only intact entries. The first byte selects the first file needed.
 pub fn journal(input: &[u8]) {
-    static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v2-journal"));
+    static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v5-journal"));
     let Some((mode, edits)) = input.split_first() else { return };
     let mut files = FIXTURE.clone();
     files.edit(edits);
@@ -226,7 +226,7 @@ pub fn segment_index(input: &[u8]) {
 /// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    for dir in ["v2-journal", "v3-killed", "v3-stopped", "v4-placed"] {
+    for dir in ["v2-journal", "v5-journal", "v3-killed", "v3-stopped", "v4-placed"] {
         for (path, content) in Files::from_fixture(dir).files {
             let name = format!("{dir}-{}", path.replace('/', "-"));
             // The payload of an A/B file.
@@ -265,7 +265,7 @@ fn reference_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec
         if let Part::Entry(at, header) = part
             && header.kind == EntryKind::Reference
         {
-            let entry = &content[at as usize..][..ENTRY_HEADER_LEN + header.payload_len as usize];
+            let entry = &content[at as usize - ENTRY_HEADER_LEN..at as usize + header.payload_len as usize];
             seeds.push(("journal_reference", format!("{name}-{at}"), entry.to_vec()));
         }
     }
@@ -278,8 +278,7 @@ fn metadata_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<
     let mut log = Vec::new();
     for part in inspect(content, BLOCK) {
         let Part::Entry(at, header) = part else { continue };
-        let begin = at as usize + ENTRY_HEADER_LEN;
-        let payload = &content[begin..begin + header.payload_len as usize];
+        let payload = &content[at as usize..][..header.payload_len as usize];
         let kind = match header.kind {
             EntryKind::RaftHardState => 0,
             EntryKind::RaftEntries => 1,

@@ -482,15 +482,15 @@ fn journal_cases(fixture: &Fixture, file: &str, cases: &mut Vec<Case>) {
         .iter()
         .filter_map(|part| if let Part::Commit(at, _) = part { Some(*at as usize) } else { None })
         .collect();
-    let entries: Vec<usize> =
+    let payloads: Vec<usize> =
         parts.iter().filter_map(|part| if let Part::Entry(at, _) = part { Some(*at as usize) } else { None }).collect();
     if is_used {
         cases.push(Case::one(file, Mutation::Flip(20), Dump::Anything));
         cases.push(Case::one(file, Mutation::Flip(commits[0] + 30), Dump::Anything));
         cases.push(Case::one(file, Mutation::Flip(commits[commits.len() - 1] + 30), Dump::Anything));
-        if let Some(entry) = entries.get(entries.len() / 2) {
-            cases.push(Case::one(file, Mutation::Flip(entry + 40), Dump::Anything));
-            cases.push(Case::one(file, Mutation::Flip(entry + 88 + 4), Dump::Anything));
+        if let Some(payload) = payloads.get(payloads.len() / 2) {
+            cases.push(Case::one(file, Mutation::Flip(payload - 4), Dump::Anything));
+            cases.push(Case::one(file, Mutation::Flip(payload + 30), Dump::Anything));
         }
     }
     cases.push(Case::one(file, Mutation::Flip(bytes.len() - 10), Dump::Anything));

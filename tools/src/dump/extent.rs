@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use corelog_base::types::Offset;
 use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use corelog_storage::compaction::Replacement;
-use corelog_storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind, FILE_HEADER_LEN, FileHeader};
+use corelog_storage::journal::format::{EntryHeader, EntryKind, FILE_HEADER_LEN, FileHeader};
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::log::aborted::AbortedSummary;
 use corelog_storage::paths::{parse_cleaned_name, parse_name};
@@ -245,7 +245,7 @@ fn journal_entries(
                 continue;
             }
 
-            let start = offset as usize + ENTRY_HEADER_LEN;
+            let start = offset as usize;
             if let Some(payload) = bytes.get(start..start + entry.payload_len as usize) {
                 found.push((entry, payload.to_vec()));
             }

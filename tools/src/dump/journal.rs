@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use corelog_storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
+use corelog_storage::journal::format::{COMMIT_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::superblock::BLOCK_MIN;
 use corelog_wire::record_batch::RecordBatch;
@@ -126,7 +126,7 @@ fn show_part(part: &Part, bytes: &[u8], options: Options, report: &mut Report<'_
         && options.records
         && entry.kind.is_records()
     {
-        let start = *offset as usize + ENTRY_HEADER_LEN;
+        let start = *offset as usize;
         if let Some(Ok((batch, _))) = bytes.get(start..).map(RecordBatch::split_from) {
             show_records(&batch, start as u64, options, report)?;
         }

@@ -64,19 +64,19 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::journal::extent::{Content, EXTENT_LEN};
+    use crate::journal::extent::Content;
 
     #[test]
     fn files_follow_the_extents() {
         let extent = Extent { ordinal: 1, position: 2, len: 3, checksum: 4, content: Content::Batch };
         let files = SpanFiles { snapshot: vec![7], offset_index: Vec::new(), time_index: vec![8, 9] };
-        let mut entry = Vec::new();
-        extent.encode(&mut entry);
+        let mut entry = Extent::encode_list(&[extent]);
+        let list_len = entry.len();
         files.encode(&mut entry);
 
-        assert_eq!(entry[EXTENT_LEN..], [7, 8, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0]);
+        assert_eq!(entry[list_len..], [7, 8, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0]);
         assert_eq!(decode(&entry), Some((vec![extent], files)));
-        for cut in (1..=entry.len()).filter(|cut| *cut != EXTENT_LEN) {
+        for cut in (1..=entry.len()).filter(|cut| *cut != list_len) {
             assert_eq!(decode(&entry[cut..]), None, "without {cut} bytes");
         }
     }

@@ -12,6 +12,7 @@ use corelog_wire::buffer::ALIGN;
 use smallvec::SmallVec;
 
 use super::COMMIT_BYTES_MAX;
+use super::compact_entry::{self, BATCH_FIELDS_LEN};
 use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, FileHeader, next_entry,
 };
@@ -82,6 +83,8 @@ pub(super) struct PendingCommit {
     block: usize,
     entries: u32,
     entry_headers_crc: u32,
+    /// The topic of the last entry.
+    topic_id: Option<[u8; 16]>,
     /// The commit's number.
     pub(super) sequence: u64,
     /// The ordinal and the slot of its file.
@@ -140,6 +143,7 @@ impl PendingCommit {
             block,
             entries: 0,
             entry_headers_crc: 0,
+            topic_id: None,
             sequence,
             ordinal: location.ordinal,
             slot: location.slot,
@@ -176,11 +180,36 @@ impl PendingCommit {
     /// Copies an entry in, and returns the position of its payload in the file. It must fit.
     #[inline(always)]
     pub(super) fn push(&mut self, header: &EntryHeader, payload: &[&[u8]]) -> u32 {
-        let start = self.push_header(header);
+        if header.kind.is_records() {
+            return self.push_compact(header, payload);
+        }
+
+        self.push_header(header);
+        let payload_at = self.len();
         for piece in payload {
             self.buffer.extend_from_slice(piece);
         }
-        self.end_entry(start, header)
+        self.end_entry(payload_at, header)
+    }
+
+    #[inline(always)]
+    fn push_compact(&mut self, header: &EntryHeader, batch: &[&[u8]]) -> u32 {
+        self.align_entry();
+        let header_start = self.buffer.len();
+        let has_topic_id = self.topic_id != Some(header.topic_id);
+        self.buffer.extend_from_slice(&compact_entry::encode(header, has_topic_id));
+        if has_topic_id {
+            self.buffer.extend_from_slice(&header.topic_id);
+        }
+
+        let header_end = self.buffer.len() + BATCH_FIELDS_LEN;
+        let payload_at = self.len();
+        for piece in batch {
+            self.buffer.extend_from_slice(piece);
+        }
+
+        self.entry_headers_crc = crc32c::crc32c_append(self.entry_headers_crc, &self.buffer[header_start..header_end]);
+        self.end_entry(payload_at, header)
     }
 
     /// Appends a batch located at `position` in its segment, copying only partial blocks. The pieces of `batch` must be
@@ -190,8 +219,9 @@ impl PendingCommit {
         // Pad so that the payload and `position` are congruent modulo the block size.
         let gap = (position as usize).wrapping_sub(start) % self.block;
         let header = EntryHeader { gap: gap as u32, ..header };
-        let start = self.push_header(&header);
+        self.push_header(&header);
         self.buffer.resize(self.buffer.len() + gap, 0);
+        let payload_at = self.len();
 
         for piece in batch {
             let to_boundary = self.len().next_multiple_of(self.block) - self.len();
@@ -204,28 +234,33 @@ impl PendingCommit {
             }
             self.buffer.extend_from_slice(&rest[whole..]);
         }
-        self.end_entry(start, &header)
+        self.end_entry(payload_at, &header)
     }
 
-    /// Starts an entry and returns its offset.
+    /// Pads the buffer to the offset of the next entry.
     #[inline(always)]
-    fn push_header(&mut self, header: &EntryHeader) -> usize {
-        let start = self.next();
-        self.buffer.resize(start - self.borrowed_len, 0);
+    fn align_entry(&mut self) {
+        self.buffer.resize(self.next() - self.borrowed_len, 0);
+    }
+
+    /// Starts an entry with a full header.
+    #[inline(always)]
+    fn push_header(&mut self, header: &EntryHeader) {
+        self.align_entry();
         let bytes = header.encode();
         self.entry_headers_crc = crc32c::crc32c_append(self.entry_headers_crc, &bytes);
         self.buffer.extend_from_slice(&bytes);
-        start
     }
 
+    /// Completes an entry whose payload is at offset `payload_at`, and returns the position of that in the file.
     #[inline]
-    fn end_entry(&mut self, start: usize, header: &EntryHeader) -> u32 {
-        let payload = start + ENTRY_HEADER_LEN + header.gap as usize;
+    fn end_entry(&mut self, payload_at: usize, header: &EntryHeader) -> u32 {
         self.entries += 1;
-        assert_eq!(self.len(), payload + header.payload_len as usize, "payload length mismatch");
+        self.topic_id = Some(header.topic_id);
+        assert_eq!(self.len(), payload_at + header.payload_len as usize, "payload length mismatch");
         let fits = self.len() <= self.len_max && self.buffer.len() <= self.capacity;
         assert!(fits, "entry overflows the commit");
-        (self.offset + payload as u64) as u32
+        (self.offset + payload_at as u64) as u32
     }
 
     /// Returns the size on disk, without the file header.

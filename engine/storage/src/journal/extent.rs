@@ -2,14 +2,15 @@
 
 use alloc::vec::Vec;
 
-use bytes::{Buf, BufMut};
+use corelog_wire::decoder::Decoder;
+use corelog_wire::encoder::Encoder;
 use corelog_wire::record_batch::crc_of;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::format::BATCH_PREFIX_LEN;
 
-/// The size of an extent in an [`super::EntryKind::Extents`] entry, in bytes.
-pub const EXTENT_LEN: usize = 21;
+/// The most bytes that an extent takes in an [`super::EntryKind::Extents`] entry. Most take 10.
+pub const EXTENT_LEN_MAX: usize = 24;
 
 /// The kind of payload in an [`Extent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -67,38 +68,48 @@ impl Extent {
         }
     }
 
-    /// Appends the [`EXTENT_LEN`] bytes of this extent to a list.
-    pub(crate) fn encode(&self, list: &mut Vec<u8>) {
-        list.put_u64_le(self.ordinal);
-        list.put_u32_le(self.position);
-        list.put_u32_le(self.len);
-        list.put_u32_le(self.checksum);
-        list.put_u8(match self.content {
-            Content::Batch => 0,
-            Content::Fragment => 1,
-            Content::LastFragment => 2,
-            Content::List => 3,
-        });
+    /// Encodes a list of the extents of batches. Each location is relative to the previous one.
+    pub(crate) fn encode_list(extents: &[Self]) -> Vec<u8> {
+        let mut list = Encoder::new();
+        let mut ordinal = 0_u64;
+        let mut position = 0_u32;
+        for extent in extents {
+            let content = match extent.content {
+                Content::Batch => 0,
+                Content::Fragment => 1,
+                Content::LastFragment => 2,
+                Content::List => panic!("a list has only batches"),
+            };
+
+            list.put_varlong(i64::from(extent.len) << 2 | content);
+            list.put_varlong(extent.ordinal.wrapping_sub(ordinal).cast_signed());
+            list.put_varint(extent.position.wrapping_sub(position).cast_signed());
+            list.put_slice(&extent.checksum.to_le_bytes());
+            ordinal = extent.ordinal;
+            position = extent.position;
+        }
+        list.into_segments().concat()
     }
 
     /// Decodes a list of the extents of batches. Returns `None` if it is malformed.
-    pub fn decode_list(mut list: &[u8]) -> Option<Vec<Self>> {
-        if !list.len().is_multiple_of(EXTENT_LEN) {
-            return None;
-        }
-
-        let mut extents = Vec::with_capacity(list.len() / EXTENT_LEN);
-        while !list.is_empty() {
-            let ordinal = list.get_u64_le();
-            let position = list.get_u32_le();
-            let len = list.get_u32_le();
-            let checksum = list.get_u32_le();
-            let content = match list.get_u8() {
+    pub fn decode_list(list: &[u8]) -> Option<Vec<Self>> {
+        let mut list = Decoder::new(list);
+        let mut extents = Vec::new();
+        let mut ordinal = 0_u64;
+        let mut position = 0_u32;
+        while list.remaining() > 0 {
+            let len_and_content = list.varlong().ok()?;
+            let len = u32::try_from(len_and_content >> 2).ok()?;
+            let content = match len_and_content & 3 {
                 0 => Content::Batch,
                 1 => Content::Fragment,
                 2 => Content::LastFragment,
                 _ => return None,
             };
+
+            ordinal = ordinal.wrapping_add_signed(list.varlong().ok()?);
+            position = position.wrapping_add_signed(list.varint().ok()?);
+            let checksum = u32::from_le_bytes(list.take_array().ok()?);
             extents.push(Self { ordinal, position, len, checksum, content });
         }
         Some(extents)
@@ -111,13 +122,24 @@ mod tests {
 
     #[test]
     fn list_has_a_fixed_encoding() {
-        let extent = Extent { ordinal: 0x0102, position: 3, len: 4, checksum: 5, content: Content::LastFragment };
-        let mut list = Vec::new();
-        extent.encode(&mut list);
+        let first = Extent { ordinal: 65, position: 3, len: 4, checksum: 5, content: Content::LastFragment };
+        // A carried batch is in a later file than its successor.
+        let second = Extent { ordinal: 64, position: 1, len: 100, checksum: 6, content: Content::Batch };
+        let list = Extent::encode_list(&[first, second]);
 
-        assert_eq!(list, [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5, 0, 0, 0, 2]);
+        assert_eq!(list, [36, 0x82, 1, 6, 5, 0, 0, 0, 0xa0, 6, 1, 3, 6, 0, 0, 0]);
+        assert_eq!(Extent::decode_list(&list), Some([first, second].into()));
+        assert_eq!(Extent::decode_list(&list[..15]), None);
+    }
+
+    #[test]
+    fn largest_extent_has_the_maximum_length() {
+        let extent =
+            Extent { ordinal: 1 << 62, position: 1 << 31, len: u32::MAX, checksum: 0, content: Content::Batch };
+        let list = Extent::encode_list(&[extent]);
+
+        assert_eq!(list.len(), EXTENT_LEN_MAX);
         assert_eq!(Extent::decode_list(&list), Some([extent].into()));
-        assert_eq!(Extent::decode_list(&list[1..]), None);
     }
 
     #[test]

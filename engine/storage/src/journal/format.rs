@@ -18,7 +18,7 @@ pub const RETIRED_VERSION: u16 = 3;
 pub const FILE_HEADER_LEN: usize = 96;
 /// The length of a commit header in bytes.
 pub const COMMIT_HEADER_LEN: usize = 88;
-/// The length of an entry header in bytes.
+/// The length of a full entry header in bytes. Most batches have a [shorter one](super::compact_entry).
 pub const ENTRY_HEADER_LEN: usize = 88;
 /// The magic number of a file header.
 pub const FILE_MAGIC: [u8; 4] = *b"CLJF";
@@ -62,7 +62,7 @@ impl JournalKind {
     }
 }
 
-const fn level_code(level: Durability) -> u8 {
+pub(super) const fn level_code(level: Durability) -> u8 {
     match level {
         Durability::Fsync => 0,
         Durability::Write => 1,
@@ -70,7 +70,7 @@ const fn level_code(level: Durability) -> u8 {
     }
 }
 
-const fn level_from_code(code: u8) -> Option<Durability> {
+pub(super) const fn level_from_code(code: u8) -> Option<Durability> {
     match code {
         0 => Some(Durability::Fsync),
         1 => Some(Durability::Write),
@@ -120,7 +120,7 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    const fn code(self) -> u8 {
+    pub(super) const fn code(self) -> u8 {
         match self {
             Self::Records => 1,
             Self::CarriedRecords => 2,
@@ -142,7 +142,7 @@ impl EntryKind {
         }
     }
 
-    const fn from_code(code: u8) -> Option<Self> {
+    pub(super) const fn from_code(code: u8) -> Option<Self> {
         match code {
             1 => Some(Self::Records),
             2 => Some(Self::CarriedRecords),
@@ -503,11 +503,11 @@ pub const fn next_entry(end: usize) -> usize {
     end.next_multiple_of(ENTRY_ALIGN)
 }
 
-fn put<const N: usize>(bytes: &mut [u8], offset: usize, value: [u8; N]) {
+pub(super) fn put<const N: usize>(bytes: &mut [u8], offset: usize, value: [u8; N]) {
     bytes[offset..offset + N].copy_from_slice(&value);
 }
 
-fn at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+pub(super) fn at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     bytes[offset..offset + N].try_into().expect("a slice of N bytes is an array of N bytes")
 }
 

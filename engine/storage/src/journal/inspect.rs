@@ -23,7 +23,7 @@ pub enum Part {
     Retired(RetiredHeader),
     /// A commit that continues the chain, with its offset in bytes.
     Commit(u64, CommitHeader),
-    /// An entry of the preceding commit, with its offset in bytes.
+    /// An entry of the preceding commit, with the offset of its payload in bytes.
     Entry(u64, EntryHeader),
     /// A current commit header located after a break in the chain.
     Unchained(u64, CommitHeader),
@@ -223,7 +223,7 @@ fn commit_at(
     match parse_entries(&header, &bytes[..len]) {
         Ok(found) => {
             for entry in found {
-                parts.0.push(Part::Entry(offset(entry.at), entry.header));
+                parts.0.push(Part::Entry(offset(entry.payload().start), entry.header));
                 if !entry.intact {
                     let payload = offset(entry.payload().start)..offset(entry.payload().end);
                     parts.0.push(Part::Corrupt(payload, String::from("payload checksum mismatch")));

@@ -8,6 +8,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_base::io::{Disk, EIO, FileId, IoError, Step};
 
+use super::compact_entry::{self, BATCH_FIELDS_LEN};
 use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FormatError, next_entry};
 
 const READ_AHEAD_BYTES: usize = 4 << 20;
@@ -115,16 +116,15 @@ impl FileReader {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ParsedEntry {
     pub(super) header: EntryHeader,
-    /// Byte offset of the header within the commit.
-    pub(super) at: usize,
+    /// Byte offset of the payload within the commit.
+    payload_at: usize,
     pub(super) intact: bool,
 }
 
 impl ParsedEntry {
     /// Returns the payload's byte range within the commit.
     pub(super) fn payload(&self) -> Range<usize> {
-        let start = self.at + ENTRY_HEADER_LEN + self.header.gap as usize;
-        start..start + self.header.payload_len as usize
+        self.payload_at..self.payload_at + self.header.payload_len as usize
     }
 }
 
@@ -139,20 +139,22 @@ pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<
     let commit = commit.get(..end).ok_or(CommitError::Truncated)?;
 
     // Bound the allocation by the input size.
-    let mut found = Vec::with_capacity((header.entries as usize).min(end / ENTRY_HEADER_LEN));
+    let mut found: Vec<ParsedEntry> = Vec::with_capacity((header.entries as usize).min(end / ENTRY_HEADER_LEN));
     let mut headers_crc = 0;
     let mut at = COMMIT_HEADER_LEN;
     let mut entry_end = COMMIT_HEADER_LEN;
 
     for number in 0..header.entries {
         let bytes = commit.get(at..).unwrap_or_default();
-        let entry = EntryHeader::decode(bytes).map_err(|error| CommitError::EntryHeader(number, error))?;
-        if entry.sequence != header.sequence || entry.incarnation != header.incarnation {
+        let previous = found.last().map(|entry| &entry.header);
+        let decoded =
+            decode_header(bytes, header, previous).map_err(|error| CommitError::EntryHeader(number, error))?;
+        if decoded.header.sequence != header.sequence || decoded.header.incarnation != header.incarnation {
             return Err(CommitError::StaleEntry(number));
         }
-        headers_crc = crc32c::crc32c_append(headers_crc, &bytes[..ENTRY_HEADER_LEN]);
+        headers_crc = crc32c::crc32c_append(headers_crc, &bytes[..decoded.checked_len]);
 
-        let mut entry = ParsedEntry { header: entry, at, intact: false };
+        let mut entry = ParsedEntry { header: decoded.header, payload_at: at + decoded.payload_at, intact: false };
         let range = entry.payload();
         let payload = commit.get(range.clone()).ok_or(CommitError::Length { entry_end: range.end, end })?;
         entry.intact = entry.header.matches_payload(payload);
@@ -168,4 +170,29 @@ pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<
         return Err(CommitError::HeadersChecksum);
     }
     Ok(found)
+}
+
+/// An entry header of either form. Positions are relative to its start.
+struct DecodedHeader {
+    header: EntryHeader,
+    /// The bytes that the commit's checksum of its entry headers covers.
+    checked_len: usize,
+    payload_at: usize,
+}
+
+/// Decodes the header with which `entry` starts. `previous` is the commit's preceding entry.
+fn decode_header(
+    entry: &[u8],
+    commit: &CommitHeader,
+    previous: Option<&EntryHeader>,
+) -> Result<DecodedHeader, FormatError> {
+    let Some(payload_at) = compact_entry::batch_position(entry) else {
+        let header = EntryHeader::decode(entry)?;
+        let payload_at = ENTRY_HEADER_LEN + header.gap as usize;
+        return Ok(DecodedHeader { header, checked_len: ENTRY_HEADER_LEN, payload_at });
+    };
+
+    let (compact, batch) = entry.split_at_checked(payload_at).ok_or(FormatError::Field("batch length"))?;
+    let header = compact_entry::decode(compact, batch, commit, previous)?;
+    Ok(DecodedHeader { header, checked_len: payload_at + BATCH_FIELDS_LEN, payload_at })
 }

@@ -487,10 +487,10 @@ fn inspect_lists_regions() {
     let intact = [
         "file 1",
         "4096: commit 1",
-        "4184: entry 100",
-        "4376: entry 5000",
+        "4272: entry 100",
+        "4464: entry 5000",
         "12288: commit 2",
-        "12376: entry 10",
+        "12464: entry 10",
         "16384 to 32768: blank",
     ];
     assert_eq!(short(&inspect(&file, BLOCK)), intact);

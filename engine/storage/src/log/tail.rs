@@ -276,13 +276,11 @@ impl Tail {
         self.fragments.push((batch.base_offset, fragments));
     }
 
-    /// Appends the places of a batch in the journal to an encoded list.
-    pub(crate) fn list_extents(&self, batch: &Batch, list: &mut Vec<u8>) {
+    /// Appends the places of a batch in the journal to a list.
+    pub(crate) fn list_extents(&self, batch: &Batch, list: &mut Vec<Extent>) {
         if batch.journal_position == 0 {
             let found = self.fragments.iter().find(|(base_offset, _)| *base_offset == batch.base_offset);
-            for fragment in &found.expect("a batch without a position is in fragments").1 {
-                fragment.encode(list);
-            }
+            list.extend(&found.expect("a batch without a position is in fragments").1);
             return;
         }
 
@@ -296,8 +294,8 @@ impl Tail {
         }
 
         let Batch { ordinal, journal_position: position, size: len, .. } = *batch;
-        Extent { ordinal, position, len, checksum: batch_checksum(&header, batch.crc), content: Content::Batch }
-            .encode(list);
+        let checksum = batch_checksum(&header, batch.crc);
+        list.push(Extent { ordinal, position, len, checksum, content: Content::Batch });
     }
 
     /// The first offset that is in memory, or `None` when nothing is.

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use crate::Durability;
 use crate::backlog::entry::{SpanFiles, TRAILER_LEN};
-use crate::journal::extent::{Content, EXTENT_LEN};
+use crate::journal::extent::{Content, EXTENT_LEN_MAX};
 use crate::journal::{EntryKind, Extent, Journal, NewEntry};
 use crate::log::backlog::Span;
 use crate::log::index::{encode_offsets, encode_times};
@@ -45,7 +45,7 @@ pub(super) struct Deferrals {
 
 /// Returns the number of batches after which a deferred plan ends.
 pub(super) fn batches_max(journal: &Journal) -> usize {
-    SPAN_BATCHES_MAX.min(journal.geometry().whole_batch_max() / 2 / EXTENT_LEN)
+    SPAN_BATCHES_MAX.min(journal.geometry().whole_batch_max() / 2 / EXTENT_LEN_MAX)
 }
 
 impl Deferrals {
@@ -64,12 +64,13 @@ impl Deferrals {
         plan: &WriteBackPlan,
         journal: &mut Journal,
     ) -> Result<JournaledSpan, DeferError> {
-        let mut list = Vec::new();
+        let mut extents = Vec::new();
         let mut first_ordinal = u64::MAX;
         for batch in log.unflushed().take_while(|batch| batch.segment == plan.segment && batch.position < plan.to) {
-            log.tail.list_extents(batch, &mut list);
+            log.tail.list_extents(batch, &mut extents);
             first_ordinal = first_ordinal.min(batch.ordinal);
         }
+        let mut list = Extent::encode_list(&extents);
 
         let geometry = journal.geometry();
         let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {

@@ -17,11 +17,13 @@ use crate::journal::world::{BLOCK, batch, tail_chunks};
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
 
-/// The fixtures with a superblock of that journal, oldest first. The first also has the journal.
-const SUPERBLOCKS: [&str; 3] = ["v2-journal", "v4-superblock", "v5-superblock"];
+/// The fixture with the current superblock and journal.
+const CURRENT: &str = "v5-journal";
+/// The fixtures with a superblock, each with the one that has its journal.
+const FIXTURES: [(&str, &str); 3] = [("v2-journal", "v2-journal"), ("v4-superblock", "v2-journal"), (CURRENT, CURRENT)];
 
-fn fixture() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/v2-journal")
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
 }
 
 fn geometry(superblock: &Superblock) -> Geometry {
@@ -129,29 +131,29 @@ fn write() -> FaultDisk {
 fn output_matches_fixture() {
     let disk = write();
     for path in FILES {
-        // The superblock's version has changed since the journal's.
-        let name = if path.starts_with("superblock") { SUPERBLOCKS[2] } else { SUPERBLOCKS[0] };
         let bytes = disk.bytes(path).unwrap();
         if let Some(dir) = std::env::var_os("CORELOG_WRITE_FORMATS") {
-            let target = Path::new(&dir).join(name).join(path);
+            let target = Path::new(&dir).join(CURRENT).join(path);
             std::fs::create_dir_all(target.parent().unwrap()).unwrap();
             std::fs::write(target, &bytes).unwrap();
         }
 
-        let kept = std::fs::read(fixture().with_file_name(name).join(path)).unwrap();
+        let kept = std::fs::read(fixture(CURRENT).join(path)).unwrap();
         assert!(bytes == kept, "{path} differs from the fixture");
     }
 }
 
 #[test]
 fn fixture_opens() {
-    SUPERBLOCKS.into_iter().for_each(open_with_superblock);
+    for (superblock, journal) in FIXTURES {
+        open_fixture(superblock, journal);
+    }
 }
 
-fn open_with_superblock(name: &str) {
+fn open_fixture(superblock: &str, journal: &str) {
     let mut disk = FaultDisk::new(BLOCK, 0);
     for path in FILES {
-        let dir = if path.starts_with("superblock") { fixture().with_file_name(name) } else { fixture() };
+        let dir = fixture(if path.starts_with("superblock") { superblock } else { journal });
         disk.replace(path, &std::fs::read(dir.join(path)).unwrap());
     }
     let mut ids = Ids::new();
@@ -195,7 +197,7 @@ fn open_with_superblock(name: &str) {
 
 #[test]
 fn inspect_fixture() {
-    let parts = inspect(&std::fs::read(fixture().join(FILES[2])).unwrap(), BLOCK);
+    let parts = inspect(&std::fs::read(fixture(CURRENT).join(FILES[2])).unwrap(), BLOCK);
     let lines: Vec<String> = parts.iter().map(ToString::to_string).collect();
     assert!(lines[0].starts_with("file: Shard journal, shard 0, slot 0 of 2, ordinal 1, incarnation 1"), "{lines:#?}");
     assert_eq!(parts.iter().filter(|part| matches!(part, Part::Entry(..))).count(), 6);

@@ -48,7 +48,7 @@ pub(crate) struct ModelEntry {
     pub(crate) ordinal: u64,
 }
 
-/// Builds a batch of at least 61 bytes with a valid length and CRC and random contents.
+/// Builds a batch of two offsets and at least 61 bytes, with a valid length and CRC and random contents.
 pub(crate) fn batch(base_offset: i64, len: usize, random: &mut Random) -> Vec<u8> {
     let mut bytes: Vec<u8> = (0..len.max(61)).map(|_| random.next_u64() as u8).collect();
     bytes[..8].copy_from_slice(&base_offset.to_be_bytes());
@@ -56,6 +56,7 @@ pub(crate) fn batch(base_offset: i64, len: usize, random: &mut Random) -> Vec<u8
     bytes[8..12].copy_from_slice(&length.to_be_bytes());
     bytes[12..16].copy_from_slice(&3i32.to_be_bytes());
     bytes[16] = 2;
+    bytes[23..27].copy_from_slice(&1i32.to_be_bytes());
     let crc = crc32c::crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     bytes
@@ -88,6 +89,8 @@ pub(crate) fn scan(disk: &mut FaultDisk, first_ordinal: u64) -> Result<Scanned, 
     let files = Files::open(disk, geometry(), &mut ids)?;
     let mut entries = Vec::new();
     let recovered = files.scan(disk, first_ordinal, &mut |found| {
+        let header = found.header;
+        assert_eq!((header.last_offset, header.segment_base_offset), (header.base_offset + 1, Offset(0)));
         entries.push(ModelEntry {
             kind: found.header.kind,
             level: found.header.level,
@@ -192,7 +195,7 @@ impl World {
             partition,
             leader_epoch: LeaderEpoch(3),
             base_offset: Offset(base_offset),
-            last_offset: Offset(base_offset),
+            last_offset: Offset(base_offset + 1),
             segment_base_offset: Offset(0),
             payload_crc,
         };
