@@ -18,6 +18,7 @@ use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 use crate::job_slots::JobSlots;
+use crate::journal::Journal;
 use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::index_files::NewEntries;
@@ -59,6 +60,7 @@ struct IndexWrite {
 pub(crate) struct RepairContext<'a> {
     pub(crate) io: Io<'a>,
     pub(crate) partitions: &'a mut LogTable,
+    pub(crate) journal: &'a Journal,
     pub(crate) slots: &'a mut JobSlots,
     pub(crate) removals: &'a mut Removals,
     pub(crate) reads: &'a mut Reads,

@@ -929,6 +929,6 @@ pub(crate) fn file_len(p: &PartitionLog, base_offset: Offset) -> u64 {
 }
 
 /// Bytes of whole batches that the file of a segment and the backlog hold.
-fn flushed_len(p: &PartitionLog, base_offset: Offset) -> u64 {
+pub(crate) fn flushed_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }

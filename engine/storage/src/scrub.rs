@@ -1,8 +1,8 @@
-//! The scrubber: verifies all segment files in the background, so that corruption is found while another replica is intact.
+//! The scrubber: verifies all flushed batches in the background, so that corruption is found while another replica is intact.
 //!
 //! A pass visits every replica, from one chosen at random. It applies the checks of a fetch to each batch, using direct
-//! I/O, and then verifies the segment's transaction index. Invariants:
-//! - One operation is in flight at a time.
+//! I/O on the segment file or the backlog, and then verifies the segment's transaction index. Invariants:
+//! - One range is read at a time.
 //! - Corruption is reported only after two reads in a row have failed, neither of which overlapped a change of the files.
 //! - A pass ends: it skips the data that is flushed to a partition after it got there.
 //!
@@ -14,24 +14,29 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use corelog_base::config::ScrubConfig;
-use corelog_base::io::{FileId, IoResult, LogLevel, StorageTask, is_data_error};
+use corelog_base::io::{FileId, IoError, IoResult, LogLevel, OpId, StorageTask, is_data_error};
 use corelog_base::metrics::ScrubStats;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 use crate::PartitionId;
+use crate::backlog::read::{Mode, RangeRequest, Round, RunningRound};
 use crate::index_repair::RepairContext;
 use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::log_table::LogTable;
-use crate::read::{check_batch, file_len};
+use crate::read::{check_batch, file_len, flushed_len};
 use crate::submit::{Io, opened_files};
 use crate::throttle::Throttle;
 
 /// Size of one read, unless a batch is larger.
 const READ_BYTES: u64 = 256 << 10;
+/// Limits on the cost and the spans of one read from the backlog, where the batches are scattered.
+const BACKLOG_BUDGET_BYTES: u64 = 4 << 20;
+const BACKLOG_SPANS_MAX: usize = 8;
 /// The least that an operation is charged, which limits their rate.
 const CHARGE_BYTES_MIN: u64 = 32 << 10;
 /// The first pass starts after this long at most, so that it also runs on a broker that restarts often.
@@ -110,12 +115,23 @@ struct Cursor {
 
 #[derive(Debug)]
 struct InFlight {
+    source: Source,
     opened: Vec<FileId>,
     file_generation: u64,
-    /// The end of the bytes requested from the segment.
-    end: u64,
-    /// Set if it reads the transaction index instead.
-    aborted: Option<AbortedFile>,
+    /// Set while it reads from the backlog.
+    round: Option<RunningRound>,
+}
+
+/// The object of a read.
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    /// The segment file, up to byte `end`.
+    File {
+        end: u64,
+    },
+    /// The segment's backlog. The result ends with a whole batch.
+    Backlog,
+    TransactionIndex(AbortedFile),
 }
 
 /// Distinguishes a segment from one that replaces it at the same base offset.
@@ -137,7 +153,7 @@ impl Cursor {
     fn first(p: &PartitionLog, after: Offset, end: Offset) -> Option<Self> {
         let is_live = |s: &&Segment| s.base_offset > after && s.next_offset > p.log_start;
         let segment = p.segments.range(p.segment_of(after)..).find(is_live)?;
-        if segment.base_offset >= end.min(p.written_point().offset) {
+        if segment.base_offset >= end.min(p.flushed.offset) {
             return None;
         }
 
@@ -153,44 +169,74 @@ impl Cursor {
         })
     }
 
-    /// Returns the start of a partition, unless it is removed or has no data in segment files.
+    /// Returns the start of a partition, unless it is removed or has no flushed data.
     fn start_of(id: PartitionId, partitions: &LogTable) -> Option<Self> {
         let log = partitions.get(id)?;
-        Self::first(log, Offset::NONE, log.written_point().offset)
+        Self::first(log, Offset::NONE, log.flushed.offset)
     }
 
     /// Returns false if the segment was deleted, compacted or truncated.
     fn is_current(&self, p: &PartitionLog) -> bool {
         let base_offset = self.segment.base_offset;
-        SegmentIdentity::of(&p.segments[p.segment_of(base_offset)]) == self.segment
-            && base_offset < p.written_point().offset
+        SegmentIdentity::of(&p.segments[p.segment_of(base_offset)]) == self.segment && base_offset < p.flushed.offset
     }
 
     /// Starts reading the next batches, or after the last one the transaction index. Returns the read and its size.
     fn start_read(&self, p: &PartitionLog, aborted: AbortedFile, io: &mut Io<'_>) -> (InFlight, u64) {
         let file_generation = p.compaction.file_generation;
-        let end = file_len(p, self.segment.base_offset).min(self.position + self.read_bytes);
+        let segment = self.segment.base_offset;
 
         if self.is_log_done {
             let steps = aborted.read_steps(p, io.ids);
             let opened = opened_files(&steps);
             io.submit(StorageTask::Scrub, steps);
-            return (InFlight { opened, file_generation, end, aborted: Some(aborted) }, aborted.summary.bytes() as u64);
+            let read = InFlight { source: Source::TransactionIndex(aborted), opened, file_generation, round: None };
+            return (read, aborted.summary.bytes() as u64);
         }
 
-        let file = io.read(StorageTask::Scrub, p.segment_path(self.segment.base_offset), self.position, end);
-        (InFlight { opened: [file].into(), file_generation, end, aborted: None }, end - self.position)
+        if p.backlog.contains(segment, self.position) {
+            let range = self.position..flushed_len(p, segment).min(self.position + READ_BYTES);
+            let bytes = range.end - range.start;
+            let spans = p.backlog.spans_of(segment, range.clone(), BACKLOG_SPANS_MAX);
+            let mode = Mode::Fetch { budget: BACKLOG_BUDGET_BYTES };
+            let round = Round::new([RangeRequest { spans, range }].into(), mode, io.block);
+            let round = Some(RunningRound::new(round, StorageTask::Scrub));
+            return (InFlight { source: Source::Backlog, opened: Vec::new(), file_generation, round }, bytes);
+        }
+
+        let end = file_len(p, segment).min(self.position + self.read_bytes);
+        let file = io.read(StorageTask::Scrub, p.segment_path(segment), self.position, end);
+        let read = InFlight { source: Source::File { end }, opened: [file].into(), file_generation, round: None };
+        (read, end - self.position)
     }
 
-    /// Advances over the batches in `data`, which was requested from the position up to byte `end`.
-    fn verify(&mut self, p: &PartitionLog, mut data: &[u8], end: u64) -> Result<(), String> {
+    /// Verifies the result of a read, which starts with the block that has the position, and advances over its batches.
+    fn verify(&mut self, p: &PartitionLog, source: Source, data: &[u8], block: u64) -> Result<(), String> {
+        let batches = data.get((self.position % block) as usize..).unwrap_or_default();
+        let result = match source {
+            Source::TransactionIndex(file) => {
+                return file.summary.verify(data).map(drop).ok_or_else(|| "invalid length or checksum".into());
+            }
+            Source::File { end } => self.verify_batches(p, batches, end, file_len(p, self.segment.base_offset)),
+            Source::Backlog => {
+                // An empty result must fail, or the cursor would never advance.
+                let end = self.position + batches.len().max(1) as u64;
+                self.verify_batches(p, batches, end, end)
+            }
+        };
+        result.map_err(|reason| format!("batch at byte {}: {reason}", self.position))
+    }
+
+    /// Advances over the batches in `data`, which was requested from the position up to byte `end`. None may extend
+    /// beyond byte `limit`.
+    fn verify_batches(&mut self, p: &PartitionLog, mut data: &[u8], end: u64, limit: u64) -> Result<(), String> {
         self.read_bytes = READ_BYTES;
         while self.position < end {
             let (batch, rest) = match RecordBatch::split_from(data) {
                 Ok(split) => split,
                 Err(MalformedBatch::Incomplete(needed)) => {
                     let batch_end = self.position + needed as u64;
-                    if batch_end > file_len(p, self.segment.base_offset) || needed > p.config.stored_batch_bytes_max() {
+                    if batch_end > limit || needed > p.config.stored_batch_bytes_max() {
                         return Err("invalid length".into());
                     }
                     self.read_bytes = READ_BYTES.max(needed as u64);
@@ -242,11 +288,6 @@ impl Scrubber {
                 Integrity::Unknown
             }
         }
-    }
-
-    /// Returns whether [`Self::check`] would start a new check.
-    pub(crate) fn needs_check(&self, now: Instant, id: PartitionId) -> bool {
-        self.verdicts.get(&id).is_none_or(|(_, expires_at)| now >= *expires_at)
     }
 
     fn finish_check(&mut self, now: Instant) {
@@ -333,7 +374,7 @@ impl Scrubber {
 
             let base_offset = cursor.segment.base_offset;
             let aborted = AbortedFile::of(p, p.segment_of(base_offset));
-            cursor.is_log_done |= cursor.position >= file_len(p, base_offset) || cursor.expected >= cursor.end;
+            cursor.is_log_done |= cursor.position >= flushed_len(p, base_offset) || cursor.expected >= cursor.end;
             if !cursor.is_current(p) || (cursor.is_log_done && aborted.summary.count == 0) {
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 continue;
@@ -346,13 +387,33 @@ impl Scrubber {
             }
             self.in_flight = Some(in_flight);
             self.wake_at = None;
-            return;
+            return self.poll_round(now, cx);
         }
     }
 
+    /// Handles the completion of an operation.
+    pub(crate) fn handle_completion(&mut self, now: Instant, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
+        match &mut self.in_flight.as_mut().expect("a read is in flight").round {
+            Some(round) => {
+                round.handle_completion(op, result);
+                self.poll_round(now, cx);
+            }
+            None => self.handle_read(now, result.map(|mut read| read.pop().unwrap_or_default()), cx),
+        }
+    }
+
+    /// Advances the read in flight if it is from the backlog.
+    fn poll_round(&mut self, now: Instant, cx: &mut RepairContext<'_>) {
+        let in_flight = self.in_flight.as_mut().expect("a read is in flight");
+        let Some(round) = in_flight.round.take_if(|round| round.poll(cx.journal, &mut cx.io)) else { return };
+
+        let data = round.finish().pop().flatten().expect("the first request of a round gets a result");
+        self.handle_read(now, data.error.map_or(Ok(data.bytes), Err), cx);
+    }
+
     /// Verifies the result of a read and advances the cursor, unless the read must be repeated.
-    pub(crate) fn handle_completion(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
-        let InFlight { opened, file_generation, end, aborted } = self.in_flight.take().expect("a read is in flight");
+    fn handle_read(&mut self, now: Instant, result: Result<Bytes, IoError>, cx: &mut RepairContext<'_>) {
+        let InFlight { source, opened, file_generation, .. } = self.in_flight.take().expect("a read is in flight");
         if result.is_err() {
             cx.io.close(opened);
         }
@@ -364,35 +425,36 @@ impl Scrubber {
         let check = self.check.as_mut().map(|(_, check)| check);
         let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
         let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
+        let base_offset = cursor.segment.base_offset;
         let is_unchanged = |p: &&PartitionLog| {
-            p.compaction.file_generation == file_generation && !p.is_truncating() && cursor.is_current(p)
+            // Once the batches are copied, their journal file may be reused.
+            let was_copied = matches!(source, Source::Backlog) && !p.backlog.contains(base_offset, cursor.position);
+            p.compaction.file_generation == file_generation && !p.is_truncating() && cursor.is_current(p) && !was_copied
         };
         let Some(p) = cx.partitions.get(cursor.id).filter(is_unchanged) else {
             cursor.is_confirming = false;
             return;
         };
 
-        let base_offset = cursor.segment.base_offset;
-        let path = aborted.map_or_else(|| p.segment_path(base_offset), |file| file.path(p));
-        let outcome = match (result.map(|mut read| read.pop().unwrap_or_default()), aborted) {
-            (Err(error), _) if !is_data_error(&error) => {
+        let is_index = matches!(source, Source::TransactionIndex(_));
+        let path = match source {
+            Source::File { .. } => p.segment_path(base_offset),
+            Source::Backlog => format!("the journal's copy of {}", p.segment_path(base_offset)),
+            Source::TransactionIndex(file) => file.path(p),
+        };
+        let outcome = match result {
+            Err(error) if !is_data_error(&error) => {
                 cx.io.log(LogLevel::Warn, format!("the scrubber skips {path}: {error}"));
-                pass.has_unreadable_segment |= aborted.is_none();
+                pass.has_unreadable_segment |= !is_index;
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 return;
             }
-            (Err(error), _) => Err(error.to_string()),
-            (Ok(data), Some(file)) => {
-                file.summary.verify(&data).map(drop).ok_or_else(|| "invalid length or checksum".into())
-            }
-            (Ok(data), None) => {
-                let data = data.get((cursor.position % cx.io.block as u64) as usize..).unwrap_or_default();
-                cursor.verify(p, data, end).map_err(|reason| format!("batch at byte {}: {reason}", cursor.position))
-            }
+            Err(error) => Err(error.to_string()),
+            Ok(data) => cursor.verify(p, source, &data, cx.io.block as u64),
         };
 
         match outcome {
-            Ok(()) if aborted.is_none() => return,
+            Ok(()) if !is_index => return,
             Ok(()) => {}
             Err(_) if !cursor.is_confirming => {
                 cursor.is_confirming = true;
@@ -404,7 +466,7 @@ impl Scrubber {
                 pass.corrupt_files += 1;
                 self.stats.corrupt_files = self.stats.corrupt_files.max(pass.corrupt_files);
                 self.stats.errors += 1;
-                if aborted.is_some() {
+                if is_index {
                     cx.reads.corrupt_aborted.push((p.id(), base_offset));
                 } else {
                     pass.has_unreadable_segment = true;

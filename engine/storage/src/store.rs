@@ -118,7 +118,7 @@ macro_rules! context {
         }
     };
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
-    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, write_back, events }, $($args)*) };
+    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, journal, slots, removals, reads, write_back, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (Move, $($args:tt)*) => {
         context!(MoveContext { partitions, slots, removals, reads, compactor, log_dirs }, $($args)*)
@@ -662,13 +662,6 @@ impl LogStore {
 
     /// Verifies all segments of a partition in the background. Call this again until the result is known.
     pub fn check_integrity(&mut self, now: Instant, id: PartitionId) -> Integrity {
-        // The scrubber reads only segment files.
-        if self.repairs.scrubber.needs_check(now, id)
-            && let Some(log) = self.partitions.get(id)
-            && self.write_back.request_files(log, Offset::MAX)
-        {
-            return Integrity::Unknown;
-        }
         self.repairs.scrubber.check(now, id)
     }
 
@@ -959,7 +952,7 @@ impl LogStore {
                 self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
             }
             StorageTask::Scrub => {
-                self.repairs.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+                self.repairs.scrubber.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
             }
             StorageTask::Backlog => {
                 self.write_back.handle_copy_completion(now.monotonic, op, result, context!(WriteBack, self, actions))?

@@ -201,3 +201,55 @@ impl Backlog {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::config::TopicConfig;
+    use corelog_wire::ids::TopicId;
+
+    use super::*;
+    use crate::journal::extent::Content;
+    use crate::log::partition_log::PartitionLog;
+    use crate::log::segment::Segment;
+    use crate::{FlushPoint, PartitionId};
+
+    /// Returns the span of a whole segment, whose oldest batch is in journal file `first_ordinal`.
+    fn span(segment: i64, first_ordinal: u64) -> Span {
+        Span {
+            segment: Offset(segment),
+            offset: Offset(segment),
+            start: 0,
+            end: 4_000,
+            from: 0,
+            to: 4_096,
+            seals: true,
+            has_snapshot: true,
+            has_indexes: true,
+            first_ordinal,
+            list: Extent { ordinal: 9, position: 0, len: 0, checksum: 0, content: Content::List },
+        }
+    }
+
+    #[test]
+    fn carried_batch_does_not_hide_the_older_file_of_its_successor() {
+        let mut backlog = Backlog::default();
+        for (segment, first_ordinal) in [(0, 2), (10, 7), (20, 4)] {
+            backlog.push(span(segment, first_ordinal));
+        }
+
+        backlog.drop_written(1);
+        assert_eq!(backlog.first_ordinal(), Some(4));
+    }
+
+    #[test]
+    fn segment_is_sealed_only_once_it_is_copied() {
+        let mut log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
+        log.segments = [0, 10].map(|base_offset| Segment::new(Offset(base_offset), 0)).into();
+        log.flushed = FlushPoint::begin(Offset(10));
+        log.backlog.push(span(0, 1));
+        assert!(log.sealed(Offset(0)).is_none());
+
+        log.backlog.drop_written(1);
+        assert!(log.sealed(Offset(0)).is_some());
+    }
+}

@@ -6,6 +6,7 @@ use corelog_base::types::{LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, recover};
 use corelog_shard::shard::StartErrorKind;
 use corelog_storage::journal::inspect::inspect;
+use corelog_storage::scrub::Integrity;
 use corelog_storage::{Reserve, TimestampTarget};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::backlogs::Backlogs;
@@ -86,6 +87,17 @@ impl Store {
         self.run_until_idle();
     }
 
+    /// Verifies all flushed batches of a partition.
+    fn check_integrity(&mut self, index: usize) -> Integrity {
+        for _ in 0..5 {
+            match self.logs.check_integrity(self.now.monotonic, self.id(index)) {
+                Integrity::Unknown => self.run_for_a_second(),
+                verdict => return verdict,
+            }
+        }
+        panic!("the check does not end");
+    }
+
     fn stop(&mut self) {
         self.logs.begin_stop();
         self.run_until_idle();
@@ -145,6 +157,25 @@ fn deferred_records_are_written_once() {
     let ratio = store.written_bytes as f64 / (60 * 16 * batch(0).len()) as f64;
     assert!((1.0..=1.15).contains(&ratio), "{ratio:.3} device bytes per record byte");
     assert!(store.logs.stats().backlog_files > 4);
+}
+
+#[test]
+fn small_batches_cost_little_more_than_their_size() {
+    const COMMITS: i64 = 40;
+    const BATCHES_PER_COMMIT: i64 = 500;
+
+    let small = |offset| build(offset, LeaderEpoch(0), FIRST_TIMESTAMP, 200, None);
+    let mut store = Store::with_config(deferring(1 << 20, 16 << 20), 0, 8 << 20, false);
+    for number in 0..COMMITS * BATCHES_PER_COMMIT {
+        store.append_batch(number as usize % 2, &small(number / 2));
+        if (number + 1) % BATCHES_PER_COMMIT == 0 {
+            store.run_until_idle();
+        }
+    }
+    store.stop();
+
+    let ratio = store.written_bytes as f64 / (COMMITS * BATCHES_PER_COMMIT) as f64 / small(0).len() as f64;
+    assert!((1.0..=1.15).contains(&ratio), "{ratio:.3} device bytes per byte of a segment");
 }
 
 #[test]
@@ -297,6 +328,28 @@ fn corrupt_batch_affects_no_other() {
     let mut expected = Vec::from_iter((0..FILLED).flat_map(batch));
     expected[CORRUPT as usize * batch(0).len() + FLIPPED] ^= 1;
     assert!(store.disk.bytes(FIRST_SEGMENT) == Some(expected));
+}
+
+#[test]
+fn scrubber_verifies_the_backlog_without_copying_it() {
+    let stopped = filled(200_000);
+    let mut store = stopped.restart();
+    assert_eq!(store.check_integrity(0), Integrity::Intact);
+    let stats = store.logs.stats();
+    assert_eq!(stats.scrub.bytes + stats.dirty_bytes, FILLED as u64 * batch(0).len() as u64);
+    assert_eq!(stats.backlog_written_bytes, 0);
+
+    // The length field and a record, in the first and in a later segment.
+    for (offset, flipped) in [(0, 9), (5, 100), (41, 10)] {
+        let mut disk = stopped.disk.restart(0);
+        let (path, position) = find_in_journal(&disk, offset);
+        disk.corrupt(&path, |bytes| bytes[position + flipped] ^= 1);
+
+        let mut store = stopped.reopen(disk).unwrap();
+        store.expects_corruption = true;
+        assert_eq!(store.check_integrity(0), Integrity::Corrupt, "offset {offset}");
+        assert!(store.corrupt.contains(&store.id(0)));
+    }
 }
 
 #[test]
