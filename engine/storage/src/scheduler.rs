@@ -3,7 +3,8 @@
 //! Commits are never queued. Every other [`Class`] has a token bucket with two sources:
 //!
 //! - Appends add the tokens that the class needs to keep up with them, whatever the commit latency.
-//! - Time adds a share of the *spare rate*, which follows the commit latency and has a lower bound.
+//! - Time adds a share of the *spare rate*, which follows the commit latency and has a lower bound. Write-back gets at
+//!   least the part of the device's *sustained rate* that commits leave unused.
 //!
 //! Tokens are bytes, and each device operation costs [`OPERATION_COST`] in addition. Nothing is paced while the device has
 //! no commits. A queued operation runs in pieces under its one [`OpId`], so its task sees only a slower disk.
@@ -11,6 +12,7 @@
 mod chain;
 mod latency;
 mod spare_rate;
+mod sustained_rate;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,7 @@ use corelog_base::types::{Instant, Micros};
 use latency::CommitLatency;
 pub use latency::Device;
 use spare_rate::SpareRate;
+use sustained_rate::SustainedRate;
 
 use crate::journal::Journal;
 use crate::tail_cache::TailCache;
@@ -69,15 +72,6 @@ impl Class {
             | StorageTask::Close => None,
         }
     }
-
-    /// Returns the class's share of the spare rate.
-    fn rate(self, spare: u64) -> u64 {
-        match self {
-            Self::Read => spare,
-            Self::WriteBack => spare / 2,
-            Self::Maintenance => spare / 4,
-        }
-    }
 }
 
 /// Bytes that have entered the store since startup.
@@ -103,8 +97,10 @@ pub(crate) struct Pressure {
 /// The demands of write-back on the scheduler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteBackDemand {
-    /// If writes may be deferred: the dirty bytes at which they are.
-    pub(crate) defers_at: Option<u64>,
+    /// If writes may be deferred: the dirty bytes by which the pass is to end.
+    pub(crate) ends_at: Option<u64>,
+    /// The bytes of the segment writes that have started, and so can no longer be deferred.
+    pub(crate) started_bytes: u64,
     pub(crate) must_copy: bool,
     pub(crate) is_awaited: bool,
 }
@@ -113,10 +109,10 @@ impl Pressure {
     pub(crate) fn new(journal: &Journal, tails: &TailCache, demand: WriteBackDemand) -> Self {
         // The margins admit a large batch, and leave time for the checkpoint.
         let journal_margin = journal.geometry().file_len / 4;
-        let dirty_max = (tails.dirty_bytes_max() as u64 / 8 * 7).min(demand.defers_at.unwrap_or(u64::MAX));
+        let dirty_max = (tails.dirty_bytes_max() as u64 / 8 * 7).min(demand.ends_at.unwrap_or(u64::MAX));
 
         // Records that may stay in the journal are written only at the spare rate.
-        let required_bytes = if demand.defers_at.is_some() { 0 } else { tails.dirty_bytes() };
+        let required_bytes = if demand.ends_at.is_some() { demand.started_bytes } else { tails.dirty_bytes() };
 
         Self {
             write_back_cost: required_bytes + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
@@ -182,6 +178,10 @@ impl Queue {
 pub(crate) struct Scheduler {
     pub(crate) commits: CommitLatency,
     spare: SpareRate,
+    sustained: SustainedRate,
+    /// The bytes of commits and the cost of write-back that the device's totals do not have yet.
+    unreported_committed: u64,
+    unreported_write_back: u64,
     /// Indexed by [`Class`].
     queues: [Queue; 3],
     /// The operations with a piece in flight, each with the cost of that piece.
@@ -199,6 +199,9 @@ impl Scheduler {
     pub(crate) fn new(device: Arc<Device>, sequence: u64) -> Self {
         Self {
             spare: SpareRate::new(device.shards()),
+            sustained: SustainedRate::default(),
+            unreported_committed: 0,
+            unreported_write_back: 0,
             commits: CommitLatency::new(device, sequence),
             queues: Default::default(),
             running: BTreeMap::new(),
@@ -220,6 +223,21 @@ impl Scheduler {
         self.spare.get()
     }
 
+    /// Returns the rate at which time adds tokens to `class`, in bytes per second.
+    fn rate(&self, class: Class) -> u64 {
+        let spare = self.spare.get();
+        match class {
+            Class::Read => spare,
+            Class::WriteBack => (spare / 2).max(self.unused_rate()),
+            Class::Maintenance => spare / 4,
+        }
+    }
+
+    /// Returns this shard's part of the sustained rate that commits leave unused.
+    fn unused_rate(&self) -> u64 {
+        self.sustained.unused() / u64::from(self.commits.device().shards())
+    }
+
     /// Starts an operation of `task`, or queues it for [`Self::poll`].
     pub(crate) fn submit(&mut self, task: StorageTask, op: OpId, steps: Vec<Step>, actions: &mut Vec<Action>) {
         let Some(class) = Class::of(task) else {
@@ -237,7 +255,7 @@ impl Scheduler {
 
     /// Returns whether the device has shown that it has bandwidth beyond its commits.
     pub(crate) fn has_spare(&self) -> bool {
-        self.spare.admits_optional_work()
+        self.spare.admits_optional_work() || self.unused_rate() > self.spare.lowest() / 2
     }
 
     /// Returns whether the device has bandwidth for optional work. If not, the spare rate is raised to find out again.
@@ -279,6 +297,9 @@ impl Scheduler {
         let (mut chain, cost) = self.running.remove(&op).expect("the piece is in flight");
         let queue = &mut self.queues[class as usize];
         queue.in_flight_cost -= cost;
+        if class == Class::WriteBack {
+            self.unreported_write_back += cost;
+        }
 
         let result = chain.handle_completion(result);
         if result.is_none() {
@@ -310,7 +331,7 @@ impl Scheduler {
 
             let queue = &self.queues[class as usize];
             if queue.tokens < 0 && (class == Class::Read || !queue.waiting.is_empty()) {
-                let wait = (queue.tokens.unsigned_abs() * 1_000_000).div_ceil(class.rate(self.spare.get()));
+                let wait = (queue.tokens.unsigned_abs() * 1_000_000).div_ceil(self.rate(class));
                 // The device may become idle before the tokens suffice.
                 let at = now + Micros(wait).min(latency::BUSY_TIME);
                 self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
@@ -322,22 +343,29 @@ impl Scheduler {
 
     /// Adds the tokens for the time and the input since the last call.
     pub(crate) fn refill(&mut self, now: Instant, total: Input, pressure: &Pressure) {
-        self.spare.update(now, self.commits.device_delay());
-
         let elapsed = now.saturating_duration_since(self.polled_at);
         let input =
             Input { appended: total.appended - self.input.appended, journaled: total.journaled - self.input.journaled };
         self.polled_at = now;
         self.input = total;
 
+        // The totals are shared between cores, so they are updated only once per period.
+        self.unreported_committed += input.journaled;
+        if self.spare.is_due(now) {
+            let committed = core::mem::take(&mut self.unreported_committed);
+            let write_back = core::mem::take(&mut self.unreported_write_back);
+            self.sustained.update(self.commits.device().record_use(now, committed, write_back));
+        }
+        self.spare.update(now, self.commits.device_delay());
+
         let is_busy = self.commits.is_device_busy(now);
         for class in Class::ALL {
+            let rate = self.rate(class);
             let queue = &mut self.queues[class as usize];
             let required = pressure.required_tokens(class, input);
             // An idle class must not save up for a burst.
             queue.refill(required, if queue.is_backlogged { 2 * required } else { 0 });
 
-            let rate = class.rate(self.spare.get());
             queue.refill(rate.saturating_mul(elapsed.0) / 1_000_000, rate * BURST.0 / 1_000_000);
 
             if !is_busy || pressure.is_urgent(class) {

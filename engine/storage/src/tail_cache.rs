@@ -19,6 +19,8 @@ use crate::log_table::LogTable;
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
 const SPARE_DIVISOR: usize = 16;
+/// The pool's size beyond the memory that the cache may use: the chunks that one pass frees, for the next.
+const SPARE_BYTES_MAX: usize = 96 << 20;
 /// One chunk doubles up to the limit divided by this. While the limit is exceeded, the dirty partitions share that size:
 /// the flushed start and the unused end of their chunks do not count as dirty, and yet cannot be evicted.
 const DOUBLING_DIVISOR: usize = 8;
@@ -315,8 +317,11 @@ impl TailCache {
             self.pool.doubling_max = self.limit / DOUBLING_DIVISOR / self.accounts.dirty_partitions.max(1);
             self.shrink_open_chunks(partitions);
         }
-        let unused = self.limit.saturating_sub(self.accounts.memory + self.lent_bytes);
-        self.pool.shrink_to(unused.max(self.limit / SPARE_DIVISOR));
+
+        // The chunks of an earlier burst are of no use to partitions that now take smaller ones.
+        let wanted = self.limit.min(target + SPARE_BYTES_MAX);
+        let unused = wanted.saturating_sub(self.accounts.memory + self.lent_bytes);
+        self.pool.shrink_to(unused.max(SPARE_BYTES_MAX.min(self.limit / SPARE_DIVISOR)));
     }
 
     /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.

@@ -80,6 +80,9 @@ const INDEX_ENTRIES_BUFFERED: usize = 256;
 const PASS_BYTES: u64 = 64 << 20;
 /// A pass takes at least this many times the size of a checkpoint, as far as the tail cache allows.
 const PASS_CHECKPOINTS: u64 = 128;
+/// While further writes could be deferred, a pass on a busy device starts none beyond this many bytes. It must complete those
+/// even if a peak begins.
+const STARTED_BYTES_MAX: u64 = 8 << 20;
 /// Journal files that the backlog no longer needs get a checkpoint of their own if no other frees them within this time.
 const RELEASE_DELAY: Micros = Micros::from_secs(5);
 /// Retry delay after a transient error such as a full disk.
@@ -133,6 +136,8 @@ struct FlushProgress {
     carried_durable: u64,
     /// The journal commit that must be durable before the checkpoint.
     carried_sequence: u64,
+    /// The pass has fallen behind, and defers all of its remaining writes.
+    is_behind: bool,
 }
 
 /// The next step of a pass for one partition.
@@ -354,11 +359,23 @@ impl WriteBack {
             self.pass != Pass::Idle && (self.blocked_bytes > 0 || self.writes_all || self.out_of_space);
 
         let demand = WriteBackDemand {
-            defers_at: self.backlog_status.may_grow.then_some(2 * self.dirty_trigger),
+            ends_at: self.backlog_status.may_grow.then_some(2 * self.dirty_trigger),
+            started_bytes: self.started_bytes(),
             must_copy: self.backlog_status.must_shrink || self.copier.is_awaited(),
             is_awaited: is_awaited || blocks_appends,
         };
         Pressure::new(journal, tails, demand)
+    }
+
+    /// Returns the size of the writes to segments that are queued or in flight.
+    fn started_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        for (job, _) in self.jobs.values() {
+            if let WriteBackJob::WriteBack { write: SegmentWrite { plan, deferred: None, .. }, .. } = job {
+                bytes += plan.to - plan.from;
+            }
+        }
+        bytes
     }
 
     /// Records that a partition has an entry in the journal file with this ordinal.
@@ -588,6 +605,7 @@ impl WriteBack {
             carried_bytes: 0,
             carried_durable: 0,
             carried_sequence,
+            is_behind: false,
         });
     }
 
@@ -598,7 +616,13 @@ impl WriteBack {
             progress.carried_durable = progress.carried_bytes;
         }
 
-        let prefers_deferring = self.prefers_deferring(now, cx);
+        // Each completed write frees some memory. If that ended the deferring, a saturated device would write all records twice.
+        let is_optional = self.is_writing_optional(now, cx);
+        progress.is_behind |= is_optional && self.is_behind(cx);
+        let prefers_deferring = match self.backlog_limits.policy {
+            WriteBackPolicy::Required => self.backlog_status.may_grow,
+            WriteBackPolicy::Spare => is_optional && progress.is_behind,
+        };
 
         // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
         let mut skipped = VecDeque::new();
@@ -613,6 +637,10 @@ impl WriteBack {
             // A segment file has no holes, so a log with a backlog defers in any case.
             let needs_files = log.is_truncating() || cleaner_awaits_seal(log);
             let defers = !log.backlog.is_empty() || (prefers_deferring && !needs_files);
+            if is_optional && !defers && self.started_bytes() > STARTED_BYTES_MAX {
+                self.queue.push_front(id);
+                break;
+            }
 
             match self.choose_action(log, &progress, freed_files, defers, cx) {
                 FlushAction::Done => {}
@@ -653,23 +681,21 @@ impl WriteBack {
         }
     }
 
-    /// Returns whether the pass is to defer the writes of logs that have no backlog yet.
-    fn prefers_deferring(&self, now: Instant, cx: &WriteBackContext<'_>) -> bool {
-        if !self.backlog_status.may_grow {
-            return false;
-        }
-        match self.backlog_limits.policy {
-            WriteBackPolicy::Required => true,
-            WriteBackPolicy::Spare => {
-                if self.stop != Shutdown::Running || !cx.io.scheduler.is_device_busy(now) {
-                    return false;
-                }
+    /// Returns whether writes to segments compete with commits, and could be deferred instead.
+    fn is_writing_optional(&self, now: Instant, cx: &WriteBackContext<'_>) -> bool {
+        self.backlog_status.may_grow && self.stop == Shutdown::Running && cx.io.scheduler.is_device_busy(now)
+    }
 
-                // Once write-back has fallen behind, even the lowest spare rate would be taken from producers.
-                let is_behind = !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare();
-                is_behind || self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
-            }
+    /// Returns whether the spare bandwidth is too little for the running pass.
+    fn is_behind(&self, cx: &WriteBackContext<'_>) -> bool {
+        // Once there is a backlog, even the lowest spare rate would be taken from producers.
+        if !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare() {
+            return true;
         }
+
+        // This leaves time for the writes that have started.
+        cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3
+            || self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
     }
 
     /// Decides the next step for a partition, in a pass that is to release `freed_files` journal files.

@@ -7,6 +7,7 @@ use core::sync::atomic::Ordering::Relaxed;
 
 use corelog_base::types::{Instant, Micros};
 
+use super::sustained_rate::DeviceTotals;
 use crate::JournalWatermarks;
 
 /// A device counts as busy for at least this long after a commit. A shard reports its commits only once per such period, so
@@ -23,9 +24,9 @@ const DELAY_MARGIN: Micros = Micros(500);
 /// A commit is *stalled* beyond four times the minimum latency plus this.
 const STALL_MARGIN: Micros = Micros::from_millis(4);
 
-/// The commit activity and delay of all shards on a storage device.
+/// The I/O and the commit delay of all shards on a storage device.
 ///
-/// The values are monotonic times in microseconds. They only guide pacing, so they need no memory ordering.
+/// Times are monotonic, in microseconds. The values only guide pacing, so they need no memory ordering.
 #[derive(Debug)]
 pub struct Device {
     shards: u32,
@@ -33,16 +34,35 @@ pub struct Device {
     /// The total time for which any commit was delayed, counted up to `delayed_until`.
     delay: AtomicU64,
     delayed_until: AtomicU64,
+    committed_bytes: AtomicU64,
+    write_back_cost: AtomicU64,
 }
 
 impl Device {
     /// Creates the state of an idle device that `shards` shards use.
     pub fn new(shards: u32) -> Self {
-        Self { shards, busy_until: AtomicU64::new(0), delay: AtomicU64::new(0), delayed_until: AtomicU64::new(0) }
+        Self {
+            shards,
+            busy_until: AtomicU64::new(0),
+            delay: AtomicU64::new(0),
+            delayed_until: AtomicU64::new(0),
+            committed_bytes: AtomicU64::new(0),
+            write_back_cost: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn shards(&self) -> u32 {
         self.shards
+    }
+
+    /// Adds a shard's use of the device since its last call, and returns the new totals.
+    pub(super) fn record_use(&self, now: Instant, committed_bytes: u64, write_back_cost: u64) -> DeviceTotals {
+        DeviceTotals {
+            at: now,
+            committed_bytes: self.committed_bytes.fetch_add(committed_bytes, Relaxed) + committed_bytes,
+            write_back_cost: self.write_back_cost.fetch_add(write_back_cost, Relaxed) + write_back_cost,
+            delay: Micros(self.delay.load(Relaxed)),
+        }
     }
 
     /// Adds the time from `from` to `to` to the total delay. The commits of several shards overlap, so the part that is
@@ -174,6 +194,10 @@ impl CommitLatency {
     #[inline]
     pub(crate) fn is_clock_coarse(&self) -> bool {
         self.is_clock_coarse
+    }
+
+    pub(super) fn device(&self) -> &Device {
+        &self.device
     }
 
     /// Returns the total time for which a commit of any shard was delayed.

@@ -59,6 +59,11 @@ impl SpareRate {
         self.rate
     }
 
+    /// Returns the lower bound of the rate.
+    pub(super) fn lowest(&self) -> u64 {
+        self.rate_min
+    }
+
     /// Returns whether the rate is at or near its lower bound.
     pub(super) fn is_lowest(&self) -> bool {
         self.rate <= self.rate_min + self.rate_min / 8
