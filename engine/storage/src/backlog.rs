@@ -8,8 +8,9 @@
 //! module has the rules for when the backlog may grow, and when it must shrink.
 
 pub(crate) mod copy;
-pub(crate) mod entry;
+pub(crate) mod files;
 pub(crate) mod read;
+mod rebuild;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -109,7 +110,8 @@ impl BacklogLimits {
         let is_within_limits =
             accounts.bytes < self.bytes_max && files < self.files_max && accounts.spans < self.spans_max;
 
-        let is_short_of_space = disk.available < copy_space(journal) || journal.has_failed_to_grow();
+        // A backlog in a journal that cannot grow would block appends for good.
+        let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
         let dead_limit = accounts.bytes + accounts.bytes / 4;

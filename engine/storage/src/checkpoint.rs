@@ -674,6 +674,8 @@ mod tests {
             seals: true,
             has_snapshot: true,
             has_indexes: false,
+            files_len: 12,
+            files_checksum: 7,
             first_ordinal: 6,
             list,
         };

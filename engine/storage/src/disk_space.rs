@@ -54,7 +54,7 @@ impl DiskSpace {
     pub(crate) fn update(&mut self, volume: Volume, free_bytes: u64, journal: &mut Journal, actions: &mut Vec<Action>) {
         self.volume = Some(volume);
         let usable = free_bytes.saturating_sub(self.reserve_bytes);
-        let growth = journal.growth_bytes();
+        let growth = journal.base_growth_bytes();
         let may_grow = usable / 2 >= growth;
         journal.set_may_grow(may_grow);
         self.available = if may_grow { usable - growth } else { usable };

@@ -27,6 +27,7 @@ mod reader;
 pub mod reference;
 mod ring;
 pub mod scan;
+pub(crate) mod search;
 pub(crate) mod spacing;
 mod start;
 pub mod writer;
@@ -40,6 +41,7 @@ use corelog_base::io::IoError;
 use corelog_base::types::Micros;
 pub use extent::Extent;
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
+pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
 pub use writer::{EntryLocation, Journal, NewEntry};
 

@@ -44,7 +44,7 @@ use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
 use crate::journal::format::ENTRY_HEADER_LEN;
-use crate::journal::{EntryKind, EntryLocation, Journal, NewEntry};
+use crate::journal::{BacklogSpace, EntryKind, EntryLocation, Journal, NewEntry};
 use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::{PartitionLog, WriteBackPlan};
@@ -228,8 +228,9 @@ pub(crate) struct WriteBack {
     /// The input after which a pass is due, in bytes.
     pass_bytes: u64,
     backlog_limits: BacklogLimits,
-    /// As of the last poll that had a pass or a backlog.
+    /// Both as of the last poll that had a pass or a backlog.
     backlog_status: BacklogStatus,
+    backlog_space: BacklogSpace,
     deferrals: Deferrals,
     pub(crate) copier: Copier,
     /// The time of the pass that frees the journal files which the backlog no longer needs.
@@ -278,6 +279,7 @@ impl WriteBack {
             pass_bytes,
             backlog_limits: BacklogLimits::new(limits),
             backlog_status: BacklogStatus::default(),
+            backlog_space: BacklogSpace::Enough,
             deferrals: Deferrals::default(),
             copier: Copier::default(),
             release_at: None,
@@ -415,7 +417,8 @@ impl WriteBack {
         }
 
         let has_backlog = !cx.tails.backlog().is_empty() || cx.journal.retained_ordinal() < cx.journal.replay_ordinal();
-        if has_backlog || self.pass != Pass::Idle || self.release_at.is_some() {
+        let is_exhausted = self.backlog_space == BacklogSpace::Exhausted;
+        if has_backlog || is_exhausted || self.pass != Pass::Idle || self.release_at.is_some() {
             self.assess_backlog(cx);
             self.poll_release(now.monotonic, cx);
         }
@@ -443,6 +446,10 @@ impl WriteBack {
         // Without room for its extent list, a log can be written only once its backlog is copied. That holds even if
         // the backlog has no journal file of its own yet.
         status.must_shrink |= self.was_incomplete && !cx.tails.backlog().is_empty();
+
+        // Only another copy shows that the disk has space again.
+        let is_exhausted = self.copier.is_out_of_space() && !cx.tails.backlog().is_empty();
+        status.must_shrink |= is_exhausted;
         self.backlog_status = status;
 
         // Besides the files of a pass, the journal needs the previous one, the reserve, and room while the pass runs.
@@ -451,7 +458,15 @@ impl WriteBack {
             let window = self.pass_files(cx.journal) + LARGE_BATCH_FILES as usize + 5;
             extension = cx.journal.backlog_files() + window.saturating_sub(cx.journal.geometry().files_max);
         }
-        cx.journal.set_extension(extension, status.is_short_of_space);
+
+        self.backlog_space = if is_exhausted {
+            BacklogSpace::Exhausted
+        } else if status.is_short_of_space {
+            BacklogSpace::Short
+        } else {
+            BacklogSpace::Enough
+        };
+        cx.journal.set_extension(extension, self.backlog_space);
     }
 
     /// Returns the number of journal files that the input between two passes fills while there is a backlog.

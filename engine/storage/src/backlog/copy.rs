@@ -7,7 +7,7 @@
 //! - A span leaves its log only once its bytes are durable in the segment file. The journal keeps them until a checkpoint
 //!   records that, so after a crash the same bytes are written to the same place again.
 //! - Bytes that fail verification are copied only after several attempts. The segment is then corrupt in the same batches as
-//!   the journal was, and is repaired like any other.
+//!   the journal was, and is repaired like any other. The last attempt rebuilds unreadable extent lists.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -281,7 +281,7 @@ impl Copier {
             let request = first_spans(&cx.partitions[id], write_bytes_min);
             let job = CopyJob { id, spans: request.spans.clone() };
             bytes += job.bytes();
-            list_bytes += job.spans.iter().map(|span| u64::from(span.list.len)).sum::<u64>();
+            list_bytes += job.spans.iter().map(|span| u64::from(span.list.len + span.files_len)).sum::<u64>();
             jobs.push(job);
             requests.push(request);
             if bytes >= bytes_max || list_bytes >= ROUND_LIST_BYTES_MAX {
@@ -290,7 +290,13 @@ impl Copier {
         }
 
         cx.tails.lend(bytes as usize);
-        let round = Round::new(requests, Mode::Copy, cx.io.block);
+        let mut round = Round::new(requests, Mode::Copy, cx.io.block);
+        for (index, job) in jobs.iter().enumerate() {
+            if self.failures.get(&job.id) == Some(&(ATTEMPTS_MAX - 1)) {
+                let log = &cx.partitions[job.id];
+                round.rebuild_lists(index, (log.topic_id().0, log.index()), cx.journal.geometry());
+            }
+        }
         self.reading = Some((RunningRound::new(round, StorageTask::Backlog), jobs));
     }
 
@@ -306,18 +312,22 @@ impl Copier {
             self.retry_at = Some(now + RETRY_DELAY);
             return;
         }
-        if !data.is_intact && failures + 1 < ATTEMPTS_MAX {
+        if !(data.is_intact && data.has_all_files) && failures + 1 < ATTEMPTS_MAX {
             self.failures.insert(job.id, failures + 1);
             self.retry_at = Some(now + RETRY_DELAY);
             return;
         }
 
+        let Span { segment, from, .. } = job.spans[0];
         if !data.is_intact {
-            let Span { segment, from, .. } = job.spans[0];
             let path = log.segment_path(segment);
             let message = format!("the journal's copy of {path} is corrupt after byte {from}; writing it as it is");
             cx.io.log(LogLevel::Error, message);
             cx.events.corrupt.push(job.id);
+        } else if !data.has_all_files {
+            let path = log.segment_path(segment);
+            let message = format!("the journal's copy of the indexes or the producer snapshot of {path} is corrupt");
+            cx.io.log(LogLevel::Warn, message + "; no records are affected");
         }
         self.ready.push_back((job, data));
     }

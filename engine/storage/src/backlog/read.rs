@@ -2,7 +2,7 @@
 //!
 //! The batches of one log are scattered, but those of many logs are adjacent. A *round* therefore sorts all that its requests
 //! need by its place in the journal, and merges neighbours into large reads. It reads the spans' extent lists first, and then
-//! the batches.
+//! the batches. In between, it may [rebuild](super::rebuild) the lists that it could not read.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -12,9 +12,10 @@ use bytes::Bytes;
 use corelog_base::io::{FileId, IoError, IoResult, OpId, Step, StorageTask, is_data_error};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
-use super::entry::{self, SpanFiles};
+use super::files::SpanFiles;
+use super::rebuild::{LogName, LostList, Rebuild};
 use crate::journal::extent::Content;
-use crate::journal::{Extent, Journal};
+use crate::journal::{Extent, Geometry, Journal};
 use crate::log::backlog::Span;
 use crate::scheduler::OPERATION_COST;
 use crate::submit::Io;
@@ -38,9 +39,10 @@ pub(crate) struct RangeData {
     /// The segment's bytes from the block that has the start of the range, as a direct read of its file would return them.
     /// Those before the range, and those that could not be read, are zero.
     pub(crate) bytes: Bytes,
-    /// The other files of the spans, as far as their entries could be read.
+    /// In [`Mode::Copy`], the other files of the spans, as far as they could be read.
     pub(crate) files: SpanFiles,
-    /// Whether everything was read and, in [`Mode::Copy`], verified.
+    pub(crate) has_all_files: bool,
+    /// Whether all batches were read and, in [`Mode::Copy`], verified.
     pub(crate) is_intact: bool,
     /// A failure that says nothing about the data, such as a lack of memory. The bytes are then incomplete.
     pub(crate) error: Option<IoError>,
@@ -61,7 +63,7 @@ pub(crate) enum Mode {
 struct Wanted {
     extent: Extent,
     request: usize,
-    /// For a list, the index of its span. For a batch, its position in the segment.
+    /// For a list or files, the index of their span. For a batch, its position in the segment.
     at: u64,
 }
 
@@ -77,6 +79,7 @@ pub(crate) struct MergedRead {
     ordinal: u64,
     /// Whole blocks of the file.
     range: Range<u64>,
+    /// Empty for a read of the rebuild.
     members: Vec<Wanted>,
     is_retry: bool,
 }
@@ -87,7 +90,10 @@ struct Progress {
     request: RangeRequest,
     /// The extents of each span, once its list is read.
     lists: Vec<Option<Vec<Extent>>>,
+    /// Set if unreadable lists are to be rebuilt.
+    log: Option<LogName>,
     files: SpanFiles,
+    has_all_files: bool,
     /// The bytes from the start of the range's first block. `None` if the request is left to a later round.
     buffer: Option<AlignedBuf>,
     /// The buffer's final length. It grows as reads complete, so that no poll faults in the memory of a whole round.
@@ -103,6 +109,9 @@ pub(crate) struct Round {
     block: u64,
     requests: Vec<Progress>,
     has_lists: bool,
+    /// Set by [`Self::rebuild_lists`], until the rebuild starts.
+    geometry: Option<Geometry>,
+    rebuild: Option<Rebuild>,
     queued: VecDeque<MergedRead>,
     in_flight: usize,
     in_flight_bytes: u64,
@@ -115,21 +124,37 @@ impl Round {
         for (index, request) in requests.into_iter().enumerate() {
             for (at, span) in (0..).zip(&request.spans) {
                 lists.push(Wanted { extent: span.list, request: index, at });
+                if mode == Mode::Copy {
+                    lists.extend(span.files().map(|extent| Wanted { extent, request: index, at }));
+                }
             }
-            let lists = alloc::vec![None; request.spans.len()];
-            let files = SpanFiles::default();
-            progress.push(Progress { request, lists, files, buffer: None, len: 0, is_intact: true, error: None });
+            progress.push(Progress::new(request));
         }
 
         let block = block as u64;
-        let queued = merge(lists, block);
-        Self { mode, block, requests: progress, has_lists: false, queued, in_flight: 0, in_flight_bytes: 0 }
+        Self {
+            mode,
+            block,
+            requests: progress,
+            has_lists: false,
+            geometry: None,
+            rebuild: None,
+            queued: merge(lists, block),
+            in_flight: 0,
+            in_flight_bytes: 0,
+        }
+    }
+
+    /// Has the unreadable lists of the request with this index rebuilt. That reads all journal files of their spans.
+    pub(crate) fn rebuild_lists(&mut self, request: usize, log: LogName, geometry: &Geometry) {
+        self.requests[request].log = Some(log);
+        self.geometry.get_or_insert_with(|| geometry.clone());
     }
 
     /// Returns the next read to start, if the limits allow one. `file_of` finds the journal file with an ordinal.
     pub(crate) fn poll_read(&mut self, file_of: impl Fn(u64) -> Option<FileId>) -> Option<(MergedRead, Step)> {
         loop {
-            if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 {
+            if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&file_of) {
                 self.has_lists = true;
                 self.queue_batches();
             }
@@ -141,7 +166,7 @@ impl Round {
             let Some(file) = file_of(read.ordinal) else {
                 // The loss of the file was accepted at startup.
                 for wanted in read.members {
-                    self.requests[wanted.request].is_intact = false;
+                    self.requests[wanted.request].record_loss(wanted.extent.content);
                 }
                 continue;
             };
@@ -159,6 +184,10 @@ impl Round {
         self.in_flight -= 1;
         self.in_flight_bytes -= read.range.end - read.range.start;
 
+        if let Some(rebuild) = &mut self.rebuild {
+            return rebuild.handle_read(result.as_deref().ok());
+        }
+
         let data: &[u8] = result.as_deref().unwrap_or_default();
         for wanted in read.members {
             let extent = wanted.extent;
@@ -174,16 +203,22 @@ impl Round {
             }
 
             let progress = &mut self.requests[wanted.request];
-            progress.is_intact &= is_intact;
+            if !is_intact {
+                progress.record_loss(extent.content);
+            }
             if let Err(error) = &result
                 && !is_data_error(error)
             {
                 progress.error = Some(error.clone());
             }
-            match payload {
-                Some(payload) if extent.content != Content::List => progress.store(wanted.at, payload, self.block),
-                Some(list) if is_intact => progress.store_entry(wanted.at as usize, list),
-                Some(_) | None => {}
+            let Some(payload) = payload else { continue };
+            match extent.content {
+                Content::Batch | Content::Fragment | Content::LastFragment => {
+                    progress.store(wanted.at, payload, self.block);
+                }
+                Content::List if is_intact => progress.lists[wanted.at as usize] = Extent::decode_list(payload),
+                Content::Files if is_intact => progress.files.merge(SpanFiles::decode(payload).unwrap_or_default()),
+                Content::List | Content::Files => {}
             }
         }
     }
@@ -197,6 +232,43 @@ impl Round {
     pub(crate) fn finish(self) -> Vec<Option<RangeData>> {
         assert!(self.is_complete(), "no read is outstanding");
         self.requests.into_iter().map(Progress::finish).collect()
+    }
+
+    /// Queues the next read for the lists that are rebuilt. Returns false if there is none, and the lists are final.
+    fn queue_rebuild(&mut self, file_of: impl Fn(u64) -> Option<FileId>) -> bool {
+        if let Some(geometry) = self.geometry.take() {
+            self.rebuild = Some(Rebuild::new(&geometry, self.lost_lists()));
+        }
+        let Some(mut rebuild) = self.rebuild.take() else { return false };
+
+        while let Some((ordinal, range)) = rebuild.search.next_read() {
+            if file_of(ordinal).is_some() {
+                self.queued.push_back(MergedRead { ordinal, range, members: Vec::new(), is_retry: false });
+                self.rebuild = Some(rebuild);
+                return true;
+            }
+            rebuild.search.skip_file();
+        }
+
+        for lost in rebuild.into_lists() {
+            let list = &mut self.requests[lost.request].lists[lost.index];
+            *list = lost.finish();
+        }
+        false
+    }
+
+    /// Returns the unreadable lists that are to be rebuilt.
+    fn lost_lists(&self) -> BTreeMap<LogName, Vec<LostList>> {
+        let mut lost: BTreeMap<LogName, Vec<LostList>> = BTreeMap::new();
+        for (request, progress) in self.requests.iter().enumerate() {
+            let Some(log) = progress.log else { continue };
+            for (index, span) in progress.request.spans.iter().enumerate() {
+                if progress.lists[index].is_none() {
+                    lost.entry(log).or_default().push(LostList::new(request, index, *span));
+                }
+            }
+        }
+        lost
     }
 
     /// Chooses the batches to read, and allocates the results.
@@ -231,6 +303,30 @@ impl Round {
 }
 
 impl Progress {
+    fn new(request: RangeRequest) -> Self {
+        Self {
+            lists: alloc::vec![None; request.spans.len()],
+            request,
+            log: None,
+            files: SpanFiles::default(),
+            has_all_files: true,
+            buffer: None,
+            len: 0,
+            is_intact: true,
+            error: None,
+        }
+    }
+
+    /// Records that an extent is unreadable.
+    fn record_loss(&mut self, content: Content) {
+        match content {
+            Content::Batch | Content::Fragment | Content::LastFragment => self.is_intact = false,
+            Content::Files => self.has_all_files = false,
+            // Its batches are lost only if it is still missing when they are chosen.
+            Content::List => {}
+        }
+    }
+
     /// Returns the extents that overlap the range, in log order.
     fn extents(&mut self, index: usize, mode: Mode) -> Vec<Wanted> {
         let RangeRequest { spans, range } = &self.request;
@@ -271,17 +367,6 @@ impl Progress {
         wanted
     }
 
-    /// Decodes the verified entry of the span with this index.
-    fn store_entry(&mut self, index: usize, payload: &[u8]) {
-        let span = &self.request.spans[index];
-        if !span.has_snapshot && !span.has_indexes {
-            self.lists[index] = Extent::decode_list(payload);
-        } else if let Some((list, files)) = entry::decode(payload) {
-            self.lists[index] = Some(list);
-            self.files.merge(files);
-        }
-    }
-
     /// Copies the part of `payload`, which is at `position` of the segment, that the result has room for.
     fn store(&mut self, position: u64, payload: &[u8], block: u64) {
         let buffer = self.buffer.as_mut().expect("only admitted requests have reads");
@@ -300,10 +385,11 @@ impl Progress {
         }
     }
 
-    fn finish(self) -> Option<RangeData> {
-        let mut buffer = self.buffer?;
+    fn finish(mut self) -> Option<RangeData> {
+        let mut buffer = self.buffer.take()?;
         buffer.pad_with_zeros_to(self.len);
-        Some(RangeData { bytes: buffer.freeze(), files: self.files, is_intact: self.is_intact, error: self.error })
+        let Self { files, has_all_files, is_intact, error, .. } = self;
+        Some(RangeData { bytes: buffer.freeze(), files, has_all_files, is_intact, error })
     }
 }
 

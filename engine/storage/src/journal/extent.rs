@@ -23,6 +23,8 @@ pub enum Content {
     LastFragment,
     /// A list of extents.
     List,
+    /// The small files of a span, which follow its list.
+    Files,
 }
 
 /// A payload in a journal file.
@@ -64,7 +66,9 @@ impl Extent {
                 let Some(rest) = payload.get(BATCH_PREFIX_LEN..) else { return false };
                 batch_checksum(payload, crc_of(rest)) == self.checksum
             }
-            Content::Fragment | Content::LastFragment | Content::List => crc_of(payload) == self.checksum,
+            Content::Fragment | Content::LastFragment | Content::List | Content::Files => {
+                crc_of(payload) == self.checksum
+            }
         }
     }
 
@@ -78,7 +82,7 @@ impl Extent {
                 Content::Batch => 0,
                 Content::Fragment => 1,
                 Content::LastFragment => 2,
-                Content::List => panic!("a list has only batches"),
+                Content::List | Content::Files => panic!("a list has only batches"),
             };
 
             list.put_varlong(i64::from(extent.len) << 2 | content);

@@ -28,6 +28,16 @@ const ZERO_FILL_BYTES: usize = 1 << 20;
 /// Rotation needs a full file, an active file and the reserve.
 const ROTATION_FILES_MIN: usize = 3;
 
+/// The disk space that is left for copying the backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BacklogSpace {
+    Enough,
+    /// The files that the backlog frees are retired at once.
+    Short,
+    /// A copy has failed for lack of space, which another process may have taken.
+    Exhausted,
+}
+
 /// State of one file of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
@@ -87,9 +97,9 @@ pub(super) struct Ring {
     retained_from: u64,
     /// Files in addition to `files_max` that the ring may have for the backlog.
     extension: usize,
-    /// Whether the ring may have files that only a backlog needed, and whether to retire those at once.
+    /// Whether the ring may have files that only a backlog needed.
     was_extended: bool,
-    is_short_of_space: bool,
+    space: BacklogSpace,
     preparing: Option<Preparing>,
     /// A preparation has just failed. The next poll, which knows the time, turns this into `prepare_retry_at`.
     out_of_space: bool,
@@ -127,7 +137,7 @@ impl Ring {
             retained_from: backlog.start,
             extension: 0,
             was_extended: !backlog.is_empty(),
-            is_short_of_space: false,
+            space: BacklogSpace::Enough,
             preparing: None,
             out_of_space: false,
             prepare_retry_at: Instant::ZERO,
@@ -243,10 +253,10 @@ impl Ring {
     }
 
     /// See [`super::Journal::set_extension`].
-    pub(super) fn set_extension(&mut self, files: usize, is_short_of_space: bool) {
+    pub(super) fn set_extension(&mut self, files: usize, space: BacklogSpace) {
         self.extension = files;
         self.was_extended |= files > 0;
-        self.is_short_of_space = is_short_of_space;
+        self.space = space;
     }
 
     /// Returns the number of files up to which the ring grows now, without the extra reserve.
@@ -254,7 +264,7 @@ impl Ring {
         (self.geometry.files_max + self.extension).min(SLOTS_MAX as usize - self.extra_reserve)
     }
 
-    pub(super) fn has_failed_to_grow(&self) -> bool {
+    fn has_failed_to_grow(&self) -> bool {
         self.out_of_space || self.prepare_retry_at > Instant::ZERO
     }
 
@@ -325,9 +335,12 @@ impl Ring {
         }
 
         // Copying a backlog needs the space of the files that it frees.
-        if self.is_short_of_space && self.was_extended {
+        if self.space != BacklogSpace::Enough && self.was_extended {
             let demand = Demand { reserve: self.extra_reserve, batch: self.requested };
             self.retire_above(demand, checkpoint_generation, ids, actions);
+        }
+        if let Some(slot) = self.slot_for_copying() {
+            self.retire(slot, self.file(slot), checkpoint_generation, ids, actions);
         }
 
         if self.preparing.is_some() || now < self.prepare_retry_at {
@@ -371,8 +384,33 @@ impl Ring {
         if self.preparing.is_some() || self.allocated() <= needed {
             return;
         }
-        let Some((slot, file)) = self.unused_file() else { return };
+        if let Some((slot, file)) = self.unused_file() {
+            self.retire(slot, file, checkpoint_generation, ids, actions);
+        }
+    }
 
+    /// Returns a free file whose space the backlog needs to be copied at all. Producers are refused meanwhile, so only the
+    /// reserve is kept.
+    fn slot_for_copying(&self) -> Option<u32> {
+        if self.space != BacklogSpace::Exhausted || self.preparing.is_some() {
+            return None;
+        }
+
+        let wants_files = self.requested > 0 || self.extra_reserve < self.extra_reserve_wanted;
+        if wants_files || self.free.len() < self.extra_reserve + 2 || self.ready() <= ROTATION_FILES_MIN {
+            return None;
+        }
+        self.free.iter().max().copied()
+    }
+
+    fn retire(
+        &mut self,
+        slot: u32,
+        file: FileId,
+        checkpoint_generation: u32,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) {
         self.counted = self.slots();
         self.free.retain(|free| *free != slot);
         self.slots[slot as usize] = Slot::Preparing(file);
@@ -421,7 +459,8 @@ impl Ring {
         }
 
         // Only the metadata journal grows while it still has spare files.
-        if self.geometry.kind == JournalKind::Shard && self.spare() > self.requested.max(1) {
+        let for_producers = usize::from(self.space != BacklogSpace::Exhausted);
+        if self.geometry.kind == JournalKind::Shard && self.spare() > self.requested.max(for_producers) {
             return false;
         }
 
@@ -437,6 +476,11 @@ impl Ring {
     /// Returns the disk space needed to grow to the limit.
     pub(super) fn growth_bytes(&self) -> u64 {
         (self.limit() + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
+    }
+
+    /// Like [`Self::growth_bytes`], without the files of the backlog, which has its own rule for disk space.
+    pub(super) fn base_growth_bytes(&self) -> u64 {
+        (self.geometry.files_max + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
@@ -456,6 +500,11 @@ impl Ring {
     /// Returns whether lack of disk space leaves too few files to rotate.
     pub(super) fn is_stuck(&self) -> bool {
         !self.can_rotate() && self.is_low_on_files()
+    }
+
+    /// Returns whether disk space permits another file, and the last attempt to add one has not failed.
+    pub(super) fn can_grow(&self) -> bool {
+        self.may_grow && !self.has_failed_to_grow()
     }
 
     pub(super) fn set_may_grow(&mut self, may_grow: bool) {

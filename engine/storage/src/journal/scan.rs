@@ -126,7 +126,7 @@ struct Headers {
 /// Result of a scan, from which the writer starts.
 #[derive(Debug)]
 pub struct RecoveredJournal {
-    pub(super) geometry: Geometry,
+    pub(crate) geometry: Geometry,
     pub(super) files: Vec<Option<OpenFile>>,
     pub(super) uses: BTreeMap<u64, UsedFile>,
     /// The files with a retired header, by slot. They may have any length.

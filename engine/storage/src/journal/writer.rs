@@ -20,7 +20,7 @@ use super::commit::{CommitBufferPool, CommitLocation, PendingCommit};
 use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
-use super::ring::Ring;
+use super::ring::{BacklogSpace, Ring};
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
@@ -318,15 +318,15 @@ impl Journal {
         self.ring.file_of(ordinal)
     }
 
-    /// Lets the ring grow by `files` beyond `files_max`, for the backlog. With `is_short_of_space`, it retires the files that
-    /// a backlog has left without waiting for [`Self::shrink`].
-    pub(crate) fn set_extension(&mut self, files: usize, is_short_of_space: bool) {
-        self.ring.set_extension(files, is_short_of_space);
+    /// Lets the ring grow by `files` beyond `files_max`, for the backlog. Unless there is enough `space`, it retires free files
+    /// without waiting for [`Self::shrink`].
+    pub(crate) fn set_extension(&mut self, files: usize, space: BacklogSpace) {
+        self.ring.set_extension(files, space);
     }
 
-    /// Returns whether the last attempt to add a file has failed.
-    pub(crate) fn has_failed_to_grow(&self) -> bool {
-        self.ring.has_failed_to_grow()
+    /// Returns whether disk space permits another file, and the last attempt to add one has not failed.
+    pub(crate) fn can_grow(&self) -> bool {
+        self.ring.can_grow()
     }
 
     /// The ordinal of the newest file in use.
@@ -408,6 +408,11 @@ impl Journal {
     /// Returns the disk space needed to grow to the maximum number of files.
     pub fn growth_bytes(&self) -> u64 {
         self.ring.growth_bytes()
+    }
+
+    /// Returns the part of [`Self::growth_bytes`] that is not for the backlog.
+    pub(crate) fn base_growth_bytes(&self) -> u64 {
+        self.ring.base_growth_bytes()
     }
 
     /// Returns whether lack of disk space leaves too few files to rotate.

@@ -13,6 +13,7 @@ use corelog_base::types::Offset;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::journal::Extent;
+use crate::journal::extent::Content;
 
 /// A deferred write to a segment file. All positions are bytes in that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -37,8 +38,12 @@ pub struct Span {
     pub has_indexes: bool,
     /// The ordinal of the oldest journal file that this or a later span needs.
     pub first_ordinal: u64,
-    /// The journal entry with the extents of the batches.
+    /// The extents of the batches, with which the span's journal entry starts.
     pub list: Extent,
+    /// The length of the files that follow them, or 0.
+    pub files_len: u32,
+    /// The CRC-32C of these files.
+    pub files_checksum: u32,
 }
 
 impl Span {
@@ -52,6 +57,13 @@ impl Span {
     /// Returns the ordinals of the journal files that may have its batches and its list, which follows them.
     pub(crate) fn ordinals(&self) -> Range<u64> {
         self.first_ordinal..self.list.ordinal.saturating_add(1)
+    }
+
+    /// Returns the location of the snapshot and the indexes, if its entry has any.
+    pub(crate) fn files(&self) -> Option<Extent> {
+        let position = self.list.position.saturating_add(self.list.len);
+        let Self { files_len: len, files_checksum: checksum, .. } = *self;
+        (len > 0).then_some(Extent { ordinal: self.list.ordinal, position, len, checksum, content: Content::Files })
     }
 
     /// Returns whether the deferred write has left a producer snapshot or complete indexes in the partition's directory.
@@ -208,7 +220,6 @@ mod tests {
     use corelog_wire::ids::TopicId;
 
     use super::*;
-    use crate::journal::extent::Content;
     use crate::log::partition_log::PartitionLog;
     use crate::log::segment::Segment;
     use crate::{FlushPoint, PartitionId};
@@ -225,6 +236,8 @@ mod tests {
             seals: true,
             has_snapshot: true,
             has_indexes: true,
+            files_len: 0,
+            files_checksum: 0,
             first_ordinal,
             list: Extent { ordinal: 9, position: 0, len: 0, checksum: 0, content: Content::List },
         }

@@ -104,14 +104,17 @@ pub(super) fn rollback(p: &PartitionLog, ids: &mut Ids) -> Vec<Vec<Step>> {
 fn read_first_spans(disk: &mut dyn Disk, p: &PartitionLog, journal: &RecoveredJournal, block: usize) -> RangeData {
     let mut attempts = 0;
     loop {
+        attempts += 1;
         let mut round = Round::new([first_spans(p, WRITE_BYTES_MIN)].into(), Mode::Copy, block);
+        if attempts == READ_ATTEMPTS {
+            round.rebuild_lists(0, (p.topic_id().0, p.index()), &journal.geometry);
+        }
         while let Some((read, step)) = round.poll_read(|ordinal| journal.file_of(ordinal)) {
             round.handle_read(read, disk.run(step));
         }
 
         let data = round.finish().pop().flatten().expect("a copy reads every range");
-        attempts += 1;
-        if data.is_intact || attempts == READ_ATTEMPTS {
+        if (data.is_intact && data.has_all_files) || attempts == READ_ATTEMPTS {
             return data;
         }
     }

@@ -283,7 +283,11 @@ impl Flusher<'_> {
         let is_intact = flush(recovery.disk, &mut p, journal, self.block, &mut recovery.ids)
             .map_err(|error| self.change.abort(recovery, &error, self.rollback))?;
         if !is_intact {
-            let message = format!("the journal's backlog of {} is corrupt, and acknowledged records are lost", p.dir());
+            let message = format!(
+                "the journal's backlog of {} is corrupt, and acknowledged records are lost (with the previous core count \
+                 and log directories the broker starts, and only reads of the corrupt batches fail)",
+                p.dir()
+            );
             recovery.accept_replica_loss(Scope::Log(&p), message)?;
         }
 

@@ -7,7 +7,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::Durability;
-use crate::backlog::entry::{SpanFiles, TRAILER_LEN};
+use crate::backlog::files::{SpanFiles, TRAILER_LEN};
 use crate::journal::extent::{Content, EXTENT_LEN_MAX};
 use crate::journal::{EntryKind, Extent, Journal, NewEntry};
 use crate::log::backlog::Span;
@@ -20,7 +20,7 @@ use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
 const SPAN_BATCHES_MAX: usize = 4096;
 /// Approximate limit on the lists that are not yet durable, in bytes. It also bounds the work of one poll.
 const IN_FLIGHT_BYTES_MAX: usize = 256 << 10;
-/// Larger snapshots and indexes are written at once, since every read from the span would include them.
+/// Larger snapshots and indexes are written at once, since the copier holds those of a whole round in memory.
 const FILES_BYTES_MAX: usize = 32 << 10;
 /// So are the indexes of a larger segment. Without them, a timestamp lookup scans it from its beginning.
 const UNINDEXED_BYTES_MAX: u64 = 4 << 20;
@@ -70,7 +70,7 @@ impl Deferrals {
             log.tail.list_extents(batch, &mut extents);
             first_ordinal = first_ordinal.min(batch.ordinal);
         }
-        let mut list = Extent::encode_list(&extents);
+        let list = Extent::encode_list(&extents);
 
         let geometry = journal.geometry();
         let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {
@@ -81,12 +81,11 @@ impl Deferrals {
         let mut files = SpanFiles::default();
         let has_snapshot = plan.from == 0 && defer_snapshot(log, bytes_max, &mut files);
         let has_indexes = plan.seal.is_some() && defer_indexes(log, bytes_max, &mut files);
-        if has_snapshot || has_indexes {
-            files.encode(&mut list);
-        }
+        let files = if has_snapshot || has_indexes { files.encode() } else { Vec::new() };
+        let entry_len = list.len() + files.len();
 
         // Half of the reserve file is left to the entries that free space.
-        if !journal.has_reserve(list.len() + geometry.payload_max() / 2) {
+        if !journal.has_reserve(entry_len + geometry.payload_max() / 2) {
             return Err(DeferError::JournalFull);
         }
 
@@ -101,11 +100,11 @@ impl Deferrals {
             base_offset: offset,
             last_offset: offset,
             segment_base_offset: plan.segment,
-            payload_crc: checksum,
+            payload_crc: crc32c::crc32c_append(checksum, &files),
         };
-        let location = journal.append(entry, &[&list]);
-        self.lists.push_back((location.sequence, list.len()));
-        self.list_bytes += list.len();
+        let location = journal.append(entry, &[&list, &files]);
+        self.lists.push_back((location.sequence, entry_len));
+        self.list_bytes += entry_len;
 
         let narrow = |position: u64| u32::try_from(position).expect("a segment is shorter than 4 GiB");
         let len = list.len() as u32;
@@ -127,6 +126,8 @@ impl Deferrals {
                 checksum,
                 content: Content::List,
             },
+            files_len: files.len() as u32,
+            files_checksum: crc32c::crc32c(&files),
         };
         Ok(JournaledSpan { span, sequence: location.sequence })
     }

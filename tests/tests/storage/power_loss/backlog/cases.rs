@@ -5,9 +5,10 @@ use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{LeaderEpoch, Micros, Offset};
 use corelog_shard::recovery::{RecoveryEvent, recover};
 use corelog_shard::shard::StartErrorKind;
-use corelog_storage::journal::inspect::inspect;
+use corelog_storage::journal::EntryKind;
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::scrub::Integrity;
-use corelog_storage::{Reserve, TimestampTarget};
+use corelog_storage::{FollowerAppendError, Reserve, TimestampTarget, Volume};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::backlogs::Backlogs;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
@@ -85,6 +86,12 @@ impl Store {
     fn run_for_a_second(&mut self) {
         self.now.monotonic += Micros::from_secs(1);
         self.run_until_idle();
+    }
+
+    /// Reports the disk's free space, as the shard does once a second.
+    fn measure_free_space(&mut self) {
+        let volume = Volume { total_bytes: self.disk.total_bytes(), free_bytes: self.disk.free_bytes() };
+        self.logs.set_free_bytes(volume, volume.free_bytes, &mut Vec::new());
     }
 
     /// Verifies all flushed batches of a partition.
@@ -350,6 +357,95 @@ fn scrubber_verifies_the_backlog_without_copying_it() {
         assert_eq!(store.check_integrity(0), Integrity::Corrupt, "offset {offset}");
         assert!(store.corrupt.contains(&store.id(0)));
     }
+}
+
+#[test]
+fn corrupt_list_or_files_of_a_span_lose_no_record() {
+    // The batches of the second size are in fragments.
+    for size in [9_000, 40_000] {
+        let record = |offset| build(offset, LeaderEpoch(0), FIRST_TIMESTAMP + offset, size, None);
+        let mut stopped = Store::with_config(deferring(JOURNAL_FILE_BYTES, 2 << 20), 0, 200_000, false);
+        for offset in 0..FILLED / 2 {
+            stopped.append_batch(0, &record(offset));
+            stopped.append_batch(2, &batch(offset));
+            stopped.run_until_idle();
+        }
+        stopped.stop();
+
+        // The first byte of a span's entry is in its list, and the last one in its files if it has any.
+        for is_last_byte in [false, true] {
+            let mut disk = stopped.disk.restart(0);
+            let mut flips = 0;
+            for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal")) {
+                for part in inspect(&disk.bytes(&path).unwrap(), BLOCK) {
+                    let Part::Entry(at, header) = part else { continue };
+                    if header.kind == EntryKind::Extents && header.partition == 0 && header.base_offset < Offset(10) {
+                        let flipped = at as usize + if is_last_byte { header.payload_len as usize - 1 } else { 0 };
+                        disk.corrupt(&path, |bytes| bytes[flipped] ^= 1);
+                        flips += 1;
+                    }
+                }
+            }
+            assert!(flips > 0);
+
+            let mut store = stopped.reopen(disk).unwrap();
+            store.expects_corruption = true;
+            store.logs.set_backlog_limit(0);
+            store.drain(|_| {});
+            store.stop();
+            assert!(store.corrupt.is_empty());
+            assert!(store.segment_files() == Vec::from_iter((0..FILLED / 2).flat_map(record)), "size {size}");
+        }
+    }
+}
+
+#[test]
+fn appends_never_wait_for_good_while_the_disk_fills() {
+    for files in 6..24 {
+        let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 1 << 20), 0, 200_000, false);
+        store.expects_corruption = true;
+        let used = store.disk.total_bytes() - store.disk.free_bytes();
+        store.disk.set_capacity(used + files * JOURNAL_FILE_BYTES);
+
+        let id = store.id(0);
+        for offset in 0.. {
+            for second in 0.. {
+                store.measure_free_space();
+                store.run_for_a_second();
+                if store.logs.has_capacity(9_100) {
+                    break;
+                }
+                assert!(second < 30, "with {files} files: {:?}", store.logs.stats());
+            }
+
+            match store.logs.append_as_follower(store.now, id, &parse(&batch(offset)), Reserve::Denied) {
+                Ok(_) => {}
+                Err(FollowerAppendError::DiskFull) => break,
+                Err(error) => panic!("{error:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn deleting_records_frees_a_disk_that_another_process_has_filled() {
+    let mut store = Store::with_config(deferring(1 << 20, 8 << 20), 0, 1 << 20, false);
+    store.expects_corruption = true;
+    for _ in 0..60 {
+        store.commit(0, 1);
+        store.commit(2, 20);
+    }
+    assert!(store.logs.stats().backlog_files > 6);
+
+    store.disk.set_capacity(store.disk.total_bytes() - store.disk.free_bytes());
+    store.logs.begin_log_start(store.id(2), Offset(1200));
+    for _ in 0..20 {
+        store.measure_free_space();
+        store.run_for_a_second();
+    }
+
+    assert!(store.disk.free_bytes() > 4 << 20, "{} bytes are free: {:?}", store.disk.free_bytes(), store.logs.stats());
+    assert_eq!(store.restart().offsets(0), Vec::from_iter(0..60));
 }
 
 #[test]
