@@ -12,7 +12,10 @@ use crate::JournalWatermarks;
 
 /// A device counts as busy for at least this long after a commit. A shard reports its commits only once per such period, so
 /// each report covers two periods.
-pub(super) const BUSY_TIME: Micros = Micros::from_millis(20);
+///
+/// Commits pause while producers wait for a replica whose rate limit stalls it, for up to 100 ms on Linux. Unpaced work in such
+/// a pause would use up this device's allowance, and stall the other replicas in turn.
+pub(super) const BUSY_TIME: Micros = Micros::from_millis(150);
 /// The minimum latency covers one to two windows of this length.
 const WINDOW: Micros = Micros::from_secs(10);
 /// With at most this many bytes in flight, a commit shows the latency of the device rather than its throughput.

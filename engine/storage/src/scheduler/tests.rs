@@ -87,7 +87,11 @@ fn fetches_wait_only_while_some_shard_commits() {
     reader.charge_read(Instant(200), 1 << 30);
     assert!(!reader.admits_fetch());
 
-    reader.refill(Instant(50_000), Input::default(), &RELAXED);
+    // The writer may only be waiting for a stalled replica.
+    reader.refill(Instant(120_000), Input::default(), &RELAXED);
+    assert!(!reader.admits_fetch());
+
+    reader.refill(Instant(400_000), Input::default(), &RELAXED);
     assert!(reader.admits_fetch());
 }
 
