@@ -682,6 +682,7 @@ fn recover(
             shards,
             accept_loss: options.accept_loss,
             is_joining: known_cluster.is_some(),
+            initial_voters: membership::read_initial_voters(directory).map_err(unusable)?,
             force_new_quorum: options.force_new_quorum,
         };
         let mut config = options.config.clone();

@@ -35,6 +35,7 @@ use handshake::{HandshakeError, Hello, Role};
 use link::Link;
 use login::{Accepted, LOGIN_VERSION, Responder};
 use nix::sys::socket::{setsockopt, sockopt};
+pub use probing::Discovered;
 pub use security::{PeerSecurity, PeerSecurityError};
 use security::{Port, Protection, Tls};
 use tokio::net::{TcpListener, TcpStream};
@@ -203,12 +204,12 @@ impl PeerTransport {
         self.connector.shared.state().hello.founding
     }
 
-    /// Probes the seeds until the node's cluster is known, and returns it, or `None` if the node must found it. A node that
-    /// already has a cluster id probes them once.
+    /// Probes the seeds until the node's cluster is known, or the node must found it. A node that already has a cluster id
+    /// probes them once.
     ///
     /// # Errors
     /// Fails if the responses show that the node is misconfigured.
-    pub fn discover(&self, config: &ClusterConfig) -> Result<Option<ClusterId>, DiscoveryError> {
+    pub fn discover(&self, config: &ClusterConfig) -> Result<Discovered, DiscoveryError> {
         probing::discover(&self.connector, config)
     }
 

@@ -34,9 +34,9 @@ mod overrides;
 mod topic;
 
 pub use broker::{
-    AuthorizerConfig, BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint,
-    JAAS_FILE_KEY, JournalConfig, KerberosConfig, Listeners, NamedEndpoint, OAuthConfig, ReplicationConfig, SaslConfig,
-    SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig, TlsRole, TlsSettings,
+    AuthorizerConfig, BROKER_KEYS, BalancerMode, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds,
+    Endpoint, JAAS_FILE_KEY, JournalConfig, KerberosConfig, Listeners, NamedEndpoint, OAuthConfig, ReplicationConfig,
+    SaslConfig, SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig, TlsRole, TlsSettings,
     TransactionsConfig, WriteBackPolicy, broker_list_default, is_ignored, is_tls_store_key, tolerates_unknown,
 };
 pub use broker::{

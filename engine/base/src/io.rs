@@ -30,7 +30,8 @@ pub const PEER_VERSION_MIN: u16 = 1;
 ///
 /// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
 /// that nodes publish in the metadata, and the metadata record of tiered storage.
-/// Version 4 adds the metadata record that replaces a topic config conditionally.
+/// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, and the
+/// messages for demotion.
 pub const PEER_VERSION_MAX: u16 = 4;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
@@ -668,6 +669,16 @@ pub enum Mark {
     LaggingFollowerRemoved,
     /// A corrupt replica is replaced with a copy from another broker.
     CorruptReplicaRepaired,
+    /// A shard takes over a log from another one.
+    LogAdopted,
+    /// The controller demotes a broker whose disk is slow.
+    SlowBrokerDemoted,
+    /// The controller demotes a broker at one end of a broken link.
+    UnreachableBrokerDemoted,
+    /// The controller ends a demotion.
+    BrokerRestored,
+    /// The balancer starts a reassignment.
+    BalancerMove,
     /// A serving node loads a metadata snapshot.
     MetadataSnapshotLoaded,
     /// A transaction is aborted after its timeout.

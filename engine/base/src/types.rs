@@ -6,6 +6,7 @@ use core::hash::{BuildHasherDefault, Hasher};
 use core::net::SocketAddr;
 use core::ops::{Add, AddAssign, Sub};
 
+use corelog_metadata::PartitionAssignment;
 use corelog_metadata::ids::BrokerId;
 pub use corelog_metadata::ids::LeaderEpoch;
 use corelog_wire::ids::{DirectoryId, TopicId};
@@ -58,12 +59,21 @@ impl ShardTopology {
         (0..self.shard_count as u16).map(ShardId).filter(move |shard| *shard != self.shard_id)
     }
 
-    /// Returns the shard that owns a partition.
+    /// Returns the shard that owns a partition on `broker`, whose topology this is.
+    #[inline]
+    pub fn owner(self, broker: BrokerId, topic: TopicId, partition: &PartitionAssignment) -> ShardId {
+        match partition.shard_assignment(broker) {
+            Some(chosen) if u32::from(chosen.shard) < self.shard_count => ShardId(chosen.shard),
+            Some(_) | None => self.initial_owner(topic, partition.index.0),
+        }
+    }
+
+    /// Returns the shard that owns a partition until its broker moves it.
     ///
     /// Partitions are assigned round-robin, starting at a hash of the topic id. The on-disk layout depends on this
     /// function, so it must not change.
     #[inline]
-    pub fn owner(self, topic: TopicId, partition: i32) -> ShardId {
+    pub fn initial_owner(self, topic: TopicId, partition: i32) -> ShardId {
         if self.shard_count == 1 {
             return METADATA_SHARD;
         }
@@ -75,10 +85,10 @@ impl ShardTopology {
         ShardId(((first + u64::from(partition.unsigned_abs())) % u64::from(self.shard_count)) as u16)
     }
 
-    /// Whether the local shard owns a partition.
+    /// Whether the local shard is the [initial owner](Self::initial_owner) of a partition.
     #[inline]
-    pub fn owns(self, topic: TopicId, partition: i32) -> bool {
-        self.owner(topic, partition) == self.shard_id
+    pub fn initially_owns(self, topic: TopicId, partition: i32) -> bool {
+        self.initial_owner(topic, partition) == self.shard_id
     }
 
     /// Whether the local shard serves a connection.
@@ -392,7 +402,7 @@ mod tests {
                 id[..8].copy_from_slice(&topic.to_be_bytes());
                 for partition in 0..shard_count as i32 {
                     let owners: alloc::vec::Vec<_> = ShardTopology::all(shard_count)
-                        .filter(|topology| topology.owns(TopicId(id), partition))
+                        .filter(|topology| topology.initially_owns(TopicId(id), partition))
                         .collect();
                     assert_eq!(owners.len(), 1, "exactly one owner");
                     owned[usize::from(owners[0].shard_id.0)] += 1;
@@ -406,7 +416,7 @@ mod tests {
         let firsts = (0..1_000_u64).filter(|topic| {
             let mut id = [0; 16];
             id[8..].copy_from_slice(&topic.to_be_bytes());
-            ShardTopology { shard_id: METADATA_SHARD, shard_count: 2 }.owns(TopicId(id), 0)
+            ShardTopology { shard_id: METADATA_SHARD, shard_count: 2 }.initially_owns(TopicId(id), 0)
         });
         assert!((350..650).contains(&firsts.count()), "topics with one partition are spread too");
     }

@@ -5,8 +5,10 @@ use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Action, LogLevel};
-use corelog_base::types::{Now, Session, ShardTopology};
+use corelog_base::types::{Now, Session, ShardId, ShardTopology};
 use corelog_control::metadata::Metadata;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_partition::Partitions;
 use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
@@ -56,6 +58,24 @@ impl Context<'_> {
             authorizer: self.authorizer.map(|authorizer| authorizer as _),
             config: self.config,
             actions: self.actions,
+        }
+    }
+
+    /// Returns the shard of this node that owns a partition.
+    #[inline]
+    pub(crate) fn owner(&self, topic: &TopicImage, partition: &PartitionAssignment) -> ShardId {
+        self.topology.owner(BrokerId(self.config.node_id), topic.id(), partition)
+    }
+
+    /// Returns whether this shard owns a partition, or would own it if it existed.
+    #[inline]
+    pub(crate) fn owns(&self, topic: &TopicImage, index: i32) -> bool {
+        if self.topology.shard_count == 1 {
+            return true;
+        }
+        match topic.partition(PartitionIndex(index)) {
+            Some(partition) => self.owner(topic, partition) == self.topology.shard_id,
+            None => self.topology.initially_owns(topic.id(), index),
         }
     }
 

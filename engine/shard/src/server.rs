@@ -489,7 +489,8 @@ impl KafkaServer {
         let frame = connection.take_frame().expect("an admitted connection has a frame");
         let number = connection.begin();
         let session = connection.session().clone();
-        let request = Request { id: RequestId { connection: id, number }, session, frame, part: None };
+        let metadata_offset = env.cx.metadata.image().offset().0;
+        let request = Request { id: RequestId { connection: id, number }, session, frame, part: None, metadata_offset };
         if connection.is_restricted() {
             if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
                 // Until the authentication succeeds, all further frames go to the authenticator too.

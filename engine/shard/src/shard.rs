@@ -5,7 +5,9 @@
 //! - Journal commits start at the end of an iteration, so that one commit covers all of its appends.
 
 pub(crate) mod apply_metadata;
+mod balance;
 mod calls;
+mod health;
 mod shard_sync;
 mod shutdown;
 mod stats;
@@ -15,6 +17,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use apply_metadata::ip_rates;
+use balance::Balance;
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds};
 use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
@@ -72,6 +75,7 @@ pub struct Shard {
     server: KafkaServer,
     services: Services,
     sync: ShardSync,
+    balance: Balance,
     quotas: Quotas,
     authorizer: Option<Authorizer>,
     audit: AuditLog,
@@ -134,6 +138,7 @@ impl Shard {
             server,
             services,
             sync,
+            balance: Balance::default(),
             quotas,
             response_memory: FrameBuffer::default(),
             shutdown: Shutdown::new(superblock),
@@ -221,6 +226,8 @@ impl Shard {
             }
             Event::FreeSpace { bytes, total_bytes } => {
                 self.handle_free_space(now, Volume { total_bytes, free_bytes: bytes }, actions);
+                // This event is periodic, so an idle shard needs no further timer.
+                self.report_load(now, actions);
             }
 
             // Calls and replication share the peer listener. Each has its own outbound connections and kind of frame.
@@ -468,8 +475,10 @@ impl Shard {
                 let (server, _, mut env) = self.split(now, actions);
                 server.handle_shard_response(&mut env, from, id, response);
             }
-            ShardMessage::Control(message) => self.handle_control_message(now, from, message, actions),
+            ShardMessage::Control(message) => self.handle_control_message(now, message, actions),
             ShardMessage::Call(call) => self.calls.handle_shard_call(from, call),
+            ShardMessage::Handover(message) => self.replicas.handle_handover(&mut self.logs, message),
+            ShardMessage::Load(load) => self.handle_load(from, load, actions),
             ShardMessage::RequestProducerIds => self.services.producer_ids.requesters.push(from),
             ShardMessage::CreateTopics(topics) => {
                 let (_, _, mut env) = self.split(now, actions);
@@ -495,7 +504,7 @@ impl Shard {
         }
     }
 
-    fn handle_control_message(&mut self, now: Now, from: ShardId, message: ControlMessage, actions: &mut Vec<Action>) {
+    fn handle_control_message(&mut self, now: Now, message: ControlMessage, actions: &mut Vec<Action>) {
         match message {
             ControlMessage::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
@@ -509,9 +518,8 @@ impl Shard {
                 self.metadata.handle_decided(id, status);
                 self.handle_decision(now, id, &result, actions);
             }
-            ControlMessage::Probe => {
-                self.services.outbox.send(from, ControlMessage::Progress(self.logs.journal_progress()), actions)
-            }
+            ControlMessage::Probe => self.report_progress(now, actions),
+            ControlMessage::MeasureUsage => self.report_usage(actions),
             ControlMessage::Isolated(is_isolated) => {
                 self.replicas.set_isolated(is_isolated);
                 self.server.set_isolated(now.monotonic, is_isolated);
@@ -525,7 +533,8 @@ impl Shard {
             ControlMessage::MetadataApplied(_)
             | ControlMessage::Submit(_)
             | ControlMessage::Operation(..)
-            | ControlMessage::Progress(_) => {
+            | ControlMessage::Progress(_)
+            | ControlMessage::Usage(_) => {
                 unreachable!("addressed to the control plane")
             }
         }
@@ -590,6 +599,11 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
     if env.cx.partitions.is_replicating() || !events.truncated.is_empty() {
         let (replicas, mut cx) = env.cx.replication();
         replicas.handle_log_events(&mut cx, &events);
+
+        // An adopted log is new to this shard.
+        for (id, _) in events.truncated.iter().filter(|(id, _)| env.cx.partitions.exists(*id)) {
+            env.services.schedules.handle_replica_change(env.cx.partitions.replica(*id));
+        }
         announce_role_changes(server, env);
     }
     if env.cx.partitions.has_tiering() {
@@ -608,6 +622,10 @@ fn poll_replication(server: &mut KafkaServer, env: &mut Env<'_>) {
     let (replicas, mut cx) = env.cx.replication();
     if let Some(records) = replicas.poll(&mut cx) {
         env.services.outbox.send(env.cx.topology.control_id(), ControlMessage::Submit(records), env.cx.actions);
+    }
+    let (replicas, cx) = env.cx.replication();
+    while let Some((to, message)) = replicas.poll_handover() {
+        env.services.outbox.send(to, ShardMessage::Handover(message), cx.actions);
     }
     env.cx.partitions.send_replica_checks(env.cx.calls);
     announce_role_changes(server, env);

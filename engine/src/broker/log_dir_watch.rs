@@ -16,6 +16,8 @@ use super::replacement::is_replacement;
 use crate::runtime::stop::StopHandle;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// In a cluster, a test that does not end has the node demoted, and clients wait until then.
+const CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The thread that tests the log directories. It is never joined, since it may hang in a call on a failed disk.
 pub(super) struct LogDirWatch {
@@ -30,7 +32,8 @@ impl LogDirWatch {
         let (cancel, cancelled) = mpsc::channel();
         let (report, change) = mpsc::channel();
         thread::Builder::new().name("log-dir-watch".to_owned()).spawn(move || {
-            while cancelled.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let interval = if config.cluster.is_some() { CLUSTER_INTERVAL } else { INTERVAL };
+            while cancelled.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 if let Some(change) = find_change(&config, offline) {
                     let _ = report.send(change);
                     return stop.stop();

@@ -5,6 +5,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::io::{IoError, is_transient};
@@ -56,8 +57,18 @@ pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Opt
     let has_identity = |dir: &Path| [MARKER].iter().chain(&superblock::PATHS).any(|name| dir.join(name).exists());
     let has_failed = |dir: &str| !has_identity(Path::new(dir)) || probe(Path::new(dir)).is_err();
     let mut others = config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
-    let (dir, _) = others.find(|(dir, _)| has_failed(dir))?;
+    let (dir, _) = others.find(|(dir, number)| publish_test(config, *number, || has_failed(dir)))?;
     (!has_failed(&config.data_dir)).then_some(dir)
+}
+
+/// Runs the `test` of a log directory so that the control plane sees how long it takes.
+fn publish_test(config: &BrokerConfig, number: u8, test: impl FnOnce() -> bool) -> bool {
+    static TESTS: AtomicU64 = AtomicU64::new(1);
+
+    config.log_dir_test.store(TESTS.fetch_add(1, Ordering::Relaxed) << 8 | u64::from(number), Ordering::Relaxed);
+    let result = test();
+    config.log_dir_test.store(0, Ordering::Relaxed);
+    result
 }
 
 /// Tests whether a directory can store data. A full one passes.

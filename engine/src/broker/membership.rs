@@ -8,18 +8,21 @@ use std::time::Duration;
 use corelog_base::config::{BrokerConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
+use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 
 use super::BrokerError;
 use crate::net::listener::Listener;
-use crate::peer::{FoundingId, PeerSecurity, PeerTransport};
+use crate::peer::{Discovered, FoundingId, PeerSecurity, PeerTransport};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::random;
 use crate::tls::{TlsError, TlsService};
 
 /// The file with the [`FoundingId`] of a data directory, as 32 hexadecimal digits. The directories of 0.2.0 have none.
 const FOUNDING_FILE: &str = "founding.id";
+/// The file with the ids of the initial voters, one per line. Only the static voters that founded a cluster together have it.
+const VOTERS_FILE: &str = "founding.voters";
 
 /// Loads the certificates of all listeners.
 ///
@@ -84,10 +87,11 @@ pub(super) fn find_cluster(
         None => None,
     };
     let peers = start(own_cluster)?;
-    let cluster_id = peers.discover(cluster)?;
+    let Discovered { cluster_id, initial_voters } = peers.discover(cluster)?;
 
     // This precedes the superblock, so that no directory has a cluster without the founding id.
     if own_cluster.is_none() {
+        write_initial_voters(directory, &initial_voters).map_err(failed)?;
         write_founding(directory, peers.founding()).map_err(failed)?;
     }
     Ok((peers, cluster_id))
@@ -97,11 +101,17 @@ pub(super) fn find_cluster(
 /// [`find_cluster`], this precedes the superblock.
 pub(super) fn found_alone(directory: &Path) -> Result<(), BrokerError> {
     // Recovery reports a superblock that cannot be read.
-    if directory.join(FOUNDING_FILE).exists() || !matches!(directory_ids(directory), Ok(None)) {
+    if !matches!(directory_ids(directory), Ok(None)) {
         return Ok(());
     }
 
-    let write = || write_founding(directory, FoundingId(u128::from_ne_bytes(random()?)));
+    let write = || {
+        write_initial_voters(directory, &[])?;
+        if directory.join(FOUNDING_FILE).exists() {
+            return Ok(());
+        }
+        write_founding(directory, FoundingId(u128::from_ne_bytes(random()?)))
+    };
     write().map_err(|error| BrokerError::Directory(directory.to_owned(), error))
 }
 
@@ -116,11 +126,44 @@ fn read_founding(directory: &Path) -> io::Result<FoundingId> {
 }
 
 fn write_founding(directory: &Path, founding: FoundingId) -> io::Result<()> {
-    let temporary = directory.join(format!("{FOUNDING_FILE}.tmp"));
+    write_atomically(directory, FOUNDING_FILE, &format!("{:032x}\n", founding.0))
+}
+
+/// Returns the initial voters, if this node was one of several.
+pub(super) fn read_initial_voters(directory: &Path) -> io::Result<Vec<BrokerId>> {
+    let text = match fs::read_to_string(directory.join(VOTERS_FILE)) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+
+    let parse = |line: &str| line.parse().ok().filter(|id| *id >= 0).map(BrokerId);
+    match text.lines().map(parse).collect::<Option<Vec<_>>>() {
+        Some(voters) if (2..=QUORUM_MEMBERS_MAX).contains(&voters.len()) => Ok(voters),
+        Some(_) | None => Err(io::Error::other(format!("{VOTERS_FILE} is corrupt; it lists one node id per line"))),
+    }
+}
+
+/// Without voters, removes the file of an earlier start that ended before it wrote the superblock.
+fn write_initial_voters(directory: &Path, voters: &[BrokerId]) -> io::Result<()> {
+    if !voters.is_empty() {
+        let lines: Vec<String> = voters.iter().map(|id| format!("{id}\n")).collect();
+        return write_atomically(directory, VOTERS_FILE, &lines.concat());
+    }
+
+    match fs::remove_file(directory.join(VOTERS_FILE)) {
+        Ok(()) => File::open(directory)?.sync_all(),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn write_atomically(directory: &Path, name: &str, content: &str) -> io::Result<()> {
+    let temporary = directory.join(format!("{name}.tmp"));
     let mut file = File::create(&temporary)?;
-    writeln!(file, "{:032x}", founding.0)?;
+    file.write_all(content.as_bytes())?;
     file.sync_all()?;
-    fs::rename(temporary, directory.join(FOUNDING_FILE))?;
+    fs::rename(temporary, directory.join(name))?;
     File::open(directory)?.sync_all()
 }
 

@@ -11,6 +11,9 @@
 //! Two founders therefore have no supporter in common, however the seeds differ between nodes and over time. A supporter
 //! that restarts or loses its disk can still be part of a second majority of static voters. The two clusters then have
 //! different [`FoundingId`]s, and refuse each other.
+//!
+//! Static voters are the exception: the founder and its supporters start with all of them as voters. Such a founder can commit
+//! nothing without a majority, so its supporters may give up on it when it falls silent.
 
 #[cfg(test)]
 mod tests;
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use corelog_base::config::{ClusterConfig, Endpoint};
 use corelog_metadata::ids::{BrokerId, ClusterId};
+use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 
 use super::handshake::{FoundingId, Hello};
 
@@ -31,6 +35,9 @@ const UNCOUNTED_NODES_MIN: usize = 3;
 const SOLE_FOUNDER_WAIT: Duration = Duration::from_millis(1_500);
 /// Time for which a majority of the static voters waits for the others. One of those may be the only one with a cluster.
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
+
+/// The first version of the peer protocol in which static voters found a cluster together.
+const JOINT_FOUNDING_VERSION: u16 = 4;
 
 /// The result of probing one address.
 #[derive(Clone, Debug)]
@@ -137,6 +144,8 @@ pub(super) struct Discovery {
     /// Whether a seed has led to different nodes.
     has_shared_seed: bool,
     nominee: Option<BrokerId>,
+    /// The value of [`Round::elapsed`] when the nominee last responded.
+    nominee_seen_at: Duration,
 }
 
 impl Discovery {
@@ -160,6 +169,7 @@ impl Discovery {
             first_nodes: BTreeMap::new(),
             has_shared_seed: false,
             nominee: None,
+            nominee_seen_at: Duration::ZERO,
         }
     }
 
@@ -182,9 +192,11 @@ impl Discovery {
 
         self.record(round);
         if let Some(voters) = self.majority(round) {
+            self.withdraw_if_silent(round);
+
             // A voter that has fallen silent must not become the nominee.
             self.nodes.retain(|id, _| voters.contains(id) || Some(*id) == self.nominee);
-            self.nominate(&round.local);
+            self.nominate(round);
             return Ok(self.missing_support(round, voters).map_or(Decision::Found, Decision::Wait));
         }
 
@@ -198,7 +210,7 @@ impl Discovery {
             return Ok(Decision::Wait(format!("a new cluster forms once {required}; waiting for {failures}")));
         }
 
-        self.nominate(&round.local);
+        self.nominate(round);
         Ok(self.obstacle(round).map_or(Decision::Found, Decision::Wait))
     }
 
@@ -231,6 +243,10 @@ impl Discovery {
     }
 
     fn record(&mut self, round: &Round<'_>) {
+        if round.hellos().any(|hello| Some(hello.node) == self.nominee) {
+            self.nominee_seen_at = round.elapsed;
+        }
+
         for (index, probes) in round.probes.iter().enumerate() {
             for (_, response) in probes.iter().flatten() {
                 let node = match response {
@@ -296,7 +312,37 @@ impl Discovery {
         })
     }
 
-    fn nominate(&mut self, local: &Hello) {
+    /// Returns the static voters if `founder` would start with all of them as voters.
+    fn joint_voters(&self, founder: &Hello) -> Option<&[BrokerId]> {
+        let Evidence::Voters(voters) = &self.evidence else { return None };
+        let is_joint = (2..=QUORUM_MEMBERS_MAX).contains(&voters.len())
+            && voters.contains(&founder.node)
+            && founder.versions.1 >= JOINT_FOUNDING_VERSION;
+        is_joint.then_some(voters)
+    }
+
+    /// Returns the initial voters if `decision` makes this node one of several. Otherwise it learns the voters from the log.
+    pub(super) fn initial_voters(&self, round: &Round<'_>, decision: &Decision) -> Vec<BrokerId> {
+        let founder = match decision {
+            Decision::Found => Some(&round.local),
+            Decision::Join(..) if round.hellos().any(|it| it.cluster_id.is_some() && it.founder == self.nominee) => {
+                self.nominee.and_then(|nominee| self.nodes.get(&nominee))
+            }
+            Decision::Join(..) | Decision::Wait(_) => None,
+        };
+        let voters = founder.and_then(|founder| self.joint_voters(founder)).unwrap_or_default();
+        if round.local.is_controller && voters.contains(&round.local.node) { voters.to_vec() } else { Vec::new() }
+    }
+
+    fn withdraw_if_silent(&mut self, round: &Round<'_>) {
+        let Some(nominee) = self.nominee.and_then(|nominee| self.nodes.get(&nominee)) else { return };
+        if round.elapsed >= self.nominee_seen_at + MAJORITY_WAIT && self.joint_voters(nominee).is_some() {
+            self.nominee = None;
+        }
+    }
+
+    fn nominate(&mut self, round: &Round<'_>) {
+        let local = &round.local;
         if let Some(nominee) = self.nominee
             && nominee != local.node
             && self.nodes[&nominee].founder.is_none_or(|other| other == nominee)
@@ -306,6 +352,7 @@ impl Discovery {
         }
         let controllers = self.nodes.values().chain([local]).filter(|hello| hello.is_controller);
         self.nominee = controllers.map(|hello| hello.node).chain(self.nominee).min();
+        self.nominee_seen_at = round.elapsed;
     }
 
     /// Returns the reason why this node cannot found the cluster now, although all seeds have responded.

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_base::config::{ClusterConfig, Endpoint};
-use corelog_metadata::ids::ClusterId;
+use corelog_metadata::ids::{BrokerId, ClusterId};
 
 use super::discovery::{Decision, Discovery, DiscoveryError, Response, Round, SeedProbes};
 use super::handshake::{self, HandshakeError, Hello, Role};
@@ -27,8 +27,16 @@ enum Progress {
     Probed(usize, SocketAddr, Response),
 }
 
+/// The result of discovery.
+pub struct Discovered {
+    /// The cluster to join, or `None` if the node must found it.
+    pub cluster_id: Option<ClusterId>,
+    /// The static voters, if this node founds the cluster together with others of them.
+    pub initial_voters: Vec<BrokerId>,
+}
+
 /// See [`super::PeerTransport::discover`].
-pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<Option<ClusterId>, DiscoveryError> {
+pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<Discovered, DiscoveryError> {
     let Connector { runtime, shared } = connector;
     let mut discovery = Discovery::new(config);
     let started = Instant::now();
@@ -53,14 +61,16 @@ pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<
                 elapsed: started.elapsed(),
             };
             let decision = discovery.handle_round(&round)?;
-            state.hello.founder = discovery.nominee();
+            let initial_voters = discovery.initial_voters(&round, &decision);
+            let has_only_joined = matches!(decision, Decision::Join(..)) && initial_voters.is_empty();
+            state.hello.founder = if has_only_joined { None } else { discovery.nominee() };
             match decision {
                 // The new cluster id is published after recovery, when it is durable.
-                Decision::Found => return Ok(None),
+                Decision::Found => return Ok(Discovered { cluster_id: None, initial_voters }),
                 Decision::Join(id, founding) => {
                     state.hello.founding = founding;
                     state.hello.cluster_id = Some(id);
-                    return Ok(Some(id));
+                    return Ok(Discovered { cluster_id: Some(id), initial_voters });
                 }
                 Decision::Wait(reason) if Instant::now() >= log_at => {
                     tracing::warn!("not ready: {reason}");

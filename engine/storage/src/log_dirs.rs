@@ -62,6 +62,6 @@ impl LogDirs {
     /// Returns the directory for a new partition. A topic's partitions are spread round-robin, as they are over shards.
     pub fn place(&self, topic: TopicId, partition: i32) -> u8 {
         let spread = ShardTopology { shard_count: self.usable.len().max(1) as u32, ..ShardTopology::SINGLE };
-        self.usable.get(usize::from(spread.owner(topic, partition).0)).copied().unwrap_or(0)
+        self.usable.get(usize::from(spread.initial_owner(topic, partition).0)).copied().unwrap_or(0)
     }
 }

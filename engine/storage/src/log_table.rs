@@ -8,6 +8,8 @@ use core::ops::{Index, IndexMut};
 use corelog_wire::ids::TopicId;
 
 use crate::PartitionId;
+use crate::checkpoint::PartitionCheckpoint;
+use crate::handover::Released;
 use crate::log::partition_log::PartitionLog;
 
 /// Partition logs by id. Ids are never reused; indexing with that of a removed partition panics.
@@ -15,6 +17,7 @@ use crate::log::partition_log::PartitionLog;
 pub(crate) struct LogTable {
     by_id: Vec<Option<Box<PartitionLog>>>,
     by_key: BTreeMap<(TopicId, i32), PartitionId>,
+    pub(crate) released: Released,
 }
 
 impl LogTable {
@@ -58,6 +61,13 @@ impl LogTable {
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionLog> {
         self.by_id.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
+    /// Captures the partitions for a checkpoint.
+    pub(crate) fn capture(&self) -> Vec<PartitionCheckpoint> {
+        let released = self.released.states();
+        let logs = self.iter().filter(|log| !released.contains_key(&(log.topic_id(), log.index())));
+        logs.filter_map(PartitionCheckpoint::of).chain(released.values().cloned()).collect()
     }
 
     /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.

@@ -185,6 +185,14 @@ impl Moves {
         });
     }
 
+    /// Cancels the moves of a log, unless they are past their commit.
+    pub(crate) fn cancel(&mut self, id: PartitionId) {
+        for job in self.jobs.iter_mut().filter(|job| job.id == id) {
+            job.is_cancelled = true;
+            self.wake_at = None;
+        }
+    }
+
     /// Sets the node's rate. A new rate forgives the debt from the old one.
     pub(crate) fn set_rate(&mut self, bytes_per_second: Option<u64>, throttle: &MoveThrottle) {
         if self.bytes_per_second != bytes_per_second {

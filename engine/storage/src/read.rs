@@ -338,8 +338,8 @@ impl Reads {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
-        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty() || self.backlog.is_ready();
-        has_work.then_some(Instant::ZERO)
+        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty();
+        if has_work { Some(Instant::ZERO) } else { self.backlog.next_deadline() }
     }
 
     pub(crate) fn new_id(&mut self, owner: ReadOwner) -> ReadId {

@@ -10,6 +10,7 @@ mod data_directory;
 mod error;
 mod event;
 mod flush;
+mod holders;
 mod layout;
 mod log_dirs;
 mod moves;

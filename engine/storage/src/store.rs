@@ -1,5 +1,6 @@
 //! The log store: all partition logs of a shard on one journal.
 
+use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -20,6 +21,7 @@ use crate::append::{AppendContext, Appender};
 use crate::backlog::copy_space;
 use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
+use crate::handover::ReleasedLog;
 use crate::index_repair::RepairContext;
 use crate::job_slots::JobSlots;
 use crate::journal::Journal;
@@ -86,6 +88,8 @@ pub struct LogStore {
     compactor: Compactor,
     truncations: Truncations,
     moves: Moves,
+    /// See [`Self::take_awaited`].
+    pub(crate) awaited: Vec<(TopicId, i32)>,
     events: LogEvents,
     counts: LogCounts,
     commits: CommitStats,
@@ -179,6 +183,7 @@ impl LogStore {
             repairs: Repairs::new(limits.scrub, limits.seed),
             truncations: Truncations::default(),
             moves: Moves::default(),
+            awaited: Vec::new(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
             counts: LogCounts::default(),
@@ -230,15 +235,16 @@ impl LogStore {
         self.partitions.get(id).is_some()
     }
 
-    /// Iterates over all partitions.
+    /// Iterates over all partitions, except those that are being [adopted](Self::adopt).
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
-        self.partitions.iter()
+        self.partitions.iter().filter(|log| !log.is_adopting)
     }
 
     /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
     pub fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
-        self.partitions.page(from, count)
+        let (logs, next) = self.partitions.page(from, count);
+        (logs.filter(|log| !log.is_adopting), next)
     }
 
     /// Replaces a partition's topic configuration, effective from the next append.
@@ -321,6 +327,25 @@ impl LogStore {
     #[inline]
     pub fn journal_progress(&self) -> Option<u64> {
         if self.journal.is_idle() { None } else { Some(self.journal.written_sequence()) }
+    }
+
+    /// Returns how long the fastest commit since the last call has taken, without the time that its size explains. An idle
+    /// journal repeats its last value.
+    pub fn take_commit_latency(&mut self, now: Instant) -> Micros {
+        self.scheduler.commits.take_service_time(now)
+    }
+
+    /// Has an idle journal write an empty commit, which renews [`Self::take_commit_latency`].
+    pub fn probe_disk(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if !self.slots.is_stopping {
+            self.journal.probe(now, self.metadata_offset, &mut self.ids, actions);
+        }
+    }
+
+    /// Returns the bytes of all batches that were appended since startup.
+    #[inline]
+    pub fn appended_bytes(&self) -> u64 {
+        self.tails.appended_bytes()
     }
 
     /// See [`Journal::commit_phase`].
@@ -867,6 +892,51 @@ impl LogStore {
         self.begin_change(id, Change::Drop, actions)
     }
 
+    /// Starts writing a log back and sealing it, so that another shard can [adopt](Self::adopt) it under `identity`, which
+    /// must exceed its current one. Cancels a move to another log directory.
+    ///
+    /// On success, the log is in [`LogEvents::removed`] and [`Self::poll_released`]. A failure is reported as for
+    /// [`Self::truncate`], whose rules apply meanwhile.
+    ///
+    /// # Errors
+    /// [`TruncateError::InProgress`].
+    pub fn release(&mut self, id: PartitionId, identity: u64, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        self.begin_change(id, Change::Release { identity }, actions)?;
+        self.moves.cancel(id);
+        Ok(())
+    }
+
+    /// Returns a log whose release is complete.
+    #[inline]
+    pub fn poll_released(&mut self) -> Option<ReleasedLog> {
+        self.partitions.released.unsent.pop()
+    }
+
+    /// Drops the state of a released log from later checkpoints, because another shard has journaled `identity`.
+    pub fn confirm_release(&mut self, key: (TopicId, i32), identity: u64) {
+        self.partitions.released.confirm(key, identity);
+    }
+
+    /// Starts taking over a log that another shard has released. Completes like [`Self::truncate`], and is empty until then.
+    pub fn adopt(&mut self, now: Now, released: ReleasedLog, epoch: LeaderEpoch, config: TopicConfig) -> PartitionId {
+        let (topic_id, index) = released.key();
+        let id = self.create(topic_id, &released.state.topic, index, epoch, config);
+
+        let log = &mut self.partitions[id];
+        log.is_adopting = true;
+        log.log_dir = released.log_dir;
+        log.appended_ms = now.wall_ms;
+        // The files must be removed if the topic is deleted, but a checkpoint must not have this log yet.
+        log.has_partial_dir = released.state.has_dir;
+        self.truncations.adopt(log, released.state);
+        id
+    }
+
+    /// Returns the partitions that this shard owns, and whose log recovery has found on another shard.
+    pub fn take_awaited(&mut self) -> Vec<(TopicId, i32)> {
+        core::mem::take(&mut self.awaited)
+    }
+
     /// Queues a change of a log, and fails the disk reads whose files it may remove.
     fn begin_change(
         &mut self,
@@ -903,7 +973,14 @@ impl LogStore {
 
     /// Removes a partition. Its directory is deleted once no I/O is in flight on it.
     pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
-        let Some(mut partition) = self.partitions.remove(id) else { return };
+        if let Some(partition) = self.forget(id, actions) {
+            self.removals.remove_dir(&partition);
+        }
+    }
+
+    /// Removes a partition, and leaves its files.
+    fn forget(&mut self, id: PartitionId, actions: &mut Vec<Action>) -> Option<Box<PartitionLog>> {
+        let mut partition = self.partitions.remove(id)?;
         self.counts.removed.add(&partition.counts);
         self.refusals.clear(&partition);
         self.producer_limit.request_scan();
@@ -916,7 +993,7 @@ impl LogStore {
 
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
         self.tails.discard(&mut partition);
-        self.removals.remove_dir(&partition);
+        Some(partition)
     }
 
     /// Routes an I/O completion to the task that started it.
@@ -1049,6 +1126,9 @@ impl LogStore {
         while let Some(id) = self.truncations.dropped.pop() {
             self.remove(id, actions);
         }
+        while let Some(id) = self.truncations.released.pop() {
+            self.forget(id, actions);
+        }
     }
 
     #[inline]
@@ -1086,7 +1166,7 @@ impl LogStore {
 
         if self.spacing.is_due(now) && !self.scheduler.commits.is_clock_coarse() {
             let totals =
-                Totals { at: now, written_bytes: self.journal.submitted_bytes(), stalled: self.scheduler.stalled() };
+                Totals { at: now, commits: self.journal.submitted_sequence(), stalled: self.scheduler.stalled() };
             self.journal.set_commit_interval(self.spacing.update(totals));
         }
 

@@ -3,6 +3,9 @@
 //! All four journal one entry with the partition's complete new state, which supersedes its earlier entries. Retained
 //! batches are therefore sealed in segments first. The log continues in a new segment, so no flushed block is rewritten.
 //!
+//! The two halves of a [handover](crate::handover) are jobs too. A release ends before that entry, and an adoption is a
+//! truncation that discards nothing.
+//!
 //! Invariants:
 //! - During a job, the partition has no appends, reads or new log start offsets, and its compaction is aborted.
 //! - Nothing is discarded before the entry is durable. A journaled job is always completed, if necessary by recovery.
@@ -50,6 +53,8 @@ pub(crate) enum Change {
     Reset(Offset),
     Create { assigned_at: u64 },
     Drop,
+    Release { identity: u64 },
+    Adopt,
 }
 
 #[derive(Clone, Copy)]
@@ -95,6 +100,8 @@ struct TruncationJob {
     prefix: Option<Prefix>,
     /// The producers with which an emptied log begins.
     producers: ProducerState,
+    /// The state that an adoption has yet to journal.
+    adopted: Option<PartitionCheckpoint>,
     /// The journaled state.
     state: Option<PartitionCheckpoint>,
     /// Whether the partition had a directory when the state was journaled.
@@ -125,6 +132,8 @@ pub(crate) struct Truncations {
     pub(crate) retry_at: Option<Instant>,
     /// Dropped partitions, which the store must remove before the next checkpoint.
     pub(crate) dropped: Vec<PartitionId>,
+    /// Released partitions, which it must remove at once, without their files.
+    pub(crate) released: Vec<PartitionId>,
 }
 
 impl Truncations {
@@ -145,6 +154,7 @@ impl Truncations {
             commit_lock: None,
             prefix: None,
             producers: ProducerState::default(),
+            adopted: None,
             state: None,
             owns_dir: false,
         });
@@ -154,6 +164,12 @@ impl Truncations {
     pub(crate) fn set_producers(&mut self, id: PartitionId, producers: ProducerState) {
         let job = self.waiting.last_mut().filter(|job| job.id == id).expect("the reset was just added");
         job.producers = producers;
+    }
+
+    /// Starts giving an empty log the `state` that another shard has released.
+    pub(crate) fn adopt(&mut self, log: &mut PartitionLog, state: PartitionCheckpoint) {
+        self.add(log, Change::Adopt);
+        self.waiting.last_mut().expect("a job was just added").adopted = Some(state);
     }
 
     pub(crate) fn poll(&mut self, now: Now, cx: &mut TruncationContext<'_>) {
@@ -239,10 +255,14 @@ impl Truncations {
                 let segment = &log.segments[log.segment_of(prefix.segment.base_offset)];
                 Progress::Submit(index_files::read_steps(&log.dir(), segment, cx.io.ids))
             }
-            (TruncationStage::Ready, _) => self.journal_state(now, job, cx)?,
+            (TruncationStage::Ready, _) => match job.change {
+                Change::Release { identity } => release(now, job.id, identity, cx)?,
+                _ => self.journal_state(now, job, cx)?,
+            },
             (TruncationStage::Journaled(sequence), _) if !may_submit || sequence > cx.journal.durable_sequence() => {
                 Progress::Wait
             }
+            (TruncationStage::Journaled(_), _) if job.change == Change::Adopt => Progress::Complete,
             (TruncationStage::Journaled(_), prefix) => {
                 let state = job.state.as_ref().expect("the state was journaled");
                 let steps = files::steps(log, state, prefix.as_ref(), &mut cx.io);
@@ -274,13 +294,7 @@ impl Truncations {
                 return Ok(Progress::Next(TruncationStage::Ready));
             }
 
-            // Rather than forget a producer that may retry, fail: the replica is then copied again.
-            let producers_before = log.producers.len();
-            let window = cx.producer_limit.retry_window;
-            log.remove_producers(|producer| producer.idle_since(now.monotonic, window).is_some());
-            if log.producers.len() == producers_before {
-                return Err(TruncateError::StateTooLarge);
-            }
+            remove_idle_producers(now, log, cx.producer_limit)?;
             return Ok(Progress::Next(TruncationStage::Ready));
         }
         if !cx.journal.has_reserve(payload.len()) {
@@ -362,6 +376,8 @@ impl Truncations {
         if job.change == Change::Drop && job.state.is_some() {
             // The log stays locked until the store removes it.
             self.dropped.push(job.id);
+        } else if matches!(job.change, Change::Release { .. }) && outcome.is_ok() {
+            return self.released.push(job.id);
         } else {
             log.lock.release(job.lock);
         }
@@ -373,7 +389,7 @@ impl Truncations {
             cx.tails.discard(log);
 
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
-            let has_dir = log.has_dir;
+            let has_dir = log.has_dir || (job.change == Change::Adopt && state.has_dir);
             let file_generation = log.compaction.file_generation;
             state.restore(log);
             log.has_dir = has_dir;
@@ -381,27 +397,74 @@ impl Truncations {
 
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
+            if job.change == Change::Adopt {
+                log.is_adopting = false;
+                log.has_partial_dir &= !has_dir;
+                cx.producer_limit.add_open(log.producers.open_transactions());
+            }
         }
         cx.events.truncated.push((job.id, outcome.map(|()| log.log_end)));
+
+        // A log that returns to the shard that has released it must be in the next checkpoint with its new state.
+        let key = (log.topic_id(), log.index());
+        let identity = log.assigned_at;
+        cx.partitions.released.confirm(key, identity);
     }
 }
 
+/// Captures the state of a log whose records are all in sealed segments, once no task works on its files.
+fn release(
+    now: Now,
+    id: PartitionId,
+    identity: u64,
+    cx: &mut TruncationContext<'_>,
+) -> Result<Progress, TruncateError> {
+    let log = &mut cx.partitions[id];
+    if !is_drained(log, cx.removals, cx.compactor) || log.lock.is_held_by(Holder::Move) {
+        return Ok(Progress::Wait);
+    }
+    assert_eq!(log.written_point().offset, log.log_end, "a released log has nothing in the journal");
+
+    // The new shard could not refuse a state that does not fit into its journal.
+    let state = PartitionCheckpoint::capture(log);
+    if state.encode().len() > cx.journal.geometry().payload_max() / 2 {
+        remove_idle_producers(now, log, cx.producer_limit)?;
+        return Ok(Progress::Next(TruncationStage::Ready));
+    }
+
+    let log_dir = log.log_dir;
+    cx.partitions.released.push(state, identity, log_dir);
+    Ok(Progress::Complete)
+}
+
+/// Makes the state of `log` smaller.
+///
+/// # Errors
+/// [`TruncateError::StateTooLarge`] rather than forget a producer that may retry.
+fn remove_idle_producers(now: Now, log: &mut PartitionLog, limit: &ProducerLimit) -> Result<(), TruncateError> {
+    let producers_before = log.producers.len();
+    log.remove_producers(|producer| producer.idle_since(now.monotonic, limit.retry_window).is_some());
+    if log.producers.len() == producers_before { Err(TruncateError::StateTooLarge) } else { Ok(()) }
+}
+
 impl TruncationJob {
-    /// Waits for the partition's other tasks. For a truncation, then has write-back seal the segment to be cut.
+    /// Waits for the partition's other tasks. Then has write-back seal the last segment that is kept, if any.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
         if log.log_start_pending.is_some() || !is_drained(log, cx.removals, cx.compactor) {
             return Progress::Wait;
         }
 
-        let Change::Truncate(offset) = self.change else { return Progress::Next(TruncationStage::Ready) };
-        if offset < log.segments[0].base_offset {
+        let segment = match self.change {
             // Retention has deleted everything before a gap that contains the offset.
-            return Progress::Next(TruncationStage::Ready);
-        }
+            Change::Truncate(offset) if offset < log.segments[0].base_offset => None,
+            Change::Truncate(offset) => Some(self.prefix.insert(Prefix::new(log, offset)).segment.base_offset),
+            Change::Release { .. } if log.active().len > 0 => Some(log.active().base_offset),
+            Change::Release { .. } => log.segments.iter().nth_back(1).map(|segment| segment.base_offset),
+            Change::Reset(_) | Change::Create { .. } | Change::Drop | Change::Adopt => None,
+        };
+        let Some(segment) = segment else { return Progress::Next(TruncationStage::Ready) };
 
-        let prefix = self.prefix.insert(Prefix::new(log, offset));
-        let segment = prefix.segment.base_offset;
         if segment == log.active().base_offset {
             cx.tails.roll(log, now.wall_ms);
         }
@@ -446,6 +509,8 @@ impl TruncationJob {
             Change::Reset(offset) => (EntryKind::Reset, offset, log.assigned_at),
             Change::Create { assigned_at } => (EntryKind::Create, Offset(0), assigned_at),
             Change::Drop => (EntryKind::Drop, Offset(0), 0),
+            Change::Adopt => return (EntryKind::Truncate, self.adopted.clone().expect("an adoption has a state")),
+            Change::Release { .. } => unreachable!("a release journals nothing"),
         };
 
         let mut new = log.empty_at(self.prefix.as_ref().map_or(offset, |prefix| prefix.end), block);

@@ -40,7 +40,7 @@ use foreign_dir::ForeignDir;
 use crate::ab_file::Slot;
 use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
 use crate::backlog::{BacklogLimits, BacklogStatus, take_unused_files};
-use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
+use crate::checkpoint::Checkpoint;
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
 use crate::journal::format::ENTRY_HEADER_LEN;
@@ -1067,7 +1067,7 @@ impl WriteBack {
             p.compaction.checkpoint_begun(p.written_point().segment);
         }
 
-        let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
+        let partitions = cx.partitions.capture();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
         let backlog_ordinal = cx.tails.backlog().first_ordinal().unwrap_or(first_ordinal);
         let mut backlog_files = cx.journal.slots_of(backlog_ordinal..first_ordinal);

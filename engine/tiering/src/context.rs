@@ -55,6 +55,14 @@ impl Context<'_> {
         self.is_registered && leader == Some(BrokerId(self.config.node_id))
     }
 
+    /// Returns whether this shard owns a partition, whose topic may have been deleted.
+    pub(crate) fn owns(&self, (topic_id, index): (TopicId, PartitionIndex)) -> bool {
+        let Some(partition) = self.image.partition(topic_id, index) else {
+            return self.topology.initially_owns(topic_id, index.0);
+        };
+        self.topology.owner(BrokerId(self.config.node_id), topic_id, partition) == self.topology.shard_id
+    }
+
     /// Returns the memory of the read cache. Uploads use the other half of the budget.
     pub(crate) fn cache_bytes(&self) -> usize {
         self.config.memory.remote as usize / 2

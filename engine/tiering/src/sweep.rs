@@ -80,7 +80,7 @@ impl Basis {
     /// unfenced broker.
     fn of(cx: &Context<'_>, key: Key) -> Option<Self> {
         let log = Arc::clone(cx.image.remote_logs().get(&key)?);
-        if !cx.is_registered || !cx.topology.owns(key.0, key.1.0) {
+        if !cx.is_registered || !cx.owns(key) {
             return None;
         }
         if cx.image.topic_by_id(key.0).is_none() {

@@ -320,7 +320,7 @@ impl Tiering {
 
         self.sweeps.due.extend(self.sweeps.sweepers.keys());
         self.leaders.due.extend(self.leaders.tiered.iter().map(|id| (Instant::ZERO, *id)));
-        self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.topology.owns(key.0, key.1.0)));
+        self.sweeps.due.extend(cx.image.remote_logs().keys().filter(|key| cx.owns(**key)));
     }
 
     /// Returns when to call this again.

@@ -235,6 +235,7 @@ pub(crate) fn options() -> StartOptions {
         shards: 1,
         accept_loss: false,
         is_joining: false,
+        initial_voters: Vec::new(),
         force_new_quorum: false,
     }
 }

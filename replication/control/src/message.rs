@@ -4,11 +4,50 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::types::Micros;
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::{Committed, ProposalId};
-use corelog_metadata::{MetadataImage, MetadataRecord};
+use corelog_metadata::{BrokerList, MetadataImage, MetadataRecord};
+use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::metadata::{Operation, QuorumStatus};
+
+/// A commit latency from which a disk may be slow. See `plane/health.rs`.
+pub const SLOW_LATENCY: Micros = Micros::from_millis(100);
+
+/// The state of a shard's journal and links.
+#[derive(Debug)]
+pub struct ShardProgress {
+    /// The last sequence that the journal has written, or `None` if it is idle.
+    pub sequence: Option<u64>,
+    /// The latency of the fastest recent commit.
+    pub latency: Micros,
+    /// The brokers that do not respond to the shard.
+    pub unreachable: BrokerList,
+}
+
+/// The disk use of a shard or a node. Part of the peer protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Usage {
+    /// The bytes in use on the fullest file system with a log directory.
+    pub used_bytes: u64,
+    /// The capacity of that file system; 0 if it is unknown.
+    pub total_bytes: u64,
+    /// The topic id, index and size in bytes of the largest partitions that it leads.
+    pub sizes: Vec<([u8; 16], i32, u64)>,
+}
+
+impl Usage {
+    const SIZES_MAX: usize = 10_000;
+
+    /// Keeps only the largest partitions.
+    pub fn truncate(&mut self) {
+        if self.sizes.len() > Self::SIZES_MAX {
+            self.sizes.sort_unstable_by_key(|(_, _, bytes)| core::cmp::Reverse(*bytes));
+            self.sizes.truncate(Self::SIZES_MAX);
+        }
+    }
+}
 
 /// A message from or to the control plane.
 #[derive(Debug)]
@@ -34,8 +73,12 @@ pub enum ControlMessage {
     },
     /// From the control plane: a request for [`Self::Progress`].
     Probe,
-    /// The last sequence that the sender's journal has written, or `None` if it is idle.
-    Progress(Option<u64>),
+    /// The response to [`Self::Probe`].
+    Progress(Box<ShardProgress>),
+    /// From the control plane: a request for [`Self::Usage`].
+    MeasureUsage,
+    /// The response to [`Self::MeasureUsage`].
+    Usage(Box<Usage>),
     /// From the control plane: whether this node is cut off from the cluster.
     Isolated(bool),
     /// Shutdown, from the control plane: the controlled shutdown has ended.

@@ -12,11 +12,14 @@
 //! - Without changes, the work per tick does not depend on the number of partitions.
 //! - A [sole member](MetadataLog::is_sole_member) is never fenced, and has no ticks while it is idle.
 
+mod balancer;
 mod change_log;
 mod clock;
 mod connectivity;
 mod controller;
+mod demotions;
 mod fencing;
+mod health;
 mod links;
 mod member;
 mod operations;
@@ -40,7 +43,7 @@ use change_log::ChangeLog;
 use clock::Clock;
 use connectivity::{Connectivity, Staleness};
 use controller::Controller;
-use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
+use corelog_base::config::{BalancerMode, BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerAccess, PeerIdentity, Step};
 use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot, RestartStats};
@@ -51,11 +54,12 @@ use corelog_metadata::{
     INTER_BROKER_LISTENER_FACT, MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding,
 };
 use corelog_storage::repair_marker;
+use health::Health;
 use links::{Links, Route, Target};
 use member::{Member, Report};
 use operations::{Operations, Origin};
 use phase::Phase;
-use protocol::{Heartbeat, OperationOutcome, PeerMessage};
+use protocol::{HealthReport, Heartbeat, OperationOutcome, PeerMessage};
 use quorum_metrics::QuorumMetrics;
 use requests::{NO_RESPONSE, Requests};
 use shards::{Progress, Shards};
@@ -112,6 +116,15 @@ impl Context<'_> {
         self.config.replication.session_timeout()
     }
 
+    /// Returns the cluster-wide dynamic value, or else this node's static one.
+    fn balancer_mode(&self) -> BalancerMode {
+        match self.log.image().broker_configs().get(BalancerMode::KEY) {
+            Some(value) => BalancerMode::of(value),
+            // The derived field has the dynamic value at the time of the start.
+            None => self.config.explicit(BalancerMode::KEY).map(|value| BalancerMode::of(&value)).unwrap_or_default(),
+        }
+    }
+
     /// Returns a route to `node`, preferably to its registered data directory. With `is_strict`, only to that.
     fn route(&self, node: BrokerId, is_strict: bool) -> Option<Route> {
         if node == self.log.local().id {
@@ -120,7 +133,7 @@ impl Context<'_> {
 
         let registration = self.log.image().nodes().get(&node);
         let registered_route = registration.and_then(|it| self.links.find(node, Some(it.directory_id)));
-        if registered_route.is_some() || is_strict {
+        if registered_route.is_some() || (is_strict && !self.is_awaited_voter(node)) {
             return registered_route;
         }
         self.links.find(node, None)
@@ -129,6 +142,11 @@ impl Context<'_> {
     /// Returns whether the image lists the peer's data directory for its node id.
     fn is_registered(&self, peer: PeerIdentity) -> bool {
         self.log.image().nodes().get(&peer.node).is_some_and(|node| node.directory_id == peer.directory_id)
+    }
+
+    /// Returns whether a node is an initial voter that has not registered yet. Any data directory may vote in its name until then.
+    fn is_awaited_voter(&self, node: BrokerId) -> bool {
+        self.log.quorum.membership().role(node) == Some(Role::Voter) && !self.log.image().nodes().contains_key(&node)
     }
 
     /// Returns whether this node is connected to a majority of the voters.
@@ -164,6 +182,7 @@ struct Node {
     /// The last time at which this node was the Raft leader or received a Raft message from it.
     last_leader_contact: Option<Instant>,
     connectivity: Connectivity,
+    health: Health,
     /// Submissions that remove followers from an ISR, until the next Raft message arrives. To a leader that can send but not
     /// receive, all followers seem to lag. It would make itself the only eligible replica, and then be fenced.
     isr_shrinks: Vec<Vec<MetadataRecord>>,
@@ -214,6 +233,7 @@ impl ControlPlane {
             log_progress: Progress::default(),
             last_leader_contact: None,
             connectivity: Connectivity::default(),
+            health: Health::default(),
             isr_shrinks: Vec::new(),
             leader_hint: None,
             announced: None,
@@ -275,10 +295,11 @@ impl ControlPlane {
         }
     }
 
-    /// Takes a snapshot that has only [`MetricsSnapshot::control`] and [`MetricsSnapshot::cluster`].
+    /// Takes a snapshot that has only [`MetricsSnapshot::control`], [`MetricsSnapshot::cluster`] and the demotions.
     pub fn metrics(&self) -> MetricsSnapshot {
         let cluster = self.node.controller.as_ref().map(|controller| self.cluster_stats(controller));
-        MetricsSnapshot { control: Some(self.control_stats()), cluster, ..MetricsSnapshot::default() }
+        let demotions = self.image().demotions().map(|(id, reason)| (id.0, reason.into())).collect();
+        MetricsSnapshot { control: Some(self.control_stats()), cluster, demotions, ..MetricsSnapshot::default() }
     }
 
     fn control_stats(&self) -> ControlStats {
@@ -288,6 +309,9 @@ impl ControlPlane {
         ControlStats {
             is_active_controller: self.is_active_controller(),
             is_isolated: self.node.connectivity.is_isolated(),
+            demoted_brokers: image.demotions().count() as u64,
+            disk_latency_us: self.node.health.latency.0,
+            balancer_moves: self.node.controller.as_ref().map_or(0, |controller| controller.balancer.moves),
             controller_id: self.log.quorum.leader().map(|id| id.0),
             offline_partitions: partitions.filter(|partition| partition.leader.is_none()).count() as u64,
             active_brokers: image.brokers().len() as u64 - fenced_brokers,
@@ -488,7 +512,11 @@ impl Node {
     fn handle_shard_message(&mut self, cx: &mut Context<'_>, from: ShardId, body: ControlMessage) {
         match body {
             ControlMessage::MetadataApplied(offset) => self.shards.handle_applied(from, offset),
-            ControlMessage::Progress(sequence) => self.shards.handle_progress(cx.now, from, sequence),
+            ControlMessage::Progress(progress) => self.shards.handle_progress(cx.now, from, *progress),
+            ControlMessage::Usage(usage) => {
+                let leader = self.leader_route(cx);
+                self.health.handle_usage(cx, *usage, self.shards.states().len(), leader);
+            }
             ControlMessage::Operation(id, operation) => self.requests.push(cx.now, id, operation),
             ControlMessage::Submit(records) if !shrinks_isr(&records) => self.submit(cx, &records),
             ControlMessage::Submit(records) => {
@@ -501,6 +529,7 @@ impl Node {
             | ControlMessage::MetadataImage(_)
             | ControlMessage::ProposalResult { .. }
             | ControlMessage::Probe
+            | ControlMessage::MeasureUsage
             | ControlMessage::Isolated(_)
             | ControlMessage::Stop
             | ControlMessage::MetadataClosed => panic!("the control plane received {body:?}"),
@@ -573,6 +602,27 @@ impl Node {
                 }
             }
             PeerMessage::Response { id, outcome } => self.requests.handle_response(cx.now, from, id, outcome),
+            PeerMessage::Health(report) => self.handle_health(cx, from, peer, report),
+            PeerMessage::Demoted { offset } => self.health.handle_demoted(cx.now, offset, self.shards.applied()),
+            PeerMessage::Usage(usage) => {
+                if let Some(controller) = &mut self.controller
+                    && cx.is_registered(peer)
+                {
+                    controller.balancer.handle_usage(cx.now, peer.node, usage);
+                }
+            }
+        }
+    }
+
+    fn handle_health(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, report: HealthReport) {
+        let Some(controller) = &mut self.controller else { return };
+        if !cx.is_registered(peer) {
+            return;
+        }
+
+        controller.demotions.handle_report(cx.now, peer.node, report);
+        if let Some(offset) = controller.demotions.evacuated_at(cx.log.image(), peer.node) {
+            cx.send(from, PeerMessage::Demoted { offset: offset.0 });
         }
     }
 
@@ -602,7 +652,7 @@ impl Node {
 
     fn handle_raft(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, bytes: &[u8]) {
         // Votes and acknowledgements count only if they come from the registered data directory.
-        if quorum::is_response(bytes) && !cx.is_registered(peer) {
+        if quorum::is_response(bytes) && !cx.is_registered(peer) && !cx.is_awaited_voter(peer.node) {
             return;
         }
 
@@ -728,6 +778,8 @@ impl Node {
             self.shards.assume_progress(cx.now);
         } else if self.is_serving(cx) {
             self.shards.probe(cx.now, cx.actions);
+            let leader = self.leader_route(cx);
+            self.health.handle_tick(cx, &mut self.shards, self.log_progress, leader);
         }
         self.update_connectivity(cx);
         if self.has_access_changed {
@@ -737,9 +789,11 @@ impl Node {
         cx.log.provide_snapshot();
         self.change_log.poll(cx.now, cx.actions);
 
-        // A leader whose disk hangs still sends Raft heartbeats, so no other voter would start an election.
-        if self.log_progress.is_stalled(cx.now)
-            && let Some(successor) = self.controller.as_ref().and_then(|controller| controller.successor(cx))
+        // A leader whose disk is slow or hangs still sends Raft heartbeats, so no other voter would start an election.
+        if let Some(controller) = &self.controller
+            && (self.log_progress.is_stalled(cx.now) || controller.demotions.is_slow_outlier(cx, cx.log.local().id))
+            && let Some(successor) = controller.successor(cx)
+            && (self.log_progress.is_stalled(cx.now) || !controller.demotions.is_slow(successor))
         {
             let _ = cx.log.quorum.transfer_leadership(successor);
         }
@@ -773,6 +827,8 @@ impl Node {
             Some(Staleness::NoController)
         } else if self.shards.have_all_responded() && self.shards.is_stalled(cx.now) {
             Some(Staleness::ShardStalled)
+        } else if self.health.is_unaware_of_demotion(cx.now, self.shards.applied()) {
+            Some(Staleness::Demoted)
         } else {
             None
         };

@@ -50,6 +50,8 @@
 //! kind 26, version 1, transfer leaders  i32 leader, u32 count, each 16 bytes id, i32 partition, i32 leader epoch,
 //!                                       i32 successor
 //! kind 27, version 1, replace topic config  16 bytes id, string key, optional string expected value, string value
+//! kind 28, version 1, move to shards    i32 broker, u32 count, each 16 bytes id, i32 partition, i32 leader epoch, u16 shard
+//! kind 29, version 1, load shards       16 bytes id, i32 partition, u32 count, each i32 broker, u16 shard, u64 since
 //! kind 32, version 1, remote log        see the `remote` module
 //! ```
 //!
@@ -71,7 +73,7 @@ use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 use crate::limits;
-use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment};
+use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 use crate::record::MetadataRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 
@@ -111,6 +113,8 @@ const REMOVE_ACL: u8 = 24;
 const CREDENTIAL: u8 = 25;
 const TRANSFER_LEADERS: u8 = 26;
 const REPLACE_TOPIC_CONFIG: u8 = 27;
+const MOVE_TO_SHARDS: u8 = 28;
+const LOAD_SHARDS: u8 = 29;
 const REMOTE_LOG: u8 = 32;
 
 const GROUP: u8 = 1;
@@ -128,6 +132,10 @@ const TOPIC_PARTITION_BYTES: usize = 20;
 const ISR_CHANGE_BYTES_MIN: usize = TOPIC_PARTITION_BYTES + 12;
 /// Encoded size of a leader transfer.
 const LEADER_TRANSFER_BYTES: usize = TOPIC_PARTITION_BYTES + 8;
+/// Encoded size of a move to another shard.
+const SHARD_MOVE_BYTES: usize = TOPIC_PARTITION_BYTES + 6;
+/// Encoded size of a shard assignment.
+const SHARD_ASSIGNMENT_BYTES: usize = 14;
 /// Encoded size of a broker id and a broker epoch.
 const BROKER_EPOCH_BYTES: usize = 12;
 
@@ -360,6 +368,24 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
                 put_broker(out, &transfer.successor);
             });
         }
+        MetadataRecord::MoveToShards { broker_id, moves } => {
+            out.extend_from_slice(&[MOVE_TO_SHARDS, VERSION]);
+            put_broker(out, broker_id);
+            put_list(out, moves, |out, request| {
+                put_topic_partition(out, &(request.topic_id, request.partition));
+                out.extend_from_slice(&request.leader_epoch.0.to_le_bytes());
+                out.extend_from_slice(&request.shard.to_le_bytes());
+            });
+        }
+        MetadataRecord::LoadShards { topic_id, partition, shards } => {
+            out.extend_from_slice(&[LOAD_SHARDS, VERSION]);
+            put_topic_partition(out, &(*topic_id, *partition));
+            put_list(out, shards, |out, assignment| {
+                put_broker(out, &assignment.broker);
+                out.extend_from_slice(&assignment.shard.to_le_bytes());
+                out.extend_from_slice(&assignment.since.to_le_bytes());
+            });
+        }
         MetadataRecord::Reassign { topic_id, partition, target } => {
             out.extend_from_slice(&[REASSIGN, VERSION]);
             put_topic_partition(out, &(*topic_id, *partition));
@@ -533,7 +559,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=REPLACE_TOPIC_CONFIG).contains(&kind) && kind != REMOTE_LOG {
+    if !(TOPIC..=LOAD_SHARDS).contains(&kind) && kind != REMOTE_LOG {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -604,6 +630,15 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             leader: fields.broker_id()?,
             transfers: fields.list(LEADER_TRANSFER_BYTES, Reader::leader_transfer)?,
         },
+        MOVE_TO_SHARDS => MetadataRecord::MoveToShards {
+            broker_id: fields.broker_id()?,
+            moves: fields.list(SHARD_MOVE_BYTES, Reader::shard_move)?,
+        },
+        LOAD_SHARDS => {
+            let (topic_id, partition) = fields.topic_partition()?;
+            let shards = fields.list(SHARD_ASSIGNMENT_BYTES, Reader::shard_assignment)?;
+            MetadataRecord::LoadShards { topic_id, partition, shards }
+        }
         REASSIGN => {
             let (topic_id, partition) = fields.topic_partition()?;
             let target = if fields.flag()? { Some(fields.broker_ids()?) } else { None };
@@ -758,6 +793,15 @@ impl<'a> Reader<'a> {
         let (topic_id, partition) = self.topic_partition()?;
         let partition_epoch = PartitionEpoch(self.i32()?);
         Ok(IsrChange { topic_id, partition, partition_epoch, add: self.broker_epochs()?, remove: self.broker_ids()? })
+    }
+
+    fn shard_move(&mut self) -> Result<ShardMove, DecodeError> {
+        let (topic_id, partition) = self.topic_partition()?;
+        Ok(ShardMove { topic_id, partition, leader_epoch: LeaderEpoch(self.i32()?), shard: self.u16()? })
+    }
+
+    fn shard_assignment(&mut self) -> Result<ShardAssignment, DecodeError> {
+        Ok(ShardAssignment { broker: self.broker_id()?, shard: self.u16()?, since: self.u64()? })
     }
 
     fn leader_transfer(&mut self) -> Result<LeaderTransfer, DecodeError> {

@@ -25,8 +25,8 @@ use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
 
-/// The first peer version with [`MetadataRecord::ReplaceTopicConfig`].
-const PARTITIONER_PEER_VERSION: u16 = 4;
+/// The peer version of release 0.4.0.
+const PEER_VERSION_0_4: u16 = 4;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -154,7 +154,13 @@ impl MetadataImage {
     /// Returns whether every node enforces `corelog.key.partitioner`, and can apply the record that narrows it.
     #[must_use]
     pub fn supports_key_partitioners(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= PARTITIONER_PEER_VERSION)
+        self.supports_0_4_extensions()
+    }
+
+    /// Returns whether every node can apply moves between shards, and keeps demoted brokers out of its ISRs.
+    #[must_use]
+    pub fn supports_0_4_extensions(&self) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_4)
     }
 
     /// The total partition count across all topics.
@@ -336,6 +342,13 @@ impl MetadataImage {
             for change in log.parts().map(RemoteChange::Load) {
                 let record = RemoteRecord { topic_id, partition, leader_epoch: LeaderEpoch(0), version: 0, change };
                 records.push(MetadataRecord::Remote(Arc::new(record)));
+            }
+        }
+
+        for topic in self.topics.values() {
+            for moved in topic.partitions().iter().filter(|partition| !partition.shards.is_empty()) {
+                let shards = moved.shards.clone();
+                records.push(MetadataRecord::LoadShards { topic_id: topic.id, partition: moved.index, shards });
             }
         }
         records

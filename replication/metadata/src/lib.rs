@@ -11,10 +11,12 @@
 extern crate alloc;
 
 pub mod acl;
+pub mod balancer;
 pub mod broker;
 pub mod controller;
 pub mod credentials;
 pub mod delta;
+pub mod demotion;
 pub mod encoding;
 mod error;
 pub mod ids;
@@ -24,6 +26,7 @@ mod lineage;
 mod offline_replicas;
 pub mod partition;
 pub mod placement;
+pub mod planner;
 pub mod quorum;
 mod quorum_loss;
 pub mod record;
@@ -44,7 +47,7 @@ pub use image::{
     MetadataImage,
 };
 pub use lineage::BranchPoint;
-pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment};
+pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 pub use record::MetadataRecord;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;

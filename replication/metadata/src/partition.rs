@@ -28,7 +28,7 @@ pub struct PartitionAssignment {
     pub replicas: BrokerList,
     /// The leader, or `None` if the partition is offline.
     pub leader: Option<BrokerId>,
-    /// Bumped when the leader changes or restarts, and when a replica is removed or reset.
+    /// Bumped when the leader changes or restarts, and when a replica is removed, reset or moved to another shard.
     pub leader_epoch: LeaderEpoch,
     /// Bumped on every change to the partition.
     pub partition_epoch: PartitionEpoch,
@@ -44,6 +44,20 @@ pub struct PartitionAssignment {
     pub removing: BrokerList,
     /// The non-zero values of [`Self::assigned_at`].
     pub assigned: SmallVec<[(BrokerId, u64); 1]>,
+    /// The brokers that have moved their replica to a shard of their choice. An entry outlives the replica, so that a later
+    /// replica is created on the shard that removes the files of this one.
+    pub shards: Vec<ShardAssignment>,
+}
+
+/// The shard that a broker has chosen for a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardAssignment {
+    /// The broker.
+    pub broker: BrokerId,
+    /// Has no effect while the broker lacks this shard.
+    pub shard: u16,
+    /// The offset of the entry that chose it.
+    pub since: u64,
 }
 
 impl PartitionAssignment {
@@ -62,7 +76,15 @@ impl PartitionAssignment {
             adding: BrokerList::new(),
             removing: BrokerList::new(),
             assigned: SmallVec::new(),
+            shards: Vec::new(),
         }
+    }
+
+    /// Returns the shard that `broker` has chosen, unless it has never moved this partition.
+    #[inline]
+    #[must_use]
+    pub fn shard_assignment(&self, broker: BrokerId) -> Option<&ShardAssignment> {
+        self.shards.iter().find(|assignment| assignment.broker == broker)
     }
 
     /// Returns the offset of the entry that added or reset a replica, or 0 if it was created with the partition.
@@ -71,10 +93,10 @@ impl PartitionAssignment {
         self.assigned.iter().find(|(id, _)| *id == broker).map_or(0, |(_, offset)| *offset)
     }
 
-    /// Returns whether `broker` still has the replica whose [`Self::assigned_at`] was `identity`.
+    /// Returns whether `broker` still has the replica that it had at metadata offset `identity`.
     #[must_use]
     pub fn has_replica(&self, broker: BrokerId, identity: u64) -> bool {
-        self.replicas.contains(&broker) && self.assigned_at(broker) == identity
+        self.replicas.contains(&broker) && self.assigned_at(broker) <= identity
     }
 
     /// Returns whether a reassignment is in progress.
@@ -169,6 +191,19 @@ pub struct LeaderTransfer {
     pub leader_epoch: LeaderEpoch,
     /// The next leader.
     pub successor: BrokerId,
+}
+
+/// A broker's request to move its replica of one partition to another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardMove {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch that the request is based on.
+    pub leader_epoch: LeaderEpoch,
+    /// The destination.
+    pub shard: u16,
 }
 
 /// The records that a replica may have lost in a restart.
@@ -342,6 +377,17 @@ impl<'a> Transition<'a> {
         if is_current && self.new.isr.contains(&transfer.successor) {
             self.new.leader = Some(transfer.successor);
         }
+    }
+
+    pub(crate) fn move_to_shard(&mut self, broker: BrokerId, request: &ShardMove) {
+        if self.old.leader_epoch != request.leader_epoch || !self.new.replicas.contains(&broker) {
+            return;
+        }
+        self.new.shards.retain(|assignment| assignment.broker != broker);
+        self.new.shards.push(ShardAssignment { broker, shard: request.shard, since: self.offset });
+
+        // Subscriptions, calls and ISR proposals are ordered only within one shard and one leader epoch.
+        self.bump_leader_epoch();
     }
 
     /// Elects any available replica if there is no leader. Committed records may be lost.

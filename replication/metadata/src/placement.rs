@@ -2,7 +2,7 @@
 //! (KIP-1066).
 //!
 //! The unfenced brokers form a ring in which racks alternate. Consecutive partitions are led by consecutive brokers.
-//! A broker assigns consecutive partitions to consecutive shards too, so the two cycles would stay in phase: with four
+//! Consecutive partitions also begin on consecutive shards, so the two cycles would stay in phase: with four
 //! brokers of four shards, all leaders of a broker would share one shard. The ring therefore advances by an extra step
 //! every `lcm(brokers, shards)` partitions, which uses each shard of each broker once in `brokers * shards` partitions.
 

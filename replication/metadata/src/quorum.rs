@@ -309,10 +309,7 @@ impl Quorum {
     /// If the change is invalid or this node is not the leader. [`MembershipError::ChangeInProgress`] and
     /// [`MembershipError::Lagging`] are retriable.
     pub fn change_membership(&mut self, change: MembershipChange) -> Result<ProposalId, MembershipError> {
-        self.check_can_propose()?;
-        if !self.raft.raft.apply_to_current_term() || self.raft.raft.has_pending_conf() {
-            return Err(MembershipError::ChangeInProgress);
-        }
+        self.check_can_change_membership()?;
 
         let next = self.membership.changed(change)?;
         if let MembershipChange::Promote(node) = change
@@ -320,7 +317,27 @@ impl Quorum {
         {
             return Err(MembershipError::Lagging(node));
         }
+        self.propose_membership(&next)
+    }
 
+    /// Proposes the current membership again. The initial one is in no entry, so a node that joins later learns it only this way.
+    ///
+    /// # Errors
+    /// As for [`Quorum::change_membership`].
+    pub fn repeat_membership(&mut self) -> Result<ProposalId, MembershipError> {
+        self.check_can_change_membership()?;
+        self.propose_membership(&self.membership.clone())
+    }
+
+    fn check_can_change_membership(&self) -> Result<(), MembershipError> {
+        self.check_can_propose()?;
+        if !self.raft.raft.apply_to_current_term() || self.raft.raft.has_pending_conf() {
+            return Err(MembershipError::ChangeInProgress);
+        }
+        Ok(())
+    }
+
+    fn propose_membership(&mut self, next: &Membership) -> Result<ProposalId, MembershipError> {
         // `propose_conf_change` would require a protobuf payload.
         let offset = self.last().next().0;
         let raft = &mut self.raft.raft;

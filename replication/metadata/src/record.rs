@@ -11,7 +11,7 @@ use corelog_wire::acl::AclBinding;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 use crate::credentials::CredentialRecord;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionIndex, ProducerId, TopicId};
-use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment};
+use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 use crate::remote::RemoteRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 
@@ -156,6 +156,23 @@ pub enum MetadataRecord {
         leader: BrokerId,
         /// The transfers, which apply independently.
         transfers: Vec<LeaderTransfer>,
+    },
+    /// Moves replicas of a broker to other shards. A move is skipped if its epoch is stale. Requires peer protocol version 4 on
+    /// all nodes.
+    MoveToShards {
+        /// The requesting broker.
+        broker_id: BrokerId,
+        /// The moves, which apply independently.
+        moves: Vec<ShardMove>,
+    },
+    /// Restores [`PartitionAssignment::shards`]. Valid only in a snapshot.
+    LoadShards {
+        /// The topic.
+        topic_id: TopicId,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The assignments.
+        shards: Vec<ShardAssignment>,
     },
     /// Starts, replaces or cancels a reassignment (KIP-455). Skipped if the partition does not exist.
     Reassign {

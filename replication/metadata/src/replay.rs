@@ -123,7 +123,18 @@ impl MetadataImage {
 
     /// Applies records of a snapshot.
     pub(crate) fn restore(&mut self, records: &[MetadataRecord]) -> Result<(), ApplyError> {
-        records.iter().try_for_each(|record| self.apply_record(record, &mut UndoLog::default()))
+        for record in records {
+            let MetadataRecord::LoadShards { topic_id, partition, shards } = record else {
+                self.apply_record(record, &mut UndoLog::default())?;
+                continue;
+            };
+
+            let topic = self.topics.get_mut(topic_id).ok_or(ApplyError::UnknownTopicId(*topic_id))?;
+            let known = topic.partition(*partition).ok_or(ApplyError::Malformed("shards of an unknown partition"))?;
+            let loaded = PartitionAssignment { shards: shards.clone(), ..known.clone() };
+            Arc::make_mut(topic).replace_partition(loaded);
+        }
+        Ok(())
     }
 
     fn apply_record(&mut self, record: &MetadataRecord, undo: &mut UndoLog) -> Result<(), ApplyError> {
@@ -213,6 +224,15 @@ impl MetadataImage {
                 }
                 Ok(())
             }
+            MetadataRecord::MoveToShards { broker_id, moves } => {
+                for request in moves {
+                    self.update_partition(request.topic_id, request.partition, undo, |it| {
+                        it.move_to_shard(*broker_id, request)
+                    })?;
+                }
+                Ok(())
+            }
+            MetadataRecord::LoadShards { .. } => Err(ApplyError::Malformed("a record of a snapshot is in the log")),
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }

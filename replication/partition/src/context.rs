@@ -44,6 +44,11 @@ impl<'a> ReplicaContext<'a> {
         self.actions.push(Action::Log { level, message });
     }
 
+    /// Returns the shard of this node that owns a partition.
+    pub(crate) fn owner(&self, topic_id: TopicId, partition: &PartitionAssignment) -> ShardId {
+        self.topology.owner(BrokerId(self.config.node_id), topic_id, partition)
+    }
+
     /// Returns this shard's share of a node-wide rate.
     pub(crate) fn per_shard(&self, rate: u64) -> u64 {
         rate / u64::from(self.topology.shard_count)
@@ -73,7 +78,11 @@ impl LeaderShard {
     ) -> Option<Self> {
         let broker = image.brokers().get(&broker)?;
         let topology = ShardTopology { shard_count: broker.shard_count, ..ShardTopology::SINGLE };
-        Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
+        Some(Self {
+            broker: broker.id,
+            broker_epoch: broker.epoch,
+            shard: topology.owner(broker.id, topic_id, partition),
+        })
     }
 
     /// Returns the broker's inter-broker listener if both nodes replicate through one, and otherwise its peer address.

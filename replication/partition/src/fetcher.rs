@@ -14,7 +14,8 @@ use core::fmt::Display;
 use bytes::{Buf, Bytes};
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
-use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
+use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
+use corelog_metadata::BrokerList;
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{FollowerAppendError, PartitionId, Reserve, TruncateError};
@@ -27,6 +28,7 @@ use crate::protocol::{
     UpdateKind,
 };
 use crate::replica::{Following, ReplicaTable};
+use crate::shard_balance;
 use crate::transactions::ends_transactions;
 
 /// The least credit of a session, however many there are.
@@ -34,6 +36,8 @@ const CREDIT_MIN: i64 = 256 << 10;
 /// Bytes beyond the credit at which a leader is taken to be faulty. It may exceed the credit by a batch for each read.
 const OVERDRAFT_MAX: i64 = 2 << 30;
 const PING_INTERVAL: Micros = Micros::from_secs(1);
+/// A leader counts as unreachable after no less than this, whatever the session timeout.
+const SILENCE_MIN: Micros = Micros(3 * PING_INTERVAL.0);
 /// A connection that delivers nothing is replaced after a timeout. On a slow link, the next attempt would fail on the same
 /// frame, so the timeout doubles until records arrive, up to this often.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
@@ -86,6 +90,10 @@ struct Fetcher {
     partitions: BTreeSet<PartitionId>,
     /// When throttled records last arrived.
     throttled_at: Option<Instant>,
+    /// The time of the last response on any connection, or of the fetcher's creation.
+    responded_at: Instant,
+    /// Whether it is kept without partitions, to test the link.
+    is_probe: bool,
 }
 
 /// The state of a fetcher's connection.
@@ -153,13 +161,38 @@ impl Fetchers {
 
     /// Subscribes to a partition that has started following `leader`.
     pub(crate) fn add(&mut self, now: Instant, leader: LeaderShard, id: PartitionId) {
-        let link = Link::Disconnected { retry_at: now };
-        let new = Fetcher { leader, link, failures: 0, timeouts: 0, partitions: BTreeSet::new(), throttled_at: None };
-        let fetcher = self.fetchers.entry(leader).or_insert(new);
+        let fetcher = self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(now, leader));
         fetcher.partitions.insert(id);
         if let Link::Connected(session) = &mut fetcher.link {
             session.to_subscribe.push(id);
         }
+    }
+
+    /// Keeps a session to the first shard of every other unfenced broker, and to no earlier process of it.
+    pub(crate) fn ping_all_brokers(&mut self, cx: &ReplicaContext<'_>) {
+        for fetcher in self.fetchers.values_mut() {
+            fetcher.is_probe = false;
+        }
+
+        let others = cx.image.brokers().values().filter(|broker| broker.id.0 != cx.config.node_id && !broker.is_fenced);
+        for broker in others {
+            let leader = LeaderShard { broker: broker.id, broker_epoch: broker.epoch, shard: METADATA_SHARD };
+            self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(cx.now.monotonic, leader)).is_probe = true;
+        }
+    }
+
+    /// Returns the unfenced brokers with a shard that has not responded for a session timeout.
+    pub(crate) fn silent_brokers(&self, cx: &ReplicaContext<'_>) -> BrokerList {
+        let silence_max = cx.config.replication.session_timeout().max(SILENCE_MIN);
+        let mut silent = BrokerList::new();
+        for Fetcher { leader, responded_at, .. } in self.fetchers.values() {
+            let registration = cx.image.brokers().get(&leader.broker);
+            let is_current = registration.is_some_and(|it| it.epoch == leader.broker_epoch && !it.is_fenced);
+            if is_current && cx.now.monotonic >= *responded_at + silence_max && !silent.contains(&leader.broker) {
+                silent.push(leader.broker);
+            }
+        }
+        silent
     }
 
     /// Handles the result of a connection attempt.
@@ -224,6 +257,10 @@ impl Fetchers {
             session.received.push_back((update, records));
         }
 
+        fetcher.responded_at = session.received_at;
+        if fetcher.partitions.is_empty() {
+            fetcher.timeouts = 0;
+        }
         if session.unused < -OVERDRAFT_MAX {
             fetcher.disconnect(cx, LogLevel::Warn, ProtocolError::CreditExceeded);
         }
@@ -270,7 +307,8 @@ impl Fetchers {
         }
 
         // The sessions share the read memory, and those with throttled records share the throttle.
-        let window = (cx.config.memory.reads as i64 / self.fetchers.len().max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
+        let active = self.fetchers.values().filter(|fetcher| !fetcher.partitions.is_empty()).count();
+        let window = (cx.config.memory.reads as i64 / active.max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
         let throttle = cx.config.replication.follower_throttle.map(|rate| {
             let is_throttled = |fetcher: &&Fetcher| fetcher.throttled_at.is_some_and(|at| now < at + THROTTLE_MEMORY);
             cx.per_shard(rate) / self.fetchers.values().filter(is_throttled).count().max(1) as u64
@@ -294,6 +332,19 @@ impl Fetchers {
 }
 
 impl Fetcher {
+    fn new(now: Instant, leader: LeaderShard) -> Self {
+        Self {
+            leader,
+            link: Link::Disconnected { retry_at: now },
+            failures: 0,
+            timeouts: 0,
+            partitions: BTreeSet::new(),
+            throttled_at: None,
+            responded_at: now,
+            is_probe: false,
+        }
+    }
+
     /// Connects, checks the connection, and sends requests. Returns whether the fetcher is still needed.
     fn poll(
         &mut self,
@@ -308,7 +359,7 @@ impl Fetcher {
             Link::Connecting(_) => false,
             Link::Connected(session) => session.ping_at <= now,
         };
-        if is_due && !self.has_partitions(table) {
+        if is_due && !self.has_partitions(table) && !self.is_probe {
             self.disconnect(cx, LogLevel::Debug, "no partition is left");
             return false;
         }
@@ -695,6 +746,7 @@ fn append(
             following.transactions.apply(&batch);
         }
         shared.bytes_in += size as u64;
+        following.unmeasured_load += shard_balance::append_load(size as u64, 1);
         if following.is_adding {
             shared.reassignment_bytes_in += size as u64;
         }

@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_base::config::BalancerMode;
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
@@ -31,6 +32,8 @@ use crate::throttle::Throttle;
 
 /// Bytes read from one partition before the next gets its turn.
 const READ_BYTES: usize = 1 << 20;
+/// The same for a paced move, whose reads delay the producers of other partitions.
+const MOVE_READ_BYTES: usize = 256 << 10;
 /// How long a new high watermark waits for records to travel with.
 const OFFSET_UPDATE_DELAY: Micros = Micros::from_millis(5);
 const THROTTLE_RETRY: Micros = Micros::from_millis(50);
@@ -144,7 +147,7 @@ impl FollowerSessions {
 
     fn update_low_disk_brokers(&self, table: &mut ReplicaTable) {
         let low = self.sessions.values().filter(|session| session.is_disk_low);
-        table.low_disk_brokers = low.map(|session| session.follower).collect();
+        table.avoided.low_disk = low.map(|session| session.follower).collect();
     }
 
     pub(crate) fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
@@ -284,8 +287,8 @@ impl Session {
         self.is_disk_low = request.is_disk_low;
 
         // This precedes the subscriptions, which could otherwise add the follower to an ISR.
-        if self.is_disk_low && !table.low_disk_brokers.contains(&self.follower) {
-            table.low_disk_brokers.push(self.follower);
+        if self.is_disk_low && !table.avoided.low_disk.contains(&self.follower) {
+            table.avoided.low_disk.push(self.follower);
         }
         table.set_at_producer_limit(cx.logs, self.connection, request.is_at_producer_limit);
         if request.is_at_producer_limit && !cx.logs.is_at_producer_limit() {
@@ -431,6 +434,13 @@ impl Session {
         {
             is_leader_throttled = true;
             max_bytes = max_bytes.min(leader_throttle.available(now, cx.per_shard(rate)));
+        } else if may_throttle
+            && follower.is_adding
+            && cx.config.replication.balancer_mode != BalancerMode::Off
+            && let Some(rate) = leader_throttle.move_rate(cx)
+        {
+            is_leader_throttled = true;
+            max_bytes = max_bytes.min(leader_throttle.available(now, rate)).min(MOVE_READ_BYTES);
         }
         if may_throttle
             && let Some(rate) = self.throttle_rate

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionEpoch, PartitionIndex};
-use corelog_metadata::{IsrChange, MetadataImage, PartitionAssignment};
+use corelog_metadata::{BrokerList, IsrChange, MetadataImage, PartitionAssignment, demotion};
 use corelog_storage::log::partition_log::PartitionLog;
 
 use crate::offsets::{EpochEnd, find_divergence, high_watermark};
@@ -20,6 +20,15 @@ use crate::protocol::{Ack, StreamId, Subscription, UpdateKind};
 
 /// A follower that trails the log end by less than this starts joining the ISR.
 const JOIN_LAG: Micros = Micros::from_secs(1);
+
+/// The brokers that leaders keep out of their ISRs where they can.
+#[derive(Debug, Default)]
+pub(crate) struct AvoidedBrokers {
+    /// Those that follow this shard and report that their disk is nearly full.
+    pub(crate) low_disk: BrokerList,
+    /// Those that the controller has demoted.
+    pub(crate) demoted: BrokerList,
+}
 
 /// The state of a replica while it leads its partition.
 #[derive(Debug)]
@@ -267,12 +276,15 @@ impl Leader {
 
     /// Lets followers that have caught up start joining the ISR, and stops waiting for those that cannot join.
     ///
-    /// A follower on one of the `low_disk_brokers` joins only if the ISR needs it to reach the minimum.
-    pub(crate) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, low_disk_brokers: &[BrokerId]) {
+    /// A follower on a broker that is [avoided](AvoidedBrokers) joins only if the ISR needs it.
+    pub(crate) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, avoided: &AvoidedBrokers) {
+        let needs_demoted = !avoided.demoted.is_empty() && 1 + self.in_sync().count() < demotion::ISR_MIN;
         for follower in &mut self.followers {
             if matches!(follower.state, SyncState::OutOfSync | SyncState::Joining) {
                 let has_caught_up = follower.is_close || follower.durable_end >= log.log_end();
-                let is_wanted = !self.has_min_isr || !low_disk_brokers.contains(&follower.broker);
+                let is_avoided = avoided.low_disk.contains(&follower.broker)
+                    || (avoided.demoted.contains(&follower.broker) && !needs_demoted);
+                let is_wanted = !self.has_min_isr || !is_avoided;
                 let may_join = has_caught_up && is_wanted && follower.eligible_epoch(image).is_some();
                 follower.state = if may_join { SyncState::Joining } else { SyncState::OutOfSync };
             }

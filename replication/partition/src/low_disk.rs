@@ -42,7 +42,7 @@ impl LowDiskMonitor {
     /// Proposes ISR changes through `table`, and returns the leadership transfers to submit, if any.
     pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) -> Option<MetadataRecord> {
         let now = cx.now.monotonic;
-        let is_any_low = cx.logs.is_disk_low() || !table.low_disk_brokers.is_empty();
+        let is_any_low = cx.logs.is_disk_low() || !table.avoided.low_disk.is_empty();
         let is_due = match self.check_at {
             Some(at) => at <= now,
             None => is_any_low,
@@ -84,7 +84,7 @@ fn supports_transfers(image: &MetadataImage) -> bool {
 
 /// Proposes to remove the followers without disk space from the ISR of a partition, if this replica leads it.
 fn remove_followers(cx: &ReplicaContext<'_>, table: &mut ReplicaTable, id: PartitionId) {
-    let low_disk_brokers = table.low_disk_brokers.clone();
+    let low_disk_brokers = table.avoided.low_disk.clone();
     let Some(leader) = table.leader_mut(id) else { return };
     if leader.propose_removal(cx.logs.partition(id), &low_disk_brokers) {
         table.unsent_proposals.insert(id);
@@ -100,7 +100,8 @@ fn request_transfer(cx: &ReplicaContext<'_>, table: &mut ReplicaTable, id: Parti
 
     // The state of a follower's disk is known only while it is subscribed.
     let subscribed = leader.in_sync().filter(|follower| follower.stream.is_some());
-    let candidates = subscribed.filter(|follower| !table.low_disk_brokers.contains(&follower.broker));
+    let is_avoided = |id| table.avoided.low_disk.contains(id) || table.avoided.demoted.contains(id);
+    let candidates = subscribed.filter(|follower| !is_avoided(&follower.broker));
 
     // The partition index breaks ties, which spreads the partitions over the followers.
     let log = cx.logs.partition(id);

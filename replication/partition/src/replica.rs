@@ -4,14 +4,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Offset};
-use corelog_metadata::BrokerList;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{LogStore, PartitionId};
 use corelog_tiering::Tiering;
 use corelog_wire::ids::TopicId;
 
 use crate::context::{LeaderShard, ReplicaContext};
-use crate::leader::Leader;
+use crate::leader::{AvoidedBrokers, Leader};
 use crate::offsets::high_watermark;
 use crate::protocol::StreamId;
 use crate::transactions::OngoingTransactions;
@@ -60,6 +59,8 @@ pub(crate) struct Following {
     pub(crate) failures: u32,
     /// Whether a reassignment is adding this replica.
     pub(crate) is_adding: bool,
+    /// The load of the appends that [`crate::shard_balance`] has yet to count.
+    pub(crate) unmeasured_load: u64,
     /// Empty unless this is a partition of `__transaction_state`.
     pub(crate) transactions: OngoingTransactions,
 }
@@ -77,6 +78,7 @@ impl Following {
             leader_log_start: Offset::NONE,
             failures: 0,
             is_adding: false,
+            unmeasured_load: 0,
             transactions: OngoingTransactions::default(),
         }
     }
@@ -104,8 +106,7 @@ pub(crate) struct ReplicaTable {
     pub(crate) role_changes: Vec<(PartitionId, bool)>,
     /// Leaders with an ISR proposal that was not submitted yet.
     pub(crate) unsent_proposals: BTreeSet<PartitionId>,
-    /// The brokers that follow this shard and report that their disk is nearly full.
-    pub(crate) low_disk_brokers: BrokerList,
+    pub(crate) avoided: AvoidedBrokers,
     /// The sessions whose follower has no room for new idempotent producers.
     sessions_at_producer_limit: Vec<ConnectionId>,
 }
@@ -233,7 +234,7 @@ impl ReplicaTable {
         };
         let log = cx.logs.partition(id);
         let previous = high_watermark(log);
-        leader.update_joining(log, cx.image, &self.low_disk_brokers);
+        leader.update_joining(log, cx.image, &self.avoided);
         cx.logs.set_replicated_end(id, leader.replicated_end(log));
 
         let log = cx.logs.partition(id);

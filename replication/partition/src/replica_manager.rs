@@ -17,12 +17,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
 use corelog_base::metrics::{ReplicationStats, TieringStats};
-use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
+use corelog_base::types::{ConnectionId, Instant, Micros, Offset, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_metadata::{IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_metadata::{
+    BrokerList, IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, ShardMove, TopicImage,
+};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::scrub::Integrity;
-use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, TruncateError};
+use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, ReleasedLog, TruncateError};
 use corelog_tiering::{Tiering, must_restore};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -30,12 +32,14 @@ use corelog_wire::ids::TopicId;
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::fetcher::Fetchers;
 use crate::follower_sessions::FollowerSessions;
+use crate::handover::{Adoption, HandoverMessage, Handovers, Key, Message, Transfer};
 use crate::leader::{Follower, Leader};
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
 use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{Call, CallOwner, PartitionRpc};
+use crate::shard_balance::{LoadMeter, ShardLoad};
 
 /// Minimum time between submissions of ISR changes, which batches them.
 const PROPOSAL_INTERVAL: Micros = Micros::from_millis(20);
@@ -65,6 +69,8 @@ pub struct Replicas {
     sessions: FollowerSessions,
     fetchers: Fetchers,
     low_disk: LowDiskMonitor,
+    handovers: Handovers,
+    load: LoadMeter,
     /// The leaders' proposals for `corelog.key.partitioner`.
     pub partitioner_changes: PartitionerChanges,
     /// Whether this node is cut off from the cluster, which may have elected other leaders.
@@ -95,8 +101,15 @@ impl Replicas {
     /// checkpointed hint.
     pub fn new(cx: &mut ReplicaContext<'_>) -> Self {
         let mut replicas = Self::default();
+        replicas.update_demotions(cx.image);
         for id in cx.logs.iter().map(|log| log.id()).collect::<Vec<_>>() {
             replicas.insert(cx, id);
+
+            let log = cx.logs.partition(id);
+            replicas.set_held(cx, (log.topic_id(), log.index()), true);
+        }
+        for key in cx.logs.take_awaited() {
+            replicas.set_held(cx, key, false);
         }
         replicas.reconcile_all(cx);
 
@@ -141,12 +154,33 @@ impl Replicas {
     /// new records, because that follower would stop at them and never store the markers that end open transactions.
     #[inline]
     pub(crate) fn lacks_follower_space(&self, id: PartitionId) -> bool {
-        let low = &self.table.low_disk_brokers;
+        let low = &self.table.avoided.low_disk;
         if low.is_empty() {
             return false;
         }
         let Some(leader) = self.table.leader(id) else { return false };
         leader.in_sync().filter(|follower| low.contains(&follower.broker)).count() > leader.spare_followers
+    }
+
+    /// Learns which brokers are demoted. Call this before the replicas are reconciled with the same metadata.
+    pub fn update_demotions(&mut self, image: &MetadataImage) {
+        self.table.avoided.demoted = image.demoted_brokers();
+    }
+
+    /// Returns whether the controller has demoted `broker`.
+    pub fn is_demoted(&self, broker: BrokerId) -> bool {
+        self.table.avoided.demoted.contains(&broker)
+    }
+
+    /// Returns the brokers that have not responded to this shard for a session timeout.
+    ///
+    /// Coordinators call leaders with which their broker shares no partition, so the metadata shard pings all brokers.
+    pub fn unreachable_brokers(&mut self, cx: &ReplicaContext<'_>) -> BrokerList {
+        let is_member = self.is_replicating() && cx.broker_epoch.is_some();
+        if cx.topology.is_metadata_shard() && is_member && cx.config.replication.is_demotion_enabled {
+            self.fetchers.ping_all_brokers(cx);
+        }
+        self.fetchers.silent_brokers(cx)
     }
 
     /// Records whether this node is cut off from the cluster.
@@ -336,6 +370,7 @@ impl Replicas {
     pub fn stats(&self, logs: &LogStore) -> ReplicationStats {
         let followers = self.table.ids().filter_map(|id| self.table.following(id));
         let mut stats = ReplicationStats {
+            moving_partitions: self.handovers.moving() as u64,
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
             corrupt_replicas: self.corrupt.keys().filter(|id| !self.offline.contains(id)).count() as u64,
@@ -387,9 +422,15 @@ impl Replicas {
 
     /// Creates, empties or drops a partition's log as its assignment requires, and gives it its role.
     pub fn reconcile(&mut self, cx: &mut ReplicaContext<'_>, topic: &TopicImage, partition: &PartitionAssignment) {
-        if !cx.topology.owns(topic.id(), partition.index.0) {
+        self.send_released(cx);
+        let is_owner = cx.owner(topic.id(), partition) == cx.topology.shard_id;
+        if !self.handovers.holds((topic.id(), partition.index.0), is_owner) {
             return;
         }
+        if !is_owner {
+            return self.hand_over(cx, topic.id(), partition);
+        }
+
         let Some(id) = self.find_or_create(cx, topic, partition) else { return };
         let node = BrokerId(cx.config.node_id);
 
@@ -549,10 +590,18 @@ impl Replicas {
 
     /// Reacts to appends, syncs, finished reads and finished truncations.
     pub fn handle_log_events(&mut self, cx: &mut ReplicaContext<'_>, events: &LogEvents) {
+        if !events.removed.is_empty() {
+            self.send_released(cx);
+        }
         for id in &events.removed {
             // The replica may have been assigned again while it was being dropped.
             if let Some(replica) = self.table.remove(*id) {
                 self.reconcile_key(cx, replica.topic_id, replica.index);
+            }
+        }
+        for (id, result) in &events.truncated {
+            if let Some(adoption) = self.handovers.adoptions.remove(id) {
+                self.finish_adoption(cx, *id, adoption, result.is_ok());
             }
         }
         if cx.logs.is_stopping() {
@@ -590,6 +639,10 @@ impl Replicas {
         }
         if self.check_at.is_some_and(|at| at <= cx.now.monotonic) {
             self.check_lag(cx);
+        }
+
+        while let Some(transfer) = self.handovers.poll_received(cx.image.offset().0) {
+            self.take_over(cx, transfer);
         }
 
         self.sessions.poll(cx, &mut self.table);
@@ -719,6 +772,12 @@ impl Replicas {
                 cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start()));
                 self.reconcile_key(cx, topic_id, index);
             }
+            // It stays offline until this shard owns it again, or the next lag check.
+            Err(error) if !owns(cx, (topic_id, index)) => {
+                cx.log(LogLevel::Warn, format!("cannot move {}-{index} to another shard: {error}", log.topic()));
+                self.handovers.failed.push((topic_id, index));
+                self.resubmit_at = Some(Instant::ZERO);
+            }
             // It stays offline until the controller resets it or the next lag check.
             Err(error) => {
                 cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic()));
@@ -777,6 +836,7 @@ impl Replicas {
             let pending: Vec<_> = self.table.ids().filter(is_pending).collect();
             self.table.unsent_proposals.extend(pending);
             self.request_resets(cx, &mut records);
+            self.request_returns(cx, &mut records);
         }
 
         if self.submit_at <= now && !self.table.unsent_proposals.is_empty() {
@@ -816,9 +876,10 @@ impl Replicas {
             let partition = PartitionIndex(log.index());
 
             // The repair ends once the replica has been replaced, or if there is no other replica.
-            let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at());
+            let identity = *repair.assigned_at.get_or_insert(log.assigned_at());
             let Some(state) = cx.image.partition(topic_id, partition) else { return false };
-            if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
+            let assigned_at = state.assigned_at(broker_id);
+            if assigned_at > identity || state.replicas.len() == 1 {
                 return false;
             }
 
@@ -833,4 +894,174 @@ impl Replicas {
             true
         });
     }
+}
+
+/// Moves between shards. See [`crate::handover`].
+impl Replicas {
+    /// Records a change of a partition. Call this for all changes of a delta, before any partition is reconciled.
+    pub fn handle_owner_change(
+        &mut self,
+        cx: &ReplicaContext<'_>,
+        topic_id: TopicId,
+        previous: &PartitionAssignment,
+        current: &PartitionAssignment,
+    ) {
+        let key = (topic_id, current.index.0);
+        let is_held = self.handovers.holds(key, cx.owner(topic_id, previous) == cx.topology.shard_id);
+        self.handovers.set_held(key, cx.owner(topic_id, current) == cx.topology.shard_id, is_held);
+    }
+
+    /// Forgets the moves of a deleted topic.
+    pub fn handle_topic_deleted(&mut self, topic_id: TopicId) {
+        self.handovers.handle_topic_deleted(topic_id);
+    }
+
+    /// Handles a message from another shard of this node.
+    pub fn handle_handover(&mut self, logs: &mut LogStore, message: HandoverMessage) {
+        match message.0 {
+            Message::Transfer(transfer) => {
+                self.start_polling();
+                self.handovers.receive(*transfer);
+            }
+            Message::Adopted(key, identity) => logs.confirm_release(key, identity),
+        }
+    }
+
+    /// Returns the next message for another shard of this node.
+    #[inline]
+    pub fn poll_handover(&mut self) -> Option<(ShardId, HandoverMessage)> {
+        self.handovers.outbox.pop_front()
+    }
+
+    /// Returns the load since the last call, which was `elapsed` ago. Takes time linear in the number of replicas.
+    pub fn measure_load(&mut self, logs: &LogStore, elapsed: Micros) -> ShardLoad {
+        let is_settled = self.handovers.moving() == 0;
+        self.load.measure(logs, &mut self.table, elapsed, is_settled)
+    }
+
+    fn set_held(&mut self, cx: &ReplicaContext<'_>, key: Key, is_held: bool) {
+        self.handovers.set_held(key, owns(cx, key), is_held);
+    }
+
+    /// Advances the move of a partition that this shard holds and does not own.
+    fn hand_over(&mut self, cx: &mut ReplicaContext<'_>, topic_id: TopicId, partition: &PartitionAssignment) {
+        let key = (topic_id, partition.index.0);
+        self.start_polling();
+        let Some(id) = cx.logs.find(topic_id, key.1) else { return self.send_to_owner(cx, key, None) };
+
+        self.table.take_offline(cx.logs, id);
+        if cx.logs.partition(id).is_truncating() || cx.logs.is_stopping() {
+            return;
+        }
+
+        // The owner creates its own placeholder.
+        if self.offline.contains(&id) {
+            self.remove(cx, id);
+            return self.send_to_owner(cx, key, None);
+        }
+
+        let log = cx.logs.partition(id);
+        let started = if !partition.has_replica(BrokerId(cx.config.node_id), log.assigned_at()) {
+            cx.logs.drop_replica(id, cx.actions)
+        } else if cx.broker_epoch.is_some() {
+            // After the registration, the offset exceeds every identity, unless the operator has accepted a loss of metadata.
+            let identity = cx.image.offset().0.max(log.assigned_at() + 1);
+            cx.logs.set_high_watermark_hint(id, high_watermark(log));
+            cx.logs.release(id, identity, cx.actions)
+        } else {
+            return;
+        };
+        started.expect("no other change is in progress");
+    }
+
+    /// Sends the logs that storage has released. Until then, their partitions would seem to be held without a log.
+    #[inline]
+    fn send_released(&mut self, cx: &mut ReplicaContext<'_>) {
+        while let Some(log) = cx.logs.poll_released() {
+            self.send_to_owner(cx, log.key(), Some(log));
+        }
+    }
+
+    fn send_to_owner(&mut self, cx: &ReplicaContext<'_>, key: Key, log: Option<ReleasedLog>) {
+        self.set_held(cx, key, false);
+
+        let from = cx.topology.shard_id;
+        let transfer = Transfer { key, from, metadata_offset: cx.image.offset().0, log };
+        match cx.image.partition(key.0, PartitionIndex(key.1)).map(|partition| cx.owner(key.0, partition)) {
+            Some(owner) if owner != from => self.handovers.send(owner, Message::Transfer(transfer.into())),
+            Some(_) | None => self.handovers.receive(transfer),
+        }
+    }
+
+    /// Starts holding a partition that was sent to this shard.
+    fn take_over(&mut self, cx: &mut ReplicaContext<'_>, Transfer { key, from, log, .. }: Transfer) {
+        let topic = cx.image.topic_by_id(key.0);
+        let partition = topic.and_then(|topic| topic.partition(PartitionIndex(key.1)));
+        let Some(log) = log else {
+            if partition.is_some() {
+                self.set_held(cx, key, true);
+                self.reconcile_key(cx, key.0, key.1);
+            }
+            return;
+        };
+
+        let adoption = Adoption { key, from, identity: log.identity() };
+        let config = match topic {
+            Some(topic) => cx.config.topic_defaults.with_stored(topic.configs()).0,
+            None => cx.config.topic_defaults.clone(),
+        };
+        let epoch = partition.map(|partition| partition.leader_epoch).unwrap_or_default();
+        let id = cx.logs.adopt(cx.now, log, epoch, config);
+        self.handovers.adoptions.insert(id, adoption);
+
+        // The sender no longer had the log when the topic was deleted, so it is up to this shard to remove the files.
+        if topic.is_none() {
+            cx.logs.remove(id, cx.actions);
+        }
+    }
+
+    /// Creates the replica of an adopted log, and lets the previous holder forget it.
+    fn finish_adoption(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, adoption: Adoption, is_adopted: bool) {
+        let Adoption { key, from, identity } = adoption;
+        let exists = cx.logs.exists(id);
+        if exists && !is_adopted {
+            assert!(cx.logs.is_stopping(), "only a shutdown cancels an adoption");
+            return;
+        }
+
+        if from == cx.topology.shard_id {
+            cx.logs.confirm_release(key, identity);
+        } else {
+            self.handovers.send(from, Message::Adopted(key, identity));
+        }
+
+        // The event of the truncation then gives the replica its role.
+        if exists {
+            cx.actions.push(Action::Mark(Mark::LogAdopted));
+            self.insert(cx, id);
+            self.set_held(cx, key, true);
+        }
+    }
+
+    /// Asks to own the partitions again that this shard could not release.
+    fn request_returns(&mut self, cx: &ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
+        let mut moves = Vec::new();
+        for (topic_id, index) in self.handovers.failed.drain(..) {
+            if let Some(&PartitionAssignment { index: partition, leader_epoch, .. }) =
+                cx.image.partition(topic_id, PartitionIndex(index))
+            {
+                moves.push(ShardMove { topic_id, partition, leader_epoch, shard: cx.topology.shard_id.0 });
+            }
+        }
+
+        if !moves.is_empty() && cx.image.supports_0_4_extensions() {
+            records.push(MetadataRecord::MoveToShards { broker_id: BrokerId(cx.config.node_id), moves });
+        }
+    }
+}
+
+/// Returns whether this shard owns a partition. No shard owns one that does not exist.
+fn owns(cx: &ReplicaContext<'_>, (topic_id, index): Key) -> bool {
+    let partition = cx.image.partition(topic_id, PartitionIndex(index));
+    partition.is_some_and(|partition| cx.owner(topic_id, partition) == cx.topology.shard_id)
 }

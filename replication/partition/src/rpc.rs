@@ -487,7 +487,7 @@ impl PartitionRpc {
             return self.send_to_peer(cx, leader, envelope);
         }
 
-        let shard = cx.topology.owner(topic_id, envelope.partition);
+        let shard = cx.owner(topic_id, partition);
         if shard == cx.topology.shard_id {
             self.receive(Origin::Local, envelope);
         } else {

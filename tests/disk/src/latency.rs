@@ -26,11 +26,13 @@ pub(super) struct LatencyModel {
     /// Path fragment and latency multiplier.
     slowdown: (&'static str, u64),
     limiter: Option<RateLimiter>,
+    /// The extra latency of a flush, and the time at which it ends.
+    flush_delay: (u64, u64),
 }
 
 impl LatencyModel {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1), limiter: None }
+        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1), limiter: None, flush_delay: (0, 0) }
     }
 
     fn duration_us(&mut self, step: &Step, slowdown: u64) -> u64 {
@@ -68,6 +70,11 @@ impl FaultDisk {
         self.latency.limiter = limit.map(RateLimiter::new);
     }
 
+    /// Adds `delay_us` to every sync and durable write that starts before `until_us`.
+    pub fn delay_flushes(&mut self, delay_us: u64, until_us: u64) {
+        self.latency.flush_delay = (delay_us, until_us);
+    }
+
     /// Stalls I/O on paths that contain `path`. An empty string matches all.
     pub fn stall(&mut self, path: &str, until_us: u64) {
         for chain in &mut self.chains {
@@ -88,7 +95,13 @@ impl FaultDisk {
         let (slow_path, slowdown) = self.latency.slowdown;
         let is_slow = slow_path.is_empty() || super::path(step, &self.open).contains(slow_path);
         let queued_us = self.latency.limiter.as_mut().map_or(0, |limiter| limiter.delay_us(self.now_us, step));
-        let latency_us = queued_us + self.latency.duration_us(step, if is_slow { slowdown } else { 1 });
+        let is_flush = matches!(
+            step,
+            Step::Write { durable: true, .. } | Step::Sync { .. } | Step::SyncDir { .. } | Step::SyncAll
+        );
+        let (delay_us, until_us) = self.latency.flush_delay;
+        let delay_us = if is_flush && self.now_us < until_us { delay_us } else { 0 };
+        let latency_us = queued_us + delay_us + self.latency.duration_us(step, if is_slow { slowdown } else { 1 });
         let stalls = &mut self.latency.stalls;
         if stalls.is_empty() {
             return self.now_us + latency_us;

@@ -7,7 +7,7 @@ use corelog_base::io::Step;
 const OPERATION_BYTES_MAX: u64 = 256 << 10;
 
 /// The limits of a device, for reads and writes together.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RateLimit {
     /// Sustained throughput.
     pub bytes_per_second: u64,

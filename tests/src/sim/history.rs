@@ -295,6 +295,14 @@ impl History {
         self.sent.push(SentRecord { sender, key, is_idempotent, timestamp_ms, offset: -1, transaction: None });
     }
 
+    /// Returns the first of these records that has a key, is idempotent and outside a transaction, and was neither acknowledged nor read.
+    pub fn first_unacknowledged(&self, mut records: std::ops::Range<u32>) -> Option<u32> {
+        records.find(|number| {
+            let record = &self.sent[*number as usize];
+            record.offset < 0 && record.transaction.is_none() && record.key > 0 && record.is_idempotent
+        })
+    }
+
     /// Checks that no denied record was read.
     pub fn check_denied_records(&mut self) {
         if let Some(record) = self.denied_records.iter().find(|record| self.sent[**record as usize].offset >= 0) {

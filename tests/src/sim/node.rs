@@ -12,6 +12,7 @@ use corelog_base::io::{Action, LogLevel, Mark, Piece};
 use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_metadata::MetadataRecord;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_metadata::quorum::ProposeError;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
@@ -99,6 +100,7 @@ impl Node {
             shards,
             accept_loss,
             is_joining: false,
+            initial_voters: Vec::new(),
             force_new_quorum: false,
         };
         // Tests address connections by their original ids.
@@ -146,7 +148,11 @@ impl Node {
 
     /// The logs of the shard that owns a partition.
     pub fn logs_of(&self, topic: TopicId, partition: i32) -> &LogStore {
-        let owner = self.shard().topology().owner(topic, partition);
+        let assignment = self.shard().metadata().image().partition(topic, PartitionIndex(partition));
+        let owner = match assignment {
+            Some(assignment) => self.shard().topology().owner(assignment.replicas[0], topic, assignment),
+            None => self.shard().topology().initial_owner(topic, partition),
+        };
         self.machines[usize::from(owner.0)].as_shard().expect("a shard owns the partition").logs()
     }
 

@@ -10,6 +10,7 @@ mod conditional;
 mod consumer_groups;
 mod fault_free;
 mod forced_quorum;
+mod healing;
 mod limited_disk;
 mod minority;
 mod overload;
@@ -32,6 +33,7 @@ use corelog_client::group_member::GroupConfig;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::producer::{Acks, ProducerConfig};
 use corelog_wire::compression::Compression;
+pub use healing::{SICK_FOR, SICK_FROM};
 pub use minority::{MinorityFault, MinorityPlan};
 pub use scenarios::{Nodes, Scenario};
 pub use transactions::TARGET_TRANSACTIONAL_ID;
@@ -199,6 +201,12 @@ pub enum Fault {
     StallCore(u32, Duration),
     /// Stalls the disk.
     StallDisk(Duration),
+    /// Slows down the disk's flushes: delay and duration.
+    SlowDisk(Duration, Duration),
+    /// Limits the disk's rates until the faults end.
+    LimitDisk(RateLimit),
+    /// Moves some of the node's replicas to other shards.
+    MoveShards,
     /// Sets the wall clock skew in milliseconds.
     Clock(i64),
     /// Crashes and restarts a client.
@@ -234,10 +242,10 @@ pub enum Fault {
 
 impl Fault {
     /// The number of [`Self::KINDS`] that apply to a single node.
-    pub const SINGLE_NODE_KINDS: usize = 12;
+    pub const SINGLE_NODE_KINDS: usize = 13;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 22] = [
+    pub const KINDS: [&str; 25] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -250,6 +258,7 @@ impl Fault {
         "fault: client crash",
         "fault: disk full",
         "fault: client stall",
+        "fault: shard moves",
         "fault: pause",
         "fault: network partition",
         "fault: disk wiped",
@@ -257,6 +266,8 @@ impl Fault {
         "fault: node added",
         "fault: node removed",
         "fault: client partition",
+        "fault: slow disk",
+        "limited disk",
         "availability check",
         "segment restored",
         "forced quorum",
@@ -275,16 +286,19 @@ impl Fault {
             Self::ClientCrash(_) => 9,
             Self::DiskFull(_) => 10,
             Self::StallClient(..) => 11,
-            Self::Pause(_) => 12,
-            Self::Partition(..) => 13,
-            Self::Wipe(_) => 14,
-            Self::Corrupt => 15,
-            Self::Join => 16,
-            Self::Retire => 17,
-            Self::ClientPartition(_) => 18,
-            Self::ExpectCommits(_) => 19,
-            Self::RestoreSegment => 20,
-            Self::ForceQuorum { .. } => 21,
+            Self::MoveShards => 12,
+            Self::Pause(_) => 13,
+            Self::Partition(..) => 14,
+            Self::Wipe(_) => 15,
+            Self::Corrupt => 16,
+            Self::Join => 17,
+            Self::Retire => 18,
+            Self::ClientPartition(_) => 19,
+            Self::SlowDisk(..) => 20,
+            Self::LimitDisk(_) => 21,
+            Self::ExpectCommits(_) => 22,
+            Self::RestoreSegment => 23,
+            Self::ForceQuorum { .. } => 24,
         }]
     }
 }
@@ -366,6 +380,7 @@ impl Plan {
             .with_optional_acls()
             .with_some_epoch_producers()
             .with_some_backlog()
+            .with_some_healing()
     }
 
     fn without_transactions(seed: u64) -> Self {

@@ -13,6 +13,8 @@ use corelog_base::types::{ConnectionId, Now, ShardId};
 use corelog_control::plane::ControlPlane;
 use corelog_shard::node::Machine;
 use corelog_shard::shard::{Event, Message, Shard};
+use corelog_storage::{LogStore, PartitionId};
+use corelog_wire::ids::TopicId;
 
 use super::timer::Timer;
 
@@ -73,6 +75,14 @@ impl Process {
 
     pub(super) fn shard(&self, id: ShardId) -> &Shard {
         self.cores[usize::from(id.0)].machine.as_shard().expect("the core runs a shard")
+    }
+
+    /// Finds the log of a partition. No shard has it while it is between two of them.
+    pub(super) fn find_log(&self, topic: TopicId, partition: i32) -> Option<(&LogStore, PartitionId)> {
+        self.shards().map(Shard::logs).find_map(|logs| {
+            let log = logs.iter().find(|log| log.topic_id() == topic && log.index() == partition)?;
+            Some((logs, log.id()))
+        })
     }
 
     /// Returns the control plane, which runs on the last core.

@@ -53,6 +53,11 @@ pub fn mark_label(mark: Mark) -> &'static str {
         Mark::MarkerStatesEvicted => "producers: states of markers evicted",
         Mark::MoveReadRepeated => "log directories: read repeated",
         Mark::PurgedPartitionTakenOver => "tiering: purged partition taken over",
+        Mark::LogAdopted => "shards: log adopted",
+        Mark::SlowBrokerDemoted => "demotion: slow broker",
+        Mark::UnreachableBrokerDemoted => "demotion: broken link",
+        Mark::BrokerRestored => "demotion: broker restored",
+        Mark::BalancerMove => "balancer: replica moved",
     }
 }
 
@@ -63,7 +68,12 @@ const FULL_COVERAGE_SEEDS: u64 = 200;
 pub const CLUSTER_COVERAGE_SEEDS: u64 = 30;
 
 /// The marks that cluster plans must reach, each with the number of seeds from which it is required.
-const CLUSTER_MARKS: [(Mark, u64); 8] = [
+const CLUSTER_MARKS: [(Mark, u64); 13] = [
+    (Mark::LogAdopted, CLUSTER_COVERAGE_SEEDS),
+    (Mark::SlowBrokerDemoted, CLUSTER_COVERAGE_SEEDS),
+    (Mark::BrokerRestored, CLUSTER_COVERAGE_SEEDS),
+    (Mark::UnreachableBrokerDemoted, FULL_COVERAGE_SEEDS),
+    (Mark::BalancerMove, FULL_COVERAGE_SEEDS),
     (Mark::WriteBackDeferred, CLUSTER_COVERAGE_SEEDS),
     (Mark::BacklogRead, CLUSTER_COVERAGE_SEEDS),
     (Mark::BacklogWritten, CLUSTER_COVERAGE_SEEDS),
@@ -193,7 +203,7 @@ fn required_of_node(seeds: u64) -> Vec<String> {
     }
     let mut labels = Fault::KINDS[..Fault::SINGLE_NODE_KINDS].to_vec();
     labels.extend([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED]);
-    labels.extend([Mark::WriteBackDeferred, Mark::BacklogRead, Mark::BacklogWritten].map(mark_label));
+    labels.extend([Mark::WriteBackDeferred, Mark::BacklogRead, Mark::BacklogWritten, Mark::LogAdopted].map(mark_label));
     labels.extend(queues(&ServerStats::default()).map(|(label, _)| label));
 
     let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));

@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod faults;
 mod forced_quorum;
+mod healing;
 mod latency;
 mod limited_disk;
 mod minority;
@@ -309,7 +310,13 @@ impl World {
             self.schedule_at(begun + at.as_micros() as u64, SimEvent::Fault { index });
         }
         self.enable_disk_faults();
+        if self.plan.scenario == Some(Scenario::SickNode) {
+            self.run_beside_sick_node();
+        }
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
+        if self.plan.scenario == Some(Scenario::AllSlow) {
+            self.check_no_demotion();
+        }
         if self.plan.scenario == Some(Scenario::LimitedDisk) {
             self.check_io_scheduling();
         }
@@ -396,6 +403,10 @@ impl World {
             }
         }
         false
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        self.run_until(self.now_us + duration.as_micros() as u64, |_| false);
     }
 
     fn dispatch(&mut self, event: SimEvent) {

@@ -116,7 +116,7 @@ fn other_shards_keep_serving() {
     drop(client);
     let partition_of = |shard| {
         let topology = ShardTopology { shard_id: ShardId(shard), shard_count: 2 };
-        (0..PARTITIONS).find(|index| topology.owns(topic, *index)).expect("each shard owns a partition")
+        (0..PARTITIONS).find(|index| topology.initially_owns(topic, *index)).expect("each shard owns a partition")
     };
     let mut expected = [0; 2];
     for stalled in [1, 0] {

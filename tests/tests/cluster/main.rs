@@ -7,6 +7,7 @@ mod dev;
 mod discovery;
 mod distributed_bench;
 mod followers;
+mod healing;
 mod keys;
 mod limits;
 mod log_dirs;

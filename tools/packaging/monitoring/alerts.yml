@@ -60,6 +60,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} brokers of {{ $labels.job }} are fenced."
+      - alert: CorelogBrokerDemoted
+        expr: max by (job, broker, reason) (corelog_broker_demoted{job=~"corelog.*"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Broker {{ $labels.broker }} of {{ $labels.job }} is demoted: {{ $labels.reason }}."
       - alert: CorelogIsrUnstable
         expr: sum by (job) (rate(kafka_server_replicamanager_isrshrinks_total{job=~"corelog.*"}[10m])) > 0
         for: 30m

@@ -6,7 +6,6 @@ mod health;
 mod info;
 mod log_dirs;
 mod membership;
-mod planner;
 mod reassign;
 mod status;
 mod survey;

@@ -171,6 +171,7 @@ impl Dev {
                 format!("--memory={}", self.memory),
                 format!("--exit-with-parent={}", std::process::id()),
                 format!("--set=default.replication.factor={}", self.nodes.min(REPLICATION_FACTOR_MAX)),
+                "--set=corelog.balancer.mode=on".to_owned(),
             ])
             .args(services)
             .args(self.set.iter().map(|(key, value)| format!("--set={key}={value}")))

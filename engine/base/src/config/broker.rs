@@ -31,7 +31,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
-use core::sync::atomic::AtomicBool;
+use core::sync::atomic::{AtomicBool, AtomicU64};
 
 use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
@@ -154,6 +154,41 @@ pub struct ReplicationConfig {
     pub leader_throttle: Option<u64>,
     /// `follower.replication.throttled.rate`, in bytes per second for the whole node.
     pub follower_throttle: Option<u64>,
+    /// `corelog.demotion.enable`.
+    pub is_demotion_enabled: bool,
+    /// `corelog.shard.balance.interval.ms`; 0 disables moves between shards.
+    pub shard_balance_interval_ms: u64,
+    /// `corelog.balancer.mode`.
+    pub balancer_mode: BalancerMode,
+    /// `corelog.balancer.node.timeout.ms`.
+    pub balancer_node_timeout_ms: u64,
+}
+
+/// Whether the controller moves replicas between brokers by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BalancerMode {
+    /// It does not, and keeps no record of manual reassignments.
+    #[default]
+    Off,
+    /// It does.
+    On,
+    /// It starts no further move.
+    Paused,
+}
+
+impl BalancerMode {
+    /// The config key.
+    pub const KEY: &str = "corelog.balancer.mode";
+
+    /// Returns the mode for a valid value of the key.
+    #[must_use]
+    pub fn of(value: &str) -> Self {
+        match value.trim() {
+            "on" => Self::On,
+            "paused" => Self::Paused,
+            _ => Self::Off,
+        }
+    }
 }
 
 /// Journal sizing. File sizes are fixed when the data directory is created.
@@ -276,6 +311,9 @@ pub struct BrokerConfig {
     pub replacement_log_dirs: LogDirSet,
     /// Set by the metadata shard once the metadata has none of `offline_replicas`. Clones of the configuration share it.
     pub are_offline_replicas_gone: Arc<AtomicBool>,
+    /// The test of a log directory that the runtime is waiting for, or 0: a sequence number times 256, plus the number of the
+    /// directory. Clones of the configuration share it.
+    pub log_dir_test: Arc<AtomicU64>,
     /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
     /// since a later replica of the same partition is not offline.
     pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
@@ -380,6 +418,7 @@ impl Default for BrokerConfig {
             offline_log_dirs: LogDirSet::default(),
             replacement_log_dirs: LogDirSet::default(),
             are_offline_replicas_gone: Arc::default(),
+            log_dir_test: Arc::default(),
             offline_replicas: BTreeMap::new(),
             move_throttle: None,
             loggers: Arc::default(),
@@ -716,6 +755,8 @@ impl BrokerConfig {
 
     /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
+        let balancer_mode = self.effective_value(BalancerMode::KEY).map(|value| BalancerMode::of(value.text()));
+        self.replication.balancer_mode = balancer_mode.unwrap_or_default();
         self.replication.leader_throttle =
             self.effective_value("leader.replication.throttled.rate").map(Value::unsigned);
         self.replication.follower_throttle =

@@ -61,6 +61,22 @@ pub struct ConfigSynonym {
     pub source: i8,
 }
 
+impl ConfigDescription {
+    /// Describes state of the cluster that Kafka's APIs have no field for.
+    #[must_use]
+    pub fn read_only(name: String, value: &str, doc: &'static str) -> Self {
+        Self {
+            name: name.into(),
+            value: Some(value.into()),
+            source: DYNAMIC_DEFAULT_BROKER_SOURCE,
+            kind: Kind::Text,
+            doc: doc.into(),
+            read_only: true,
+            synonyms: Vec::new(),
+        }
+    }
+}
+
 /// Dynamic-only keys, which Kafka describes only when they are set.
 const SHOWN_WHEN_SET: [&str; 3] = [
     "follower.replication.throttled.rate",

@@ -80,6 +80,8 @@ pub struct MetricsSnapshot {
     pub node: Option<NodeStats>,
     /// Quorum and controller values, reported only by the control plane of a cluster node.
     pub control: Option<ControlStats>,
+    /// From the control plane: the id of each demoted broker, and the reason.
+    pub demotions: Vec<(i32, String)>,
     /// Cluster-wide values, reported only by the active controller.
     pub cluster: Option<ClusterStats>,
     /// Sum over all partitions, including deleted ones.
@@ -176,6 +178,10 @@ pub struct SharePartitionStats {
 /// Replication gauges and counters of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStats {
+    /// The estimated work for the replicas, by which a node balances its shards, in bytes per second.
+    pub load: u64,
+    /// Partitions that wait to leave this shard or to arrive.
+    pub moving_partitions: u64,
     /// Partitions that this shard leads.
     pub leaders: u64,
     /// Of those, partitions whose ISR is smaller than their replication factor.
@@ -340,6 +346,12 @@ pub struct ControlStats {
     pub is_active_controller: bool,
     /// Whether this node receives no metadata while other brokers may have taken over its partitions.
     pub is_isolated: bool,
+    /// The number of demoted brokers.
+    pub demoted_brokers: u64,
+    /// The latency by which the controller compares this node with its peers, in microseconds.
+    pub disk_latency_us: u64,
+    /// The reassignments that the balancer has started while this node was the active controller.
+    pub balancer_moves: u64,
     /// Node id of the active controller, if known.
     pub controller_id: Option<i32>,
     /// Partitions without a leader.

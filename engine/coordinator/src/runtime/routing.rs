@@ -34,12 +34,13 @@ pub(crate) fn route(cx: &Context<'_>, topic: &str, key: &str) -> Route {
     let Ok(count) = i32::try_from(topic.partitions().len()) else { return unavailable };
     let index = partition_of(key, count);
 
-    let leader = topic.partition(PartitionIndex(index)).and_then(|assignment| assignment.leader);
-    if leader != Some(BrokerId(cx.config.node_id)) {
+    let node = BrokerId(cx.config.node_id);
+    let Some(assignment) = topic.partition(PartitionIndex(index)) else { return unavailable };
+    if assignment.leader != Some(node) {
         return unavailable;
     }
 
-    let owner = cx.topology.owner(topic.id(), index);
+    let owner = cx.topology.owner(node, topic.id(), assignment);
     if owner == cx.topology.shard_id { Route::Local(index) } else { Route::OtherShard(owner) }
 }
 

@@ -20,7 +20,9 @@ use corelog_control::message::ControlMessage;
 use corelog_coordinator::group::state::streams::topology::Topology;
 use corelog_coordinator::share;
 use corelog_partition::RemoteUsage;
+use corelog_partition::handover::HandoverMessage;
 use corelog_partition::rpc::ShardCall;
+use corelog_partition::shard_balance::ShardLoad;
 use corelog_wire::sasl::Mechanism;
 
 use super::client_info::ClientInfo;
@@ -44,6 +46,10 @@ pub(crate) enum ShardMessage {
     Control(ControlMessage),
     /// A call to a partition's leader, or its result.
     Call(ShardCall),
+    /// A partition that moves to the receiver, or the confirmation of that.
+    Handover(HandoverMessage),
+    /// To the metadata shard: the load of the sender's replicas.
+    Load(ShardLoad),
     /// To the metadata shard: the sender's transaction coordinator needs producer ids.
     RequestProducerIds,
     /// The response to [`Self::RequestProducerIds`]. Empty if none could be allocated.

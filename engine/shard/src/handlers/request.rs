@@ -48,6 +48,8 @@ pub(crate) struct Request {
     pub(crate) session: Session,
     /// Header and body, without the length prefix.
     pub(crate) frame: Bytes,
+    /// The offset that the origin had applied when the request started.
+    pub(crate) metadata_offset: u64,
     /// In a Produce sub-request, replaces the body of the frame.
     pub(crate) part: Option<Arc<ProducePart>>,
 }

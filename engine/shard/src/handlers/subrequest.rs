@@ -47,7 +47,8 @@ pub(crate) fn locate_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &
 /// Locates this node's replica, whatever its role and progress, unless it needs an offline log directory.
 pub(crate) fn locate_any_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
     let is_assigned = assignment.replicas.contains(&BrokerId(cx.config.node_id));
-    locate(cx, topic, assignment, is_assigned, |id| !cx.partitions.replica(id).is_in_offline_dir())
+    let is_usable = |id| cx.owns(topic, assignment.index.0) && !cx.partitions.replica(id).is_in_offline_dir();
+    locate(cx, topic, assignment, is_assigned, is_usable)
 }
 
 #[inline]
@@ -62,8 +63,10 @@ fn locate(
     match cx.partitions.find(topic.id(), index) {
         _ if !is_on_this_node => Location::NotLeader,
         Some(id) if is_usable(id) => Location::Local(id),
-        _ if cx.topology.owns(topic.id(), index) => Location::NotLeader,
-        _ => Location::Remote(cx.topology.owner(topic.id(), index)),
+        _ => match cx.owner(topic, assignment) {
+            owner if owner == cx.topology.shard_id => Location::NotLeader,
+            owner => Location::Remote(owner),
+        },
     }
 }
 

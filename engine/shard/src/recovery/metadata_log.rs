@@ -197,7 +197,10 @@ impl MetadataRecovery<'_> {
     ) -> Result<(RecoveredLog, RecoveredJournal), StartError> {
         files.set_expected_count(contents.metadata_files);
         let recovery_point = RecoveryPoint::read(&mut self.storage, &metadata::SNAPSHOT, metadata::DIR)?;
-        let founders = Membership::from_voters((!contents.has_joined).then_some(node));
+        let founders = match &self.options.initial_voters[..] {
+            [] => Membership::from_voters((!contents.has_joined).then_some(node)),
+            voters => Membership::from_voters(voters.iter().copied()),
+        };
         let mut log = RecoveredLog::new(recovery_point.slot.as_ref(), founders).map_err(unrecoverable)?;
 
         let mut first_error = None;

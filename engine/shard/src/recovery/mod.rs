@@ -58,6 +58,8 @@ pub struct StartOptions {
     pub accept_loss: bool,
     /// A new directory joins the running cluster `cluster_id` instead of founding it. Ignored for an existing one.
     pub is_joining: bool,
+    /// The voters of a cluster that this node has founded together with others. Otherwise empty: the founder is the only initial voter.
+    pub initial_voters: Vec<BrokerId>,
     /// Make this node the only voter of the metadata quorum, after the permanent loss of a majority.
     pub force_new_quorum: bool,
 }

@@ -31,6 +31,7 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
         shards: 1,
         accept_loss: true,
         is_joining: false,
+        initial_voters: Vec::new(),
         force_new_quorum: false,
     };
     let config = host.config().clone();

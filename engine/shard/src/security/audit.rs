@@ -245,6 +245,8 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::UnregisterNode { .. }
         | MetadataRecord::AlterIsr { .. }
         | MetadataRecord::TransferLeaders { .. }
+        | MetadataRecord::MoveToShards { .. }
+        | MetadataRecord::LoadShards { .. }
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::Remote(_)
         | MetadataRecord::ReplaceTopicConfig { .. }

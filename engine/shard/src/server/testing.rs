@@ -134,6 +134,7 @@ impl TestBroker {
                 .collect(),
             accept_loss: false,
             is_joining: false,
+            initial_voters: Vec::new(),
             force_new_quorum: false,
             shards,
         };

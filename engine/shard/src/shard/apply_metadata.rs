@@ -12,6 +12,7 @@ use corelog_base::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::Now;
 use corelog_metadata::controller::CONNECTION_CREATION_RATE;
+use corelog_metadata::demotion::DEMOTED_FACT;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
@@ -81,11 +82,31 @@ impl Shard {
         }
     }
 
+    fn record_owner_changes(&mut self, now: Now, delta: &MetadataDelta, actions: &mut Vec<Action>) {
+        let (replicas, cx) = self.replication(now, actions);
+        for change in &delta.changes {
+            let MetadataChange::PartitionsChanged { topic, previous, .. } = change else { continue };
+            for previous in previous {
+                let current = topic.partition(previous.index).expect("a changed partition exists");
+                if current.shards != previous.shards {
+                    replicas.handle_owner_change(&cx, topic.id(), previous, current);
+                }
+            }
+        }
+    }
+
     fn apply_delta(&mut self, now: Now, delta: &MetadataDelta, actions: &mut Vec<Action>) {
+        self.record_owner_changes(now, delta, actions);
+        let is_demotion = |change: &MetadataChange| matches!(change, MetadataChange::PerBrokerConfigChanged { key, .. } if key == DEMOTED_FACT);
+        let has_demotion = delta.changes.iter().any(is_demotion);
+        if has_demotion || delta.changes.iter().any(|change| matches!(change, MetadataChange::BrokerRegistered(_))) {
+            self.replicas.update_demotions(self.metadata.image());
+        }
+
         // Every shard applies each change, so only one of them warns about it.
         let should_warn = self.topology.is_metadata_shard();
         let mut broker_changed = false;
-        let mut affects_all_replicas = false;
+        let mut affects_all_replicas = has_demotion;
         for change in &delta.changes {
             match change {
                 MetadataChange::TopicDeleted(topic) => self.remove_topic(now, topic, actions),
@@ -176,6 +197,7 @@ impl Shard {
             }
         }
 
+        self.replicas.handle_topic_deleted(topic.id());
         self.services.coordinator.topic_deleted(topic);
         self.services.share_coordinator.handle_topic_deleted();
         self.services.share_topics.remove(&topic.id());

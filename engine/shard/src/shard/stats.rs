@@ -73,6 +73,7 @@ impl Shard {
                 } else {
                     0
                 },
+                load: self.balance.load,
                 ..self.replicas.stats(&self.logs)
             },
             tiering: self.replicas.tiering_stats(&self.logs),

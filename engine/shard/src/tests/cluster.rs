@@ -129,6 +129,7 @@ impl TestCluster {
             shards: 1,
             accept_loss: core::mem::take(&mut state.accept_loss),
             is_joining,
+            initial_voters: Vec::new(),
             force_new_quorum: core::mem::take(&mut state.force_new_quorum),
         };
         let node = BrokerId(config.node_id);

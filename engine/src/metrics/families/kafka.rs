@@ -348,6 +348,7 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             .sample(&[], node.metadata_offset)?;
     }
     quorum(&control, out)?;
+    healing(page, &control, out)?;
     let dirty = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
     out.gauge(name, "Highest dirty ratio of any compacted partition, in percent.")?.sample_f64(&[], dirty * 100.0)?;
@@ -358,6 +359,28 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     out.gauge("kafka_log_logcleanermanager_uncleanable_bytes", "Dirty bytes of partitions that cannot be compacted.")?
         .sample(&[], bytes)?;
     out.gauge("corelog_metadata_offset", "Last applied offset of the metadata log.")?.sample(&[], node.metadata_offset)
+}
+
+fn healing(page: &Page, control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {
+    let help = "Demoted brokers; 0 unless this is the active controller.";
+    out.gauge("corelog_demoted_brokers", help)?
+        .sample(&[], if control.is_active_controller { control.demoted_brokers } else { 0 })?;
+
+    let mut family =
+        out.gauge("corelog_broker_demoted", "1 for each demoted broker. Only the active controller reports it.")?;
+    if control.is_active_controller {
+        for (id, reason) in page.snapshots().flat_map(|(_, reactor)| &reactor.shard.demotions) {
+            family.sample(&[("broker", &id.to_string()), ("reason", reason)], 1)?;
+        }
+    }
+
+    out.gauge(
+        "corelog_node_latency_seconds",
+        "The latency by which the controller compares this node with its peers.",
+    )?
+    .sample_f64(&[], control.disk_latency_us as f64 / 1e6)?;
+    out.counter("corelog_balancer_moves", "Reassignments that the balancer has started in this node's current term.")?
+        .sample(&[], control.balancer_moves)
 }
 
 fn quorum(control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {

@@ -139,6 +139,12 @@ const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_backlog_bytes", "Records in the journal whose write-back to segments was deferred.", |reactor| {
         reactor.shard.logs.backlog_bytes
     }),
+    ("corelog_shard_load", "Estimated work for the shard's replicas, in bytes per second.", |reactor| {
+        reactor.shard.replication.load
+    }),
+    ("corelog_shard_moving_partitions", "Partitions that wait to leave the shard or to arrive.", |reactor| {
+        reactor.shard.replication.moving_partitions
+    }),
     ("corelog_shard_backlog_files", "Journal files that are kept only for the backlog.", |reactor| {
         reactor.shard.logs.backlog_files
     }),

@@ -132,6 +132,67 @@ fn majority_of_static_voters_founds_after_a_wait() {
     assert!(!decide([Response::Local, Response::Node(new_node(2)), refused()], MAJORITY_WAIT, true));
 }
 
+/// Node 2 of three static voters, in rounds with the responses of nodes 1 and 3.
+struct SecondVoter(Discovery);
+
+impl SecondVoter {
+    fn new() -> Self {
+        let config = ClusterConfig { static_voters: [1, 2, 3].map(BrokerId).into(), ..config(2, &["n1", "n2", "n3"]) };
+        Self(Discovery::new(&config))
+    }
+
+    /// Returns the decision and the number of initial voters.
+    fn decide(&mut self, seconds: u64, first: Option<Hello>, third: Option<Hello>) -> (Decision, usize) {
+        let [first, third] = [first, third].map(|hello| hello.map_or_else(refused, Response::Node));
+        let probes = [first, Response::Local, third].map(|response| Ok([(address(1, false), response)].into()));
+        let elapsed = Duration::from_secs(seconds);
+        let round = Round { local: voter(2, None), probes: &probes, member_of: None, is_complete: true, elapsed };
+
+        let decision = self.0.handle_round(&round).unwrap();
+        let voters = self.0.initial_voters(&round, &decision).len();
+        (decision, voters)
+    }
+}
+
+fn voter(node: i32, founder: Option<i32>) -> Hello {
+    Hello { versions: (3, JOINT_FOUNDING_VERSION), founder: founder.map(BrokerId), ..new_node(node) }
+}
+
+#[test]
+fn only_supporters_of_a_founding_start_as_voters() {
+    let join = || Decision::Join(CLUSTER, FOUNDING);
+    let founded = |hello: Hello| Some(Hello { cluster_id: Some(CLUSTER), ..hello });
+    let after_nominating = |founder: Hello, first, third| {
+        let mut node = SecondVoter::new();
+        node.decide(5, Some(founder), None);
+        node.decide(6, first, third)
+    };
+
+    let founder = voter(1, Some(1));
+    assert_eq!(after_nominating(founder, founded(founder), None), (join(), 3));
+    assert_eq!(after_nominating(founder, None, founded(voter(3, Some(1)))), (join(), 3));
+
+    // The cluster is older than the nomination, or has a founder that starts alone.
+    assert_eq!(after_nominating(founder, None, founded(voter(3, None))), (join(), 0));
+    let old = Hello { versions: (2, 3), ..founder };
+    assert_eq!(after_nominating(old, founded(old), None), (join(), 0));
+
+    // A node with a new disk has supported no founding.
+    assert_eq!(SecondVoter::new().decide(0, founded(founder), None), (join(), 0));
+    assert_eq!(SecondVoter::new().decide(0, founded(voter(1, None)), None), (join(), 0));
+}
+
+#[test]
+fn static_voters_replace_a_silent_founder() {
+    for (version, is_replaced) in [(JOINT_FOUNDING_VERSION, true), (3, false)] {
+        let mut node = SecondVoter::new();
+        node.decide(4, Some(Hello { versions: (3, version), ..voter(1, Some(1)) }), Some(voter(3, Some(1))));
+
+        assert!(matches!(node.decide(8, None, Some(voter(3, Some(2)))), (Decision::Wait(_), 0)));
+        assert_eq!(node.decide(9, None, Some(voter(3, Some(2)))) == (Decision::Found, 3), is_replaced);
+    }
+}
+
 #[test]
 fn sole_founder_first_waits_for_members() {
     let mut discovery = Discovery::new(&config(1, &["n1"]));

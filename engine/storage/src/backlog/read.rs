@@ -400,9 +400,16 @@ impl MergedRead {
         let end = wanted.extent.end().next_multiple_of(block).max(start + block);
         Self { ordinal, range: start..end, members: [wanted].into(), is_retry: false }
     }
+
+    /// Returns the most unwanted bytes that are worth reading to save an operation.
+    ///
+    /// A volume limits bytes and operations separately. Once its reads are as large as [`OPERATION_COST`], only bytes count.
+    fn gap_max(&self, block: u64) -> u64 {
+        if self.range.end - self.range.start < OPERATION_COST { OPERATION_COST } else { block }
+    }
 }
 
-/// Sorts extents by their place in the journal, and merges those whose gap costs less than another operation.
+/// Sorts extents by their place in the journal, and merges those that are close to each other.
 fn merge(mut wanted: Vec<Wanted>, block: u64) -> VecDeque<MergedRead> {
     wanted.sort_unstable_by_key(Wanted::location);
 
@@ -412,7 +419,7 @@ fn merge(mut wanted: Vec<Wanted>, block: u64) -> VecDeque<MergedRead> {
         match reads.back_mut() {
             Some(last)
                 if last.ordinal == wanted.extent.ordinal
-                    && u64::from(wanted.extent.position) <= last.range.end + OPERATION_COST
+                    && u64::from(wanted.extent.position) <= last.range.end + last.gap_max(block)
                     && end <= last.range.start + READ_BYTES_MAX =>
             {
                 last.range.end = last.range.end.max(end);

@@ -12,8 +12,8 @@ const WINDOW: Micros = Micros::from_millis(200);
 const STALLED_DIVISOR: u64 = 25;
 /// Consecutive stalled windows that start a hold. Any disk stalls now and then.
 const STALLED_WINDOWS_MIN: u32 = 3;
-/// Below this write rate, in bytes per second, there are too few commits for the interval to matter.
-const RATE_MIN: u64 = 2 << 20;
+/// Below this many commits per second on the device, a stall is due to bytes, and the interval would only add latency.
+const COMMIT_RATE_MIN: u64 = 700;
 /// The interval for each shard on the device, which leaves half of a basic cloud volume's 3,000 operations per second.
 const INTERVAL_PER_SHARD: Micros = Micros::from_millis(2);
 const INTERVAL_MAX: Micros = Micros::from_millis(8);
@@ -26,13 +26,14 @@ const PROBATION: Micros = Micros::from_secs(2);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) at: Instant,
-    pub(crate) written_bytes: u64,
+    pub(crate) commits: u64,
     pub(crate) stalled: Micros,
 }
 
 /// Chooses the minimum time between the commits of one shard.
 #[derive(Debug)]
 pub(crate) struct CommitSpacing {
+    shards: u32,
     held_interval: Micros,
     window_start: Totals,
     stalled_windows: u32,
@@ -44,7 +45,7 @@ impl CommitSpacing {
     /// Creates the state for a device that `shards` shards use.
     pub(crate) fn new(shards: u32) -> Self {
         let held_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
-        Self { held_interval, window_start: Totals::default(), stalled_windows: 0, hold: None }
+        Self { shards, held_interval, window_start: Totals::default(), stalled_windows: 0, hold: None }
     }
 
     #[inline]
@@ -58,9 +59,9 @@ impl CommitSpacing {
         let start = core::mem::replace(&mut self.window_start, totals);
         let now = totals.at;
         let elapsed = now.0 - start.at.0;
-        let rate = (totals.written_bytes - start.written_bytes).saturating_mul(1_000_000) / elapsed;
+        let rate = (totals.commits - start.commits) * u64::from(self.shards) * 1_000_000 / elapsed;
 
-        let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= RATE_MIN;
+        let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= COMMIT_RATE_MIN;
         self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
 
         let length = match self.hold {
@@ -80,13 +81,18 @@ mod tests {
 
     /// Returns the number of stalled windows among `windows`, on a device that stalls as `stalls` says for an interval.
     fn run(windows: u64, stalls: impl Fn(u64, Micros) -> bool) -> (u64, Micros) {
+        run_at(200, windows, stalls)
+    }
+
+    /// Like [`run`], with this many `commits` in each window.
+    fn run_at(commits: u64, windows: u64, stalls: impl Fn(u64, Micros) -> bool) -> (u64, Micros) {
         let mut spacing = CommitSpacing::new(1);
         let mut totals = Totals::default();
         let mut interval = Micros::ZERO;
         let mut stalled_windows = 0;
         for window in 0..windows {
             totals.at += WINDOW;
-            totals.written_bytes += 10 << 20;
+            totals.commits += commits;
             if stalls(window, interval) {
                 totals.stalled.0 += WINDOW.0 / 2;
                 stalled_windows += 1;
@@ -99,6 +105,11 @@ mod tests {
     #[test]
     fn single_stalls_cause_no_spacing() {
         assert_eq!(run(100, |window, _| window % 3 != 0).1, Micros::ZERO);
+    }
+
+    #[test]
+    fn stalls_of_few_commits_cause_no_spacing() {
+        assert_eq!(run_at(100, 100, |_, _| true).1, Micros::ZERO);
     }
 
     #[test]

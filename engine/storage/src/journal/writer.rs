@@ -992,6 +992,13 @@ impl Journal {
         self.closed
     }
 
+    /// Writes an empty commit if the journal is idle and has room, to find out how long that takes.
+    pub(crate) fn probe(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if !self.closed && self.is_idle() && self.has_capacity(0) {
+            self.write_closing(now, metadata_offset, ids, actions);
+        }
+    }
+
     fn write_closing(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         // Each file keeps its last block for this.
         let place = self.place(self.geometry.block as u64, 0);

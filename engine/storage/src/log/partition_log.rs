@@ -81,6 +81,8 @@ pub struct PartitionLog {
     pub(crate) has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
     pub(crate) has_partial_dir: bool,
+    /// Whether this is the empty placeholder of a log that is being adopted.
+    pub(crate) is_adopting: bool,
     /// The background tasks that are working in the directory.
     pub(crate) lock: DirectoryLock,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
@@ -316,6 +318,11 @@ impl PartitionLog {
         &self.counts
     }
 
+    /// Returns whether some flushed records are only in the journal.
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.spans().is_empty()
+    }
+
     /// Returns the number of the log directory that holds the partition directory.
     #[inline]
     pub fn log_dir(&self) -> u8 {
@@ -364,6 +371,7 @@ impl PartitionLog {
             log_dir: 0,
             has_dir: false,
             has_partial_dir: false,
+            is_adopting: false,
             lock: DirectoryLock::new(id),
             assigned_at: 0,
             replicated_end: Offset::MAX,

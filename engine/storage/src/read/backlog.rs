@@ -2,11 +2,15 @@
 //!
 //! The jobs that wait at the same time share one [`Round`], so that a reader of many partitions gets large sequential reads.
 //! A job then scans its bytes as if they came from the segment file.
+//!
+//! The consumers of a group have different partitions in the same part of the journal. If they took turns, each round would
+//! read that part again. A round therefore waits briefly for the readers of the previous one to return.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
+use corelog_base::types::{Instant, Micros};
 
 use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
 use crate::PartitionId;
@@ -18,6 +22,17 @@ use crate::log_table::LogTable;
 /// The most jobs in one round, and the most spans of one job.
 const ROUND_JOBS_MAX: usize = 1024;
 const JOB_SPANS_MAX: usize = 8;
+/// The wait for returning readers is at most the previous round's duration divided by this, up to the maximum.
+const GATHER_DIVISOR: u64 = 2;
+const GATHER_MAX: Micros = Micros::from_millis(30);
+
+/// The wait between two rounds.
+#[derive(Clone, Copy, Debug, Default)]
+struct Gather {
+    /// The next round starts once this many jobs wait, or at the deadline.
+    jobs: usize,
+    deadline: Instant,
+}
 
 /// The jobs that read from the journal.
 #[derive(Debug, Default)]
@@ -25,6 +40,8 @@ pub(super) struct BacklogReads {
     waiting: VecDeque<ReadJob>,
     /// The running round, with the job of each request unless that was cancelled.
     round: Option<(RunningRound, Vec<Option<ReadJob>>)>,
+    round_started_at: Instant,
+    gather: Gather,
     /// The jobs of the last round that have yet to scan their bytes.
     done: VecDeque<(ReadJob, RangeData)>,
     /// Total since startup.
@@ -37,10 +54,17 @@ impl BacklogReads {
         self.round.is_none() && self.waiting.is_empty() && self.done.is_empty()
     }
 
-    /// Returns whether a poll would make progress without a completion.
+    /// Returns the time at which a poll would make progress without a completion.
     #[inline]
-    pub(super) fn is_ready(&self) -> bool {
-        self.round.is_none() && !self.is_idle()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        if self.round.is_some() || self.is_idle() {
+            return None;
+        }
+        Some(if self.done.is_empty() { self.round_due_at() } else { Instant::ZERO })
+    }
+
+    fn round_due_at(&self) -> Instant {
+        if self.waiting.len() < self.gather.jobs { self.gather.deadline } else { Instant::ZERO }
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -76,7 +100,9 @@ impl BacklogReads {
     }
 
     /// Starts a round for the waiting jobs, as far as their extent lists fit into `budget` bytes.
-    fn begin_round(&mut self, budget: u64, partitions: &LogTable, block: usize) {
+    fn begin_round(&mut self, now: Instant, budget: u64, partitions: &LogTable, block: usize) {
+        self.round_started_at = now;
+
         let mut jobs = Vec::new();
         let mut requests = Vec::new();
         let mut list_bytes = 0;
@@ -98,7 +124,7 @@ impl BacklogReads {
     }
 
     /// Ends the round. The jobs that got no bytes are the first of the next one.
-    fn end_round(&mut self) {
+    fn end_round(&mut self, now: Instant) {
         let (round, jobs) = self.round.take().expect("a round is running");
         for (job, result) in jobs.into_iter().zip(round.finish()).rev() {
             match (job, result) {
@@ -107,6 +133,10 @@ impl BacklogReads {
                 (None, _) => {}
             }
         }
+
+        let duration = now.saturating_duration_since(self.round_started_at);
+        let jobs = (self.waiting.len() + self.done.len()).min(ROUND_JOBS_MAX);
+        self.gather = Gather { jobs, deadline: now + Micros(duration.0 / GATHER_DIVISOR).min(GATHER_MAX) };
     }
 }
 
@@ -142,11 +172,12 @@ impl Reads {
     /// Starts or advances a round of reads from the journal.
     pub(crate) fn poll_backlog(&mut self, partitions: &LogTable, journal: &Journal, cx: &mut ReadContext<'_>) {
         let reads = &mut self.backlog;
-        if reads.round.is_none() && reads.done.is_empty() && !reads.waiting.is_empty() {
-            reads.begin_round((self.limit_bytes as u64).max(4), partitions, cx.io.block);
+        let is_due = !reads.waiting.is_empty() && self.now >= reads.round_due_at();
+        if reads.round.is_none() && reads.done.is_empty() && is_due {
+            reads.begin_round(self.now, (self.limit_bytes as u64).max(4), partitions, cx.io.block);
         }
         if reads.round.as_mut().is_some_and(|(round, _)| round.poll(journal, &mut cx.io)) {
-            reads.end_round();
+            reads.end_round(self.now);
         }
     }
 

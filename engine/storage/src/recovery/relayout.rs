@@ -16,7 +16,7 @@ use corelog_base::config::BrokerConfig;
 use corelog_base::io::{IoError, LogLevel, Step, is_full};
 use corelog_base::types::{METADATA_SHARD, ShardTopology};
 use corelog_metadata::MetadataImage;
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_wire::ids::TopicId;
 
 use super::flush::{flush, rollback};
@@ -240,7 +240,7 @@ impl Flusher<'_> {
                     let lacks_segments =
                         may_be_offline && needs_segments && !UnclaimedDirs::has_segments(recovery, &p)?;
                     match (&mut replay, &journal) {
-                        (Some(replay), Some(journal)) if !lacks_segments => {
+                        (Some(replay), Some(journal)) if !lacks_segments && !replay.undecided.contains(&key) => {
                             self.flush_partition(recovery, replay, journal, p)?
                         }
                         _ if !partition.replicas.contains(&node) => {}
@@ -292,7 +292,9 @@ impl Flusher<'_> {
         }
 
         let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.change.new.shards };
-        self.moved[usize::from(topology.owner(p.topic_id(), p.index()).0)].extend(PartitionCheckpoint::of(&p));
+        let partition = self.change.image.partition(p.topic_id(), PartitionIndex(p.index())).expect("it was listed");
+        let owner = topology.owner(BrokerId(self.change.config.node_id), p.topic_id(), partition);
+        self.moved[usize::from(owner.0)].extend(PartitionCheckpoint::of(&p));
         Ok(())
     }
 }

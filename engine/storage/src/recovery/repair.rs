@@ -30,6 +30,8 @@ pub(super) struct RepairPolicy {
     pub(super) is_cluster: bool,
     /// The partitions that exist only on this node. `None` until the metadata is recovered, and without peers.
     sole_replicas: Option<BTreeSet<(TopicId, i32)>>,
+    /// Whether any of them has ever moved, and so may be on any shard.
+    has_moved_sole_replica: bool,
     /// The replicas known to have lost data.
     lost: BTreeSet<(TopicId, i32)>,
     /// Whether any replica may have lost data.
@@ -55,6 +57,7 @@ impl RepairPolicy {
             for partition in topic.partitions() {
                 if partition.replicas[..] == [node] {
                     sole.insert((topic.id(), partition.index.0));
+                    self.has_moved_sole_replica |= partition.shard_assignment(node).is_some();
                 }
             }
         }
@@ -89,7 +92,10 @@ impl RepairPolicy {
         match scope {
             Scope::Partitions(partitions) => !partitions.iter().any(|key| sole.contains(key)),
             Scope::Log(log) => !sole.contains(&(log.topic_id(), log.index())),
-            Scope::Shard(topology) => !sole.iter().any(|(topic, index)| topology.owns(*topic, *index)),
+            Scope::Shard(topology) => {
+                !self.has_moved_sole_replica
+                    && !sole.iter().any(|(topic, index)| topology.initially_owns(*topic, *index))
+            }
         }
     }
 }

@@ -76,6 +76,10 @@ pub(super) struct Replay {
     journal_end: (u64, u64),
     /// Partitions truncated since the checkpoint, with the result of decoding their new state.
     truncated: BTreeMap<(TopicId, i32), Result<(), CheckpointError>>,
+    /// The partitions that this shard owns, and that another one holds.
+    pub(super) awaited: BTreeSet<(TopicId, i32)>,
+    /// The partitions that it owns, and that a shard in an offline log directory may hold.
+    pub(super) undecided: BTreeSet<(TopicId, i32)>,
     fragments: Reassembly,
     block: usize,
     /// Number of journal entries seen.
@@ -174,9 +178,32 @@ impl Replay {
             self.checkpointed.contains_key(&key) || self.records.contains_key(&key) || self.truncated.contains_key(&key)
         };
         let is_local = |p: &&PartitionAssignment| {
-            topology.owns(topic.id(), p.index.0) && (p.replicas.contains(&node) || has_state((topic.id(), p.index.0)))
+            let key = (topic.id(), p.index.0);
+            let is_owned = p.replicas.contains(&node) && topology.owner(node, topic.id(), p) == topology.shard_id;
+            has_state(key) || (is_owned && !self.awaited.contains(&key))
         };
         topic.partitions().iter().filter(is_local).collect()
+    }
+
+    /// Returns the partitions that have state, with repetitions, each with the identity of its replica.
+    pub(super) fn identities(&self) -> impl Iterator<Item = ((TopicId, i32), u64)> {
+        let keys = self.checkpointed.keys().chain(self.records.keys()).chain(self.truncated.keys());
+        keys.map(|key| (*key, self.checkpointed.get(key).map_or(0, |state| state.assigned_at)))
+    }
+
+    /// Drops all state of a partition.
+    pub(super) fn forget(&mut self, key: (TopicId, i32)) {
+        self.checkpointed.remove(&key);
+        self.records.remove(&key);
+        self.shortened.remove(&key);
+        self.log_starts.remove(&key);
+        self.replacements.remove(&key);
+        self.truncated.remove(&key);
+    }
+
+    /// Has the segments of a partition without state removed, as after a drop entry.
+    pub(super) fn discard_files(&mut self, key: (TopicId, i32)) {
+        self.truncated.insert(key, Ok(()));
     }
 
     /// Returns the topics that have state in the checkpoint or the journal, with repetitions.

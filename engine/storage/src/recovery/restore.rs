@@ -74,6 +74,8 @@ impl StoreBuilder<'_> {
             }
         }
 
+        logs.awaited = shard.replay.awaited.iter().copied().collect();
+
         let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
         for id in &all {
             unclaimed.locate(recovery, logs.partition_mut(*id))?;

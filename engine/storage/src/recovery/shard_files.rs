@@ -198,6 +198,8 @@ pub(super) fn read_shards(
         files.files.set_expected_count(0);
         shards.push(files.read(recovery, layout, superblock, image)??);
     }
+
+    super::holders::resolve(&mut shards, layout.shards, image, BrokerId(config.node_id));
     Ok(shards)
 }
 

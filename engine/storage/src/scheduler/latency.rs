@@ -27,6 +27,9 @@ const DELAY_MARGIN: Micros = Micros(500);
 /// A commit is *stalled* beyond four times the minimum latency plus this.
 const STALL_MARGIN: Micros = Micros::from_millis(4);
 
+/// A saturated device takes long for the bytes in flight, and is not sick unless it is slower than this, in bytes per microsecond.
+const SATURATED_BYTES_PER_MICROSECOND: u64 = 16;
+
 /// The I/O and the commit delay of all shards on a storage device.
 ///
 /// Times are monotonic, in microseconds. The values only guide pacing, so they need no memory ordering.
@@ -127,6 +130,9 @@ pub(crate) struct CommitLatency {
     /// The total time for which a commit was stalled, counted up to `stalled_until`.
     stalled: Micros,
     stalled_until: Instant,
+    /// The lowest [service time](Self::service_time) since it was last taken, and the value that was taken then.
+    fastest: Option<Micros>,
+    last_fastest: Micros,
 }
 
 impl CommitLatency {
@@ -141,6 +147,8 @@ impl CommitLatency {
             is_clock_coarse: false,
             stalled: Micros::ZERO,
             stalled_until: Instant::ZERO,
+            fastest: None,
+            last_fastest: Micros::ZERO,
         }
     }
 
@@ -162,6 +170,7 @@ impl CommitLatency {
                 self.sample(now, commit, commit.last_sequence <= reached.durable);
             } else {
                 self.is_clock_coarse = true;
+                self.fastest = Some(Micros::ZERO);
             }
         }
     }
@@ -171,6 +180,9 @@ impl CommitLatency {
             self.publish_at = now + BUSY_TIME;
             self.device.busy_until.fetch_max((self.publish_at + BUSY_TIME).0, Relaxed);
         }
+
+        let service_time = self.service_time(now, commit);
+        self.fastest = Some(self.fastest.map_or(service_time, |fastest| fastest.min(service_time)));
 
         let recent = if is_synced { &mut self.synced_minimum } else { &mut self.unsynced_minimum };
         let minimum = recent.update(now, now.0 - commit.at.0, commit.in_flight_bytes);
@@ -186,6 +198,23 @@ impl CommitLatency {
             self.stalled.0 += now.0 - stalled_from.0;
             self.stalled_until = now;
         }
+    }
+
+    /// Returns the time that a commit has taken, without the part that saturation can explain.
+    fn service_time(&self, now: Instant, commit: Submission) -> Micros {
+        let queued = commit.in_flight_bytes * u64::from(self.device.shards) / SATURATED_BYTES_PER_MICROSECOND;
+        now.saturating_duration_since(commit.at + Micros(queued))
+    }
+
+    /// Returns the lowest service time of the commits since the last call. If there were none, returns the previous result, or
+    /// the age of a commit in flight if that is higher.
+    pub(crate) fn take_service_time(&mut self, now: Instant) -> Micros {
+        if let Some(fastest) = self.fastest.take() {
+            self.last_fastest = fastest;
+            return fastest;
+        }
+        let pending = self.in_flight.front().map(|commit| self.service_time(now, *commit));
+        self.last_fastest.max(pending.unwrap_or_default())
     }
 
     #[inline]

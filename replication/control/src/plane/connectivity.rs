@@ -33,6 +33,8 @@ pub(super) enum Staleness {
     LogStalled,
     /// A shard or its journal makes no progress, so the node reports itself as unhealthy and is fenced.
     ShardStalled,
+    /// The node is demoted, and has not applied the entries that name its successors.
+    Demoted,
 }
 
 #[derive(Default)]
@@ -71,7 +73,7 @@ impl Connectivity {
         let unreachable: Vec<_> = others().filter(|id| !is_reached(**id)).map(|id| id.0).collect();
         let has_controller_elsewhere = match staleness {
             Staleness::NoController => self.redirected_at.is_some_and(|at| cx.now < at + cx.session_timeout()),
-            Staleness::LogStalled | Staleness::ShardStalled => true,
+            Staleness::LogStalled | Staleness::ShardStalled | Staleness::Demoted => true,
         };
         let may_be_replaced = !unreachable.is_empty() || (has_controller_elsewhere && others().next().is_some());
         let state = if may_be_replaced { State::Isolated } else { State::QuorumLost };
@@ -88,6 +90,7 @@ impl Connectivity {
         let cause = match staleness {
             Staleness::LogStalled => "writes to the metadata log do not complete".into(),
             Staleness::ShardStalled => "a shard does not respond, or its writes do not complete".into(),
+            Staleness::Demoted => "this broker is demoted, and too slow to apply that".into(),
             Staleness::NoController if unreachable.is_empty() => "no active controller is reachable".into(),
             Staleness::NoController => format!(
                 "no active controller is reachable, nor are brokers {unreachable:?}, so this node is cut off or the \

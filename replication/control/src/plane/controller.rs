@@ -22,6 +22,8 @@ use corelog_metadata::quorum::{MembershipChange, ProposalId, Role};
 use corelog_metadata::{BranchPoint, MetadataImage, MetadataRecord, NodeImage};
 
 use super::Context;
+use super::balancer::Balancer;
+use super::demotions::Demotions;
 use super::fencing::PendingFencing;
 use super::links::Route;
 use super::protocol::{Heartbeat, PeerMessage, Status};
@@ -51,10 +53,14 @@ fn is_leaving(image: &MetadataImage, node: &NodeImage) -> bool {
 pub(super) struct Controller {
     pub(super) term: u64,
     pub(super) sessions: Sessions,
+    pub(super) demotions: Demotions,
+    pub(super) balancer: Balancer,
     pending_fencing: PendingFencing,
     /// Whether other nodes could have metadata which the disks of the voters lack.
     may_be_restored: bool,
     has_proposed_branch_points: bool,
+    /// Whether the log may lack the initial voters of a new cluster.
+    must_record_voters: bool,
     /// The offset of the controller's last proposal.
     busy_until: MetadataOffset,
     /// The controller's proposals that have not been reported as applied.
@@ -80,9 +86,12 @@ impl Controller {
         Self {
             term: cx.log.quorum.term(),
             sessions,
+            demotions: Demotions::default(),
+            balancer: Balancer::default(),
             pending_fencing: PendingFencing::default(),
             may_be_restored,
             has_proposed_branch_points: false,
+            must_record_voters: cx.log.image().nodes().is_empty() && cx.log.quorum.membership().members().count() > 1,
             busy_until: MetadataOffset(0),
             proposals: Vec::new(),
             paused_until: Instant::ZERO,
@@ -129,6 +138,7 @@ impl Controller {
         for record in &applied.entry.records {
             if let MetadataRecord::TransferLeaders { leader, .. } = record {
                 self.transferred_at.insert(*leader, cx.now);
+                self.demotions.handle_transfer(*leader);
             }
         }
 
@@ -144,6 +154,12 @@ impl Controller {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
         self.sessions.update(cx);
         if cx.log.image().offset() < self.busy_until || !cx.log.quorum.is_accepting_proposals() {
+            return;
+        }
+
+        if self.must_record_voters {
+            self.must_record_voters = cx.log.quorum.repeat_membership().is_err();
+            self.busy_until = cx.log.quorum.last();
             return;
         }
 
@@ -168,6 +184,10 @@ impl Controller {
             return;
         }
 
+        if !cx.log.is_sole_member() {
+            self.heal(cx);
+        }
+
         self.run_tasks(cx);
         for records in self.sessions.registrations(cx) {
             let records = expand_initial_users(cx.log.image(), records);
@@ -175,6 +195,18 @@ impl Controller {
         }
         self.update_nodes(cx);
         self.update_membership(cx);
+    }
+
+    /// Advances the demotions or, if they need nothing, the balancer.
+    fn heal(&mut self, cx: &mut Context<'_>) {
+        let Some((records, step)) = self.demotions.poll(cx) else {
+            let moves = self.balancer.poll(cx);
+            self.propose(cx, &moves);
+            return;
+        };
+        if self.propose(cx, &records) {
+            self.demotions.handle_proposed(cx, step);
+        }
     }
 
     /// Returns whether the periodic tasks have seen the current image.
@@ -240,14 +272,14 @@ impl Controller {
     /// Returns whether a new data directory may be registered for the node id.
     fn may_join(&self, cx: &Context<'_>, id: BrokerId) -> bool {
         let nodes = cx.log.image().nodes();
-        let is_member = cx.log.quorum.membership().role(id).is_some();
         if nodes.contains_key(&id) {
+            let is_member = cx.log.quorum.membership().role(id).is_some();
             return !is_member && self.sessions.is_gone(cx, id);
         }
 
         // The founder registers first: other nodes exchange Raft messages only with registered directories.
         let local = cx.log.local().id;
-        id == local || (nodes.contains_key(&local) && !is_member)
+        id == local || nodes.contains_key(&local)
     }
 
     /// Returns the record that brings a registered node up to date, with a line for the log.
@@ -384,8 +416,8 @@ impl Controller {
     /// Returns the next records that move leadership back to the preferred replicas.
     fn plan_balance(&mut self, cx: &Context<'_>) -> Vec<MetadataRecord> {
         self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
-        let excluded: Vec<_> = self.transferred_at.keys().copied().collect();
         let image = cx.log.image();
+        let excluded: Vec<_> = self.transferred_at.keys().copied().chain(image.demoted_brokers()).collect();
         let records =
             if image.offset() == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
 
@@ -400,13 +432,13 @@ impl Controller {
         records
     }
 
-    /// Returns the running voter with the longest log, other than this node.
+    /// Returns the running voter with the longest log, other than this node and preferably not a slow one.
     pub(super) fn successor(&self, cx: &Context<'_>) -> Option<BrokerId> {
         let is_running = |id: &BrokerId| self.sessions.live(cx, *id).is_some_and(|it| it.is_healthy && !it.is_stopping);
         let voters = cx.log.quorum.membership().with_role(Role::Voter).filter(|id| *id != cx.log.local().id);
         voters
             .filter(is_running)
             .filter(|id| cx.route(*id, true).is_some())
-            .max_by_key(|id| cx.log.quorum.replicated(*id))
+            .max_by_key(|id| (!self.demotions.is_slow(*id), cx.log.quorum.replicated(*id)))
     }
 }

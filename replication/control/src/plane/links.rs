@@ -235,6 +235,10 @@ impl Links {
             return false;
         };
 
+        if !message.exists_in(link.peer.version) {
+            return false;
+        }
+
         let frame = message.encode(link.peer.version);
         link.unsent_bytes += frame.len();
         link.last_sent = now;

@@ -8,11 +8,12 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use corelog_base::config::BalancerMode;
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_metadata::quorum::{MembershipChange, MembershipError, ProposalId, ProposeError, Role};
-use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage, encoding};
+use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage, balancer, encoding};
 use corelog_wire::error_code::ErrorCode;
 
 use super::Context;
@@ -197,6 +198,16 @@ fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, OperationOu
         return Err(OperationOutcome::Retry);
     }
     records.extend(retirements);
+
+    // The balancer's own reassignments do not pass through here.
+    if cx.balancer_mode() != BalancerMode::Off {
+        let pin = |record: &MetadataRecord| match record {
+            MetadataRecord::Reassign { topic_id, partition, .. } => Some(balancer::pin((*topic_id, *partition))),
+            _ => None,
+        };
+        let pins: Vec<MetadataRecord> = records.iter().filter_map(pin).collect();
+        records.extend(pins);
+    }
     Ok(cx.log.propose(&records)?)
 }
 
@@ -243,6 +254,11 @@ fn add_voter(
 }
 
 fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Result<ProposalId, OperationOutcome> {
+    // DescribeQuorum shows a voter that has never started with a zero directory id.
+    if cx.is_awaited_voter(id) && directory_id.0 == [0; 16] {
+        return Ok(cx.log.change_membership(MembershipChange::Remove(id))?);
+    }
+
     let node = match find_node(cx, id, directory_id) {
         Some(node) if is_voter(cx, id) => node,
         _ => {

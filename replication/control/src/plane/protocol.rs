@@ -17,6 +17,7 @@ use corelog_wire::error_code::ErrorCode;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use crate::message::Usage;
 use crate::metadata::{Operation, QuorumStatus};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -40,6 +41,25 @@ pub(super) enum PeerMessage {
     Request { id: u64, operation: Operation },
     /// Sent on the connection of the request.
     Response { id: u64, outcome: OperationOutcome },
+    /// To the active controller, several times a second. Since version 4, like the following ones.
+    Health(HealthReport),
+    /// The response to a demoted broker: it has lost its leaderships in the entries up to this offset.
+    Demoted { offset: u64 },
+    /// To the active controller, while the balancer is on.
+    Usage(Usage),
+}
+
+/// The measurements by which the controller compares a broker with its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(super) struct HealthReport {
+    /// The highest latency among its disks and shards, in microseconds.
+    pub(super) latency: u64,
+    /// For how long that has been high without interruption, in microseconds.
+    pub(super) slow_for: u64,
+    /// Describes the slow part, if there is one.
+    pub(super) cause: String,
+    /// The brokers that do not respond to it.
+    pub(super) unreachable: Vec<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -111,6 +131,11 @@ pub(super) enum DecodeError {
 }
 
 impl PeerMessage {
+    /// Returns whether a node with this version of the peer protocol can decode the message.
+    pub(super) fn exists_in(&self, version: u16) -> bool {
+        version >= 4 || !matches!(self, Self::Health(_) | Self::Demoted { .. } | Self::Usage(_))
+    }
+
     /// Encodes a frame, including its length prefix.
     pub(super) fn encode(&self, version: u16) -> Bytes {
         let body = rkyv::to_bytes::<rancor::Error>(self).expect("a message serializes into memory");
@@ -212,6 +237,9 @@ mod tests {
             ("retry", response(OperationOutcome::Retry)),
             ("decided", response(OperationOutcome::Decided { offset: 1, error: Some((2, "reason".into())) })),
             ("described", response(OperationOutcome::Described(quorum))),
+            ("health", M::Health(HealthReport { latency: 1, slow_for: 2, cause: host(), unreachable: vec![3, 4] })),
+            ("demoted", M::Demoted { offset: 1 }),
+            ("usage", M::Usage(Usage { used_bytes: 1, total_bytes: 2, sizes: vec![(directory_id, 4, 5)] })),
         ];
         let frames = samples.map(|(label, message)| {
             // A new variant needs a sample.
@@ -222,6 +250,9 @@ mod tests {
             | M::Status(_)
             | M::Redirect { .. }
             | M::Refusal(_)
+            | M::Health(_)
+            | M::Demoted { .. }
+            | M::Usage(_)
             | M::Request {
                 operation:
                     Operation::Propose(_)

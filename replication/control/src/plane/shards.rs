@@ -5,10 +5,11 @@ use alloc::vec::Vec;
 
 use corelog_base::io::{Action, Outbox};
 use corelog_base::types::{Instant, Micros, ShardId};
+use corelog_metadata::BrokerList;
 
-use crate::message::ControlMessage;
+use crate::message::{ControlMessage, ShardProgress};
 
-const PROBE_INTERVAL: Micros = Micros::from_secs(1);
+const PROBE_INTERVAL: Micros = Micros::from_millis(250);
 /// Time without progress after which the node reports itself as unhealthy, so that it is fenced.
 const STALL_TIMEOUT: Micros = Micros::from_secs(10);
 
@@ -29,17 +30,24 @@ impl Progress {
     }
 
     pub(super) fn is_stalled(self, now: Instant) -> bool {
-        now >= self.at + STALL_TIMEOUT
+        self.stalled_for(now) >= STALL_TIMEOUT
+    }
+
+    pub(super) fn stalled_for(self, now: Instant) -> Micros {
+        now.saturating_duration_since(self.at)
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct ShardState {
+#[derive(Clone, Debug, Default)]
+pub(super) struct ShardState {
     applied: u64,
     progress: Progress,
-    /// Whether a probe is waiting for its response.
-    is_probed: bool,
-    has_responded: bool,
+    /// The time of the probe that is waiting for its response.
+    pub(super) probed_at: Option<Instant>,
+    pub(super) has_responded: bool,
+    /// From the last response.
+    pub(super) latency: Micros,
+    pub(super) unreachable: BrokerList,
 }
 
 pub(super) struct Shards {
@@ -63,11 +71,18 @@ impl Shards {
         self.shards[usize::from(shard.0)].applied = offset;
     }
 
-    pub(super) fn handle_progress(&mut self, now: Instant, shard: ShardId, sequence: Option<u64>) {
+    pub(super) fn handle_progress(&mut self, now: Instant, shard: ShardId, progress: ShardProgress) {
         let shard = &mut self.shards[usize::from(shard.0)];
-        shard.is_probed = false;
+        shard.probed_at = None;
         shard.has_responded = true;
-        shard.progress.record(now, sequence);
+        shard.progress.record(now, progress.sequence);
+        shard.latency = progress.latency;
+        shard.unreachable = progress.unreachable;
+    }
+
+    /// Returns the state of each shard, in shard order.
+    pub(super) fn states(&self) -> &[ShardState] {
+        &self.shards
     }
 
     /// Returns whether every shard has responded to a probe. One that has not may count as stalled while it starts.
@@ -101,8 +116,8 @@ impl Shards {
         self.next_probe = now + PROBE_INTERVAL;
 
         for (id, shard) in (0..).zip(&mut self.shards) {
-            if !shard.is_probed {
-                shard.is_probed = true;
+            if shard.probed_at.is_none() {
+                shard.probed_at = Some(now);
                 self.outbox.send(ShardId(id), ControlMessage::Probe, actions);
             }
         }

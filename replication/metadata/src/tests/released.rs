@@ -69,15 +69,24 @@ fn released_encodings_are_unchanged() {
         expected: Some("old".into()),
         value: "new".into(),
     };
-    for (label, record) in
-        [("transfer leaders", transfer), ("replace topic config", replacement)].into_iter().chain(remote_records())
-    {
+    let later = [("transfer leaders", transfer), ("replace topic config", replacement)];
+    for (label, record) in later.into_iter().chain(remote_records()).chain(shard_records()) {
         let batch = vec![record];
         let bytes = encoding::encode(&batch).unwrap();
         assert_eq!(encoding::decode(&bytes), Ok(batch));
         samples.push((label, bytes));
     }
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
+}
+
+fn shard_records() -> [(&'static str, MetadataRecord); 2] {
+    let partition = PartitionIndex(1);
+    let moves = vec![crate::ShardMove { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(2), shard: 3 }];
+    let shards = vec![crate::ShardAssignment { broker: BrokerId(4), shard: 3, since: 5 }];
+    [
+        ("move to shards", MetadataRecord::MoveToShards { broker_id: BrokerId(4), moves }),
+        ("load shards", MetadataRecord::LoadShards { topic_id: TOPIC, partition, shards }),
+    ]
 }
 
 fn remote_records() -> [(&'static str, MetadataRecord); 7] {

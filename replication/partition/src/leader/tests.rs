@@ -208,7 +208,7 @@ impl Model {
 
         // As in `ReplicaTable::advance`.
         let previous = high_watermark(&self.log);
-        self.leader.update_joining(&self.log, &self.known, &[]);
+        self.leader.update_joining(&self.log, &self.known, &AvoidedBrokers::default());
         self.log.set_replicated_end(self.leader.replicated_end(&self.log));
         self.leader.assert_high_watermark(&self.log, previous);
         if self.leader.propose_expansion(&self.log, &self.known) {

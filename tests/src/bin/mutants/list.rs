@@ -7,6 +7,7 @@ mod backlog;
 mod conditional;
 mod consumer_groups;
 mod groups;
+mod healing;
 mod journal;
 mod log;
 mod log_dirs;
@@ -36,7 +37,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 27] = [
+const LISTS: [(&[Mutant], &[&str]); 31] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -53,6 +54,10 @@ const LISTS: [(&[Mutant], &[&str]); 27] = [
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
+    (healing::SHARD_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
+    (healing::SICK_NODE_MUTANTS, &["--cluster", "--scenario", "sick-node"]),
+    (healing::ALL_SLOW_MUTANTS, &["--cluster", "--scenario", "all-slow"]),
+    (healing::BALANCER_MUTANTS, &["--cluster", "--scenario", "balancer"]),
     (queues::MUTANTS, &["--scenario", "queues", "--nodes", "one"]),
     (queues::KEY_ORDER_MUTANTS, &["--scenario", "key-order", "--nodes", "one"]),
     (conditional::MUTANTS, &["--cluster", "--scenario", "conditional"]),

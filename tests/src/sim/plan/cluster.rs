@@ -109,6 +109,7 @@ impl Plan {
             .with_some_epoch_producers()
             .with_some_compacted_moves()
             .with_some_backlog()
+            .with_some_healing()
     }
 
     /// Returns a plan with random timing, settings and clocks, but without topics, clients and faults.

@@ -71,6 +71,12 @@ pub enum Scenario {
     Copies,
     /// Scheduled delivery, with random faults
     Schedules,
+    /// One node has a slow or hung disk, or one link is broken, and the clients must recover while that lasts
+    SickNode,
+    /// All disks are slow or overloaded for ten minutes, and no node may be demoted
+    AllSlow,
+    /// The balancer fills new brokers under random faults, and then replaces a lost one
+    Balancer,
 }
 
 /// The number of nodes in a scenario.
@@ -135,6 +141,9 @@ impl Scenario {
             | Self::Tiering
             | Self::Copies
             | Self::Schedules
+            | Self::SickNode
+            | Self::AllSlow
+            | Self::Balancer
             | Self::Overload
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
@@ -215,6 +224,9 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::Overload => Self::overload(seed),
+                Scenario::SickNode => Self::sick_node(seed),
+                Scenario::AllSlow => Self::all_slow(seed),
+                Scenario::Balancer => Self::balancer(seed),
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::ForcedQuorum => Self::forced_quorum(seed),

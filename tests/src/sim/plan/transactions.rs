@@ -94,11 +94,11 @@ impl Plan {
         }
         faults.retain(|(at, ..)| *at < DENSE_LENGTH);
         plan.set_workload(clients, faults);
-        plan
+        plan.with_some_healing()
     }
 
     /// Adds the topics and settings. Returns the clients, of which the first must not crash.
-    fn configure_transactions(&mut self, random: &mut Random, interval: Duration) -> Vec<ClientPlan> {
+    pub(super) fn configure_transactions(&mut self, random: &mut Random, interval: Duration) -> Vec<ClientPlan> {
         // An expiration would write while the final shutdown of a cluster expects identical replicas.
         let id_expiration_ms = if self.is_cluster() { i32::MAX } else { *random.one_of(&[700, i32::MAX, i32::MAX]) };
         for node in &mut self.nodes {

@@ -287,8 +287,9 @@ impl Admin {
                     _ => {}
                 }
             }
-            // The disk is slow. The history allows either outcome.
-            (Ok(Some(rejection)), Operation::DeleteRecords(..)) if rejection.error == ErrorCode::REQUEST_TIMED_OUT => {}
+            // The disk is slow, or the partition moves to another shard. The history allows either outcome.
+            (Ok(Some(rejection)), Operation::DeleteRecords(..))
+                if [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER].contains(&rejection.error) => {}
             // A crash has taken the log end below the offset since the request was built.
             (Ok(Some(rejection)), Operation::DeleteRecords(..))
                 if rejection.error == ErrorCode::OFFSET_OUT_OF_RANGE && self.may_lose_trimmed_records(cx) => {}

@@ -100,6 +100,7 @@ impl World {
             shards: self.nodes[node].shards,
             accept_loss: self.nodes[node].accepts_loss,
             is_joining: node > 0 || self.nodes[node].wipes > 0,
+            initial_voters: Vec::new(),
             force_new_quorum: false,
         }
     }
@@ -232,9 +233,8 @@ impl World {
             let topic =
                 first.metadata().image().topic_by_name(name).ok_or_else(|| format!("topic {name} is missing"))?;
             for partition in 0..partitions {
-                let owner = first.topology().owner(topic.id(), partition);
-                let logs = process.shard(owner).logs();
-                let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is missing"))?;
+                let held = process.find_log(topic.id(), partition);
+                let (logs, id) = held.ok_or_else(|| format!("{name}-{partition} is missing"))?;
                 let offsets = (logs.partition(id).first_offset().0, logs.durable_end_offset(id).0);
                 found.push((name.clone(), partition, offsets, logs.leader_epoch(id).0));
             }
@@ -267,8 +267,8 @@ impl World {
         let Some(process) = &self.nodes[0].process else { return };
         let first = process.shard(METADATA_SHARD);
         let Some(id) = first.metadata().image().topic_by_name(topic).map(|topic| topic.id()) else { return };
-        let logs = process.shard(first.topology().owner(id, partition)).logs();
-        let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found).0);
+        let found = process.find_log(id, partition);
+        let high_watermark = found.map_or(i64::MAX, |(logs, id)| logs.durable_end_offset(id).0);
         if high_watermark < end {
             let message = format!("{topic}-{partition}: records up to {end} are acknowledged");
             self.history.fail(format!("{message}, but the high watermark is {high_watermark}"));

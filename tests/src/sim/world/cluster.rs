@@ -46,6 +46,9 @@ impl World {
         self.run_phase("completing admin requests", |world| {
             world.pending_membership().or_else(|| world.pending_replication(false)).or_else(|| world.pending_voters())
         });
+        if self.plan.has_balancer() && self.history.violation().is_none() {
+            self.check_balancer();
+        }
         self.spawn_final_producer();
         self.run_phase("the final write", |world| world.pending_work());
         self.spawn_auditors();
@@ -217,7 +220,7 @@ impl World {
         (0..self.nodes.len()).filter_map(term).max().map(|(_, node)| node)
     }
 
-    fn hosts_replica(&self, node: usize) -> bool {
+    pub(super) fn hosts_replica(&self, node: usize) -> bool {
         let mut partitions = self.history.metadata.topics().flat_map(|topic| topic.partitions());
         partitions.any(|it| it.replicas.contains(&BrokerId(node as i32)))
     }

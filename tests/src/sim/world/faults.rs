@@ -77,6 +77,18 @@ impl World {
                 let until = until(duration);
                 self.nodes[node].disk.as_mut().expect("a process has a disk").stall("", until);
             }
+            Fault::SlowDisk(delay, duration) => {
+                let until = until(duration);
+                self.nodes[node]
+                    .disk
+                    .as_mut()
+                    .expect("a process has a disk")
+                    .delay_flushes(delay.as_micros() as u64, until);
+            }
+            Fault::LimitDisk(limit) => {
+                self.nodes[node].disk.as_mut().expect("a process has a disk").set_rate_limit(Some(limit))
+            }
+            Fault::MoveShards => self.move_shards(node),
             Fault::DiskFull(duration) => self.fill_disk(node, until(duration)),
             Fault::ClientPartition(duration) => self.cut_from_clients(node, until(duration)),
             Fault::Clock(ms) if self.plan.is_cluster() => self.nodes[node].clock.skew_ms = ms,
@@ -290,6 +302,9 @@ impl World {
             machine.crash_trigger = None;
             if let Some(disk) = &mut machine.disk {
                 disk.heal();
+                if self.plan.nodes[node].disk_rate.is_none() {
+                    disk.set_rate_limit(None);
+                }
                 for (label, times) in disk.counts() {
                     self.report.count(&format!("disk: {label}"), *times);
                 }

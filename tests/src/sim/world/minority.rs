@@ -156,8 +156,4 @@ impl World {
         }
         ends
     }
-
-    fn run_for(&mut self, duration: Duration) {
-        self.run_until(self.now_us + duration.as_micros() as u64, |_| false);
-    }
 }

@@ -107,10 +107,12 @@ impl World {
 
     /// Checks that the shards `after` recovery have everything that was visible `before`.
     fn check_preserved<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Machine]) -> Result<(), String> {
-        for (before, after) in before.zip(after.iter().filter_map(Machine::as_shard)) {
+        for before in before {
             for live in before.logs().iter().filter(|live| live.config().durability == Durability::Fsync) {
                 let what = format!("{}-{}", live.topic(), live.index());
-                let Some(id) = after.logs().find(live.topic_id(), live.index()) else {
+                let mut shards = after.iter().filter_map(Machine::as_shard);
+                let held = shards.find_map(|shard| Some((shard, shard.logs().find(live.topic_id(), live.index())?)));
+                let Some((after, id)) = held else {
                     match self.history.may_be_deleted(live.topic()) {
                         true => continue,
                         false => return Err(format!("{what} would be lost")),

@@ -34,6 +34,7 @@ pub(crate) fn options(shards: u32) -> StartOptions {
         shards,
         accept_loss: false,
         is_joining: false,
+        initial_voters: Vec::new(),
         force_new_quorum: false,
     }
 }

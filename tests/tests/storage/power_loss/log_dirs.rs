@@ -294,7 +294,7 @@ impl Script {
         // A replica may need its directory, the target of its move, and the directory of its shard's journal.
         let in_use: Vec<u8> = self.model.config.offline_log_dirs.complement(3).collect();
         for index in (0..PARTITIONS).filter(|index| !self.needs.contains_key(index)).collect::<Vec<_>>() {
-            let shard = self.node.shard().topology().owner(self.model.topic_id, index);
+            let shard = self.node.shard().topology().initial_owner(self.model.topic_id, index);
             let mut dirs = BTreeSet::from([self.log_dir_of(index), in_use[usize::from(shard.0) % in_use.len()]]);
             dirs.extend(self.node.logs_of(self.model.topic_id, index).future_replicas().map(|it| it.log_dir));
             self.needs.insert(index, dirs);

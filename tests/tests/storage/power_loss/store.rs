@@ -102,6 +102,7 @@ impl Store {
             shards,
             accept_loss: false,
             is_joining: false,
+            initial_voters: Vec::new(),
             force_new_quorum: false,
         }
     }

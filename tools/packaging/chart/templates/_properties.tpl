@@ -16,6 +16,7 @@
   "listener.security.protocol.map" "KAFKA:PLAINTEXT"
   "corelog.peer.listener" "0.0.0.0:9093"
   "corelog.peer.seeds" (join "," $seeds)
+  "corelog.balancer.mode" "on"
   "default.replication.factor" (len $seeds)
   "min.insync.replicas" (ternary 2 1 (ge $replicas 3)) }}
 

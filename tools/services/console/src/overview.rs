@@ -6,7 +6,7 @@ use std::time::Duration;
 use askama::Template;
 use corelog_client::admin::{BrokerDescription, ClusterDescription, PartitionDescription, TopicDescription};
 use corelog_client::cluster_admin::Quorum;
-use corelog_client::health::PartitionState;
+use corelog_client::health::{self, PartitionState};
 use corelog_client::load::{self, Load};
 use corelog_client::{admin, cluster_admin};
 use corelog_wire::api::describe_cluster::LoadSample;
@@ -107,6 +107,9 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     if state.lacks_controller() {
         session.warn("Without an active controller, no leader is elected and no broker is fenced.");
     }
+    for (id, reason) in &state.demotions {
+        session.warn(format_args!("Broker {id} is demoted: {reason}."));
+    }
 
     let nodes = state.nodes();
     let health = Health::of(state.partitions().map(|(_, partition)| partition));
@@ -167,6 +170,8 @@ struct ClusterState {
     loads: BTreeMap<i32, Load>,
     /// The used fraction of each broker's fullest volume.
     disks: BTreeMap<i32, f64>,
+    /// The reason for each demoted broker.
+    demotions: BTreeMap<i32, String>,
     topics: Vec<TopicDescription>,
     quorum: Option<Quorum>,
 }
@@ -188,7 +193,8 @@ impl ClusterState {
 
         let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
         let topics = session.topics(None).ok_or_else(PageError::no_response)?;
-        let mut state = Self { cluster, may_describe, loads, disks, topics, quorum: None };
+        let demotions = session.call(health::describe_demotions(), health::decode_demotions).unwrap_or_default();
+        let mut state = Self { cluster, may_describe, loads, disks, demotions, topics, quorum: None };
 
         // This request waits for the controller, and would delay later ones on its connection.
         if may_describe {
@@ -249,6 +255,7 @@ impl ClusterState {
         let state = match (broker.is_fenced, is_up) {
             (true, _) => Badge::bad("Fenced"),
             (false, false) => Badge::bad("Unreachable"),
+            (false, true) if self.demotions.contains_key(&broker.id) => Badge::warning("Demoted"),
             (false, true) => Badge::good("Up"),
         };
 
@@ -273,6 +280,8 @@ impl ClusterState {
             Badge::bad("Partitions under min ISR")
         } else if self.disks.values().any(|used| *used >= 1.0) {
             Badge::bad("Disk full")
+        } else if !self.demotions.is_empty() {
+            Badge::warning("Broker demoted")
         } else if health.under_replicated > 0 || self.loads.len() < self.cluster.brokers.len() {
             Badge::warning("Degraded")
         } else {

@@ -16,12 +16,12 @@ use serde_json::json;
 use super::admin::{
     Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running, single_replica_warning,
 };
-use super::planner::{self, Goal, TooFewBrokers};
 use crate::exit::Failure;
 use crate::interrupt::Interrupt;
 use crate::output::{Table, count, is_internal, notice, or_dash, show};
 use crate::requests::describe_named;
 use crate::size;
+use corelog_metadata::planner::{self, Goal, TooFewBrokers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -448,6 +448,7 @@ fn planner_inputs(
             factor: task.factor(&partition.0).unwrap_or(replicas.len()),
             replicas,
             bytes: sizes.get(partition).and_then(|sizes| sizes.values().copied().max()).unwrap_or(0),
+            is_pinned: false,
         });
     }
     inputs
@@ -494,7 +495,7 @@ fn usable_brokers(
                 return Err(Failure::new(format!("node {id} is fenced; {hint}")));
             }
             _ if !is_fenced && admin.is_cordoned(id)? => {}
-            _ => usable.push(planner::Broker { id, rack, is_fenced }),
+            _ => usable.push(planner::Broker { id, rack, is_fenced, is_full: false }),
         }
     }
     Ok(usable)

@@ -33,6 +33,8 @@ pub(super) struct Node {
     pub(super) member: Option<QuorumMember>,
     /// Not fenced, but does not respond.
     pub(super) is_unreachable: bool,
+    /// The reason why it is demoted, if it is.
+    pub(super) demotion: Option<String>,
     pub(super) leaders: usize,
     pub(super) replicas: usize,
     pub(super) out_of_sync: usize,
@@ -93,6 +95,7 @@ impl Survey {
             }
         }
         survey.read_replication_details(admin);
+        survey.read_demotions(admin);
 
         for state in survey.partitions.values() {
             for id in &state.replicas {
@@ -178,6 +181,20 @@ impl Survey {
         if missing.len() >= blocking {
             let ids: Vec<_> = missing.iter().map(|voter| voter.id).collect();
             self.quorum_loss = Some(format!("the controller no longer hears from voters {}", id_list(&ids)));
+        }
+    }
+
+    /// A broker whose disk hangs does not know that it is demoted, so this asks the controller if that is a broker.
+    fn read_demotions(&mut self, admin: &mut Admin) {
+        let controller = self.controller().filter(|id| self.working_brokers().contains(id));
+        let build = || match controller {
+            Some(id) => Call { target: Target::Broker(id), ..health::describe_demotions() },
+            None => health::describe_demotions(),
+        };
+        let decode = |response: &Response| health::decode_demotions(response).map(Ok);
+        let found = self.optional(admin, |admin| admin.request("read the demoted brokers", build, decode));
+        for (id, reason) in found.unwrap_or_default() {
+            self.nodes.entry(id).or_default().demotion = Some(reason);
         }
     }
 

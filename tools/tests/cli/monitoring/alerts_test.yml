@@ -15,6 +15,7 @@ tests:
       - { series: 'kafka_server_replicamanager_underminisrpartitioncount{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'kafka_server_replicamanager_underreplicatedpartitions{job="corelog", instance="a"}', values: 9x3 0x36 }
       - { series: 'kafka_controller_kafkacontroller_fencedbrokercount{job="corelog", instance="a"}', values: 1x3 0x36 }
+      - { series: 'corelog_broker_demoted{job="corelog", instance="a", broker="2", reason="r"}', values: 1 stale }
       - { series: 'kafka_server_replicamanager_isrshrinks_total{job="corelog", instance="a"}', values: 0 9x39 }
       - { series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 0x40 }
@@ -60,6 +61,7 @@ tests:
       - { series: 'kafka_server_replicamanager_underminisrpartitioncount{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'kafka_server_replicamanager_underreplicatedpartitions{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'kafka_controller_kafkacontroller_fencedbrokercount{job="corelog", instance="a"}', values: 1x40 }
+      - { series: 'corelog_broker_demoted{job="corelog", instance="a", broker="2", reason="r"}', values: 1x40 }
       - { series: 'kafka_server_replicamanager_isrshrinks_total{job="corelog", instance="a"}', values: 0+1x40 }
       - { series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="corelog", instance="a"}', values: 0+1x40 }
       - { series: 'corelog_shard_disk_full{job="corelog", instance="a", shard="0"}', values: 1x40 }
@@ -96,6 +98,7 @@ tests:
           - { labels: '{alertname="CorelogNoActiveController"}', value: 1 }
           - { labels: '{alertname="CorelogOfflinePartitions"}', value: 1 }
           - { labels: '{alertname="CorelogUnderMinIsr"}', value: 1 }
+          - { labels: '{alertname="CorelogBrokerDemoted"}', value: 1 }
           - { labels: '{alertname="CorelogUncleanElection"}', value: 1 }
           - { labels: '{alertname="CorelogDiskFull"}', value: 1 }
           - { labels: '{alertname="CorelogLogDirectoryOffline"}', value: 1 }
@@ -113,6 +116,7 @@ tests:
           - { labels: '{alertname="CorelogUnderReplicated"}', value: 1 }
           - { labels: '{alertname="CorelogBrokerFenced"}', value: 1 }
           - { labels: '{alertname="CorelogIsrUnstable"}', value: 1 }
+          - { labels: '{alertname="CorelogBrokerDemoted"}', value: 1 }
           - { labels: '{alertname="CorelogUncleanElection"}', value: 1 }
           - { labels: '{alertname="CorelogDiskFull"}', value: 1 }
           - { labels: '{alertname="CorelogDiskSpaceLow"}', value: 1 }

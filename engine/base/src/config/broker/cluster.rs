@@ -8,6 +8,7 @@ use core::net::IpAddr;
 
 use corelog_metadata::ids::BrokerId;
 
+use super::BalancerMode;
 use super::keys::{field, optional};
 use super::tls::PEER_PROTOCOL;
 use super::{BrokerConfig, Endpoint, InternalListeners};
@@ -456,6 +457,43 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Whether leadership returns to preferred replicas automatically.",
         |config, value| {
             config.replication.auto_leader_rebalance = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.demotion.enable",
+        Kind::Boolean,
+        Some("true"),
+        "Whether the controller takes leaderships and ISR memberships from a broker with a slow disk or a broken link.",
+        |config, value| {
+            config.replication.is_demotion_enabled = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.shard.balance.interval.ms",
+        Kind::Long(0, I32_MAX),
+        Some("5000"),
+        "Interval at which a node measures its shards' load, to move replicas between them. 0 disables such moves.",
+        |config, value| {
+            config.replication.shard_balance_interval_ms = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        BalancerMode::KEY,
+        Kind::Choice(&["off", "on", "paused"]),
+        Some("off"),
+        "Whether the controller moves replicas to new nodes, and away from lost nodes, filling disks and shared racks.",
+        |_, _| Ok(()),
+    ),
+    field(
+        "corelog.balancer.node.timeout.ms",
+        Kind::Long(1_000, i64::MAX),
+        Some("900000"),
+        "Time for which a broker must be fenced before the balancer replaces its replicas.",
+        |config, value| {
+            config.replication.balancer_node_timeout_ms = value.unsigned();
             Ok(())
         },
     ),

@@ -224,6 +224,7 @@ const DYNAMIC: &[&str] = &[
     "compression.zstd.level",
     "config.providers",
     "cordoned.log.dirs",
+    "corelog.balancer.mode",
     "corelog.durability",
     "corelog.journal.backlog.max.bytes",
     "errors.deadletterqueue.auto.create.topics.enable",
@@ -337,9 +338,21 @@ mod tests {
         original.set_dynamic(&none, &none);
         for name in DYNAMIC {
             let mut accepted = 0;
-            for value in
-                ["1", "3", "2000000", "0.3", "true", "false", "compact", "gzip", "LogAppendTime", "memory", "*", "h:1"]
-            {
+            for value in [
+                "1",
+                "3",
+                "2000000",
+                "0.3",
+                "true",
+                "false",
+                "compact",
+                "gzip",
+                "LogAppendTime",
+                "memory",
+                "*",
+                "h:1",
+                "on",
+            ] {
                 let mut config = original.clone();
                 accepted += usize::from(config.set_dynamic(&none, &map(&[(name, value)])).is_empty());
                 assert_eq!(config.set_dynamic(&none, &none), []);

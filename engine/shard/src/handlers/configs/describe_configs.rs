@@ -120,6 +120,17 @@ fn encode_single(
     Ok(encoder.into_segments().into_iter().next().expect("the encoding is a single segment"))
 }
 
+/// Requested of the cluster's default broker resource, selects a read-only entry `<key>.<broker id>` for each demoted broker.
+const DEMOTIONS_KEY: &str = "corelog.demoted";
+
+fn describe_demotion((broker, reason): (corelog_metadata::ids::BrokerId, &str)) -> ConfigDescription {
+    ConfigDescription::read_only(
+        alloc::format!("{DEMOTIONS_KEY}.{broker}"),
+        reason,
+        "The reason why the broker is demoted.",
+    )
+}
+
 fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<Vec<ConfigDescription>, Rejection> {
     // An empty list selects all keys, like null.
     let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
@@ -132,7 +143,14 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
             let topic = cx.metadata.image().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
             Ok(describe_topic(cx.config, topic.configs(), is_requested))
         }
-        BROKER_RESOURCE if name.is_empty() => Ok(describe_cluster(cx.config, is_requested)),
+        BROKER_RESOURCE if name.is_empty() => {
+            let mut configs = describe_cluster(cx.config, is_requested);
+            // Tools that copy the configs of a cluster must not find these.
+            if keys.as_ref().is_some_and(|keys| keys.contains(DEMOTIONS_KEY)) {
+                configs.extend(cx.metadata.image().demotions().map(describe_demotion));
+            }
+            Ok(configs)
+        }
         BROKER_RESOURCE => {
             check_broker_id(cx, name)?;
             Ok(describe_broker(cx.config, is_requested))

@@ -261,7 +261,7 @@ impl DelayedProduce {
                     None if is_import || admission::is_oversized(cx, known, partition.index, len) => 0,
                     None => len,
                 };
-                let is_local = known.is_some_and(|topic| cx.topology.owns(topic.id(), partition.index));
+                let is_local = known.is_some_and(|topic| cx.owns(topic, partition.index));
                 if is_local && !cx.partitions.can_accept(next_bytes) {
                     return self.suspend(next_bytes, work);
                 }
@@ -441,7 +441,7 @@ impl TryComplete<Gathered<Self>> for DelayedProduce {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         self.pending_shards.retain(|shard| *shard != from);
         for partition in self.partitions.iter_mut().filter(|partition| partition.remote_shard == Some(from)) {
-            // A partition missing from the sub-response was deleted concurrently.
+            // A partition missing from the sub-response was deleted concurrently, or has moved to another shard.
             partition.error = unknown_topic(self.to.version);
         }
         for (entry, result) in results {

@@ -534,7 +534,7 @@ fn session_survives_a_move() {
     let mut f = Fixture::new(&[("corelog.connection.move.requests", "1"), ("connections.max.reauth.ms", "10000")]);
     let is_on_shard_0 = |f: &mut Fixture, name: &str| {
         let topic = f.host.create_topic(name, 1, &[]);
-        f.host.shard().topology().owns(topic, 0)
+        f.host.shard().topology().initially_owns(topic, 0)
     };
     let topic = (0..).map(|number| format!("t{number}")).find(|name| is_on_shard_0(&mut f, name)).unwrap();
     let [renewed, impostor, expired] = [(); 3].map(|()| {

@@ -46,7 +46,7 @@ fn setup_on(mut host: TestBroker) -> (TestBroker, ConnectionId, TopicId) {
 /// The partitions of a topic that a shard owns.
 fn owned(topic: TopicId, shards: u32, shard: u16) -> Vec<i32> {
     let topology = ShardTopology { shard_id: ShardId(shard), shard_count: shards };
-    ALL.into_iter().filter(|index| topology.owns(topic, *index)).collect()
+    ALL.into_iter().filter(|index| topology.initially_owns(topic, *index)).collect()
 }
 
 fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, partitions: &[i32], value: &str) -> i32 {

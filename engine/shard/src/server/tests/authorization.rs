@@ -151,7 +151,7 @@ fn owner_denies_a_produce_that_its_origin_allowed() {
     host.commit();
     send_produce(&mut host, alice, "test", "t", 2);
     host.release_messages();
-    let local = host.shard().topology().owns(topic, 1);
+    let local = host.shard().topology().initially_owns(topic, 1);
     let mut expected = [ErrorCode::NONE; 2];
     expected[usize::from(local)] = DENIED;
     assert_eq!(produced(&mut host, alice), expected);

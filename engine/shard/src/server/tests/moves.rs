@@ -20,7 +20,7 @@ const WINDOW: usize = 4;
 fn setup() -> (TestBroker, ConnectionId, ShardId) {
     let mut host = TestBroker::with_shards(2, |config| config.connection_move_requests = WINDOW as u64);
     let topic = host.create_topic("t", 1, &[]);
-    let owner = host.shard().topology().owner(topic, 0);
+    let owner = host.shard().topology().initial_owner(topic, 0);
     let id = host.open(on_shard(1 - owner.0, 7));
     (host, id, owner)
 }

@@ -54,6 +54,10 @@ pub(super) fn check_append<'r>(
         return Err(Box::new(result.with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
     };
     let id = match locate_partition(cx, topic, assignment) {
+        // The previous owner may have appended the batch. Otherwise the origin reports a retriable error.
+        Location::Local(_) if params.request_cx.is_subrequest && has_moved_since(cx, assignment, params) => {
+            return Err(Box::new(result));
+        }
         Location::Local(id) => {
             result.is_local = true;
             id
@@ -102,6 +106,12 @@ pub(super) fn check_append<'r>(
     Ok(AdmittedBatch { target: Target { id, admitted }, result, records })
 }
 
+/// Returns whether a partition has moved to this shard since the request arrived.
+fn has_moved_since(cx: &Context<'_>, assignment: &PartitionAssignment, params: &ProduceParams<'_>) -> bool {
+    let chosen = assignment.shard_assignment(BrokerId(cx.config.node_id));
+    chosen.is_some_and(|chosen| chosen.since > params.request_cx.request.metadata_offset)
+}
+
 /// Explains to the client why its batch was not admitted.
 #[cold]
 fn admission_message(
@@ -129,7 +139,7 @@ fn admission_message(
 #[cold]
 fn not_leader(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> PartitionResult {
     let result = PartitionResult::new(assignment.index.0);
-    let owner = cx.topology.owner(topic.id(), assignment.index.0);
+    let owner = cx.owner(topic, assignment);
     let is_local = owner == cx.topology.shard_id;
     if !is_local && assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
         return PartitionResult { remote_shard: Some(owner), ..result };

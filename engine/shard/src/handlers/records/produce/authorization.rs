@@ -70,7 +70,7 @@ pub(super) fn denied(
     index: i32,
     error: ErrorCode,
 ) -> PartitionResult {
-    let is_local = topic.is_some_and(|topic| cx.topology.owns(topic.id(), index));
+    let is_local = topic.is_some_and(|topic| cx.owns(topic, index));
     if let Some(topic) = topic {
         cx.partitions.record_rejected_produce(topic.id(), index, 0);
     }

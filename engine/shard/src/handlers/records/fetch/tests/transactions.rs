@@ -95,7 +95,7 @@ impl Fixture {
     fn restart(&mut self, shards: u32) {
         self.fetcher.host.restart_with(shards);
         self.fetcher.id = self.fetcher.host.open(1);
-        self.shard = ShardTopology { shard_id: ShardId(0), shard_count: shards }.owner(TOPIC, self.partition).0;
+        self.shard = ShardTopology { shard_id: ShardId(0), shard_count: shards }.initial_owner(TOPIC, self.partition).0;
     }
 
     /// Runs one pass of compaction.
@@ -166,7 +166,7 @@ fn read_committed_stops_at_the_oldest_open_transaction() {
 #[test]
 fn long_poll_ends_when_the_high_watermark_passes_the_marker() {
     let topology = ShardTopology { shard_id: ShardId(0), shard_count: 2 };
-    let remote = (0..2).find(|index| topology.owner(TOPIC, *index) == ShardId(1)).unwrap();
+    let remote = (0..2).find(|index| topology.initial_owner(TOPIC, *index) == ShardId(1)).unwrap();
     for mut it in [Fixture::new(), Fixture::with_host(TestBroker::with_shards(2, |_| {}), remote, 1)] {
         it.run("w1");
         it.fetcher.min_bytes = 1;

@@ -1,4 +1,4 @@
-//! Computes replica assignments for `corelog cluster balance`, `drain` and `replicate`. Pure and deterministic.
+//! Computes replica assignments for `corelog cluster balance`, `drain` and `replicate`, and for the controller's balancer.
 //!
 //! In order of priority, a plan:
 //! 1. gives each partition its replication factor, and vacates the brokers that take no replicas;
@@ -9,7 +9,10 @@
 //! Counts are evened out along shortest augmenting paths, which finds the most even distribution of a topic that the
 //! racks allow.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
 
 /// Differences in size between two brokers up to this many bytes, or up to a tenth of the mean, are left alone.
 const BYTES_TOLERANCE: u64 = 64 << 20;
@@ -21,30 +24,40 @@ const NO_BROKER: i32 = -1;
 
 /// A broker that may appear in the planned assignments.
 #[derive(Clone, Debug)]
-pub(super) struct Broker {
-    pub(super) id: i32,
-    pub(super) rack: Option<String>,
+pub struct Broker {
+    /// The broker id.
+    pub id: i32,
+    /// `broker.rack`.
+    pub rack: Option<String>,
     /// A fenced broker keeps its replicas but gets no new ones.
-    pub(super) is_fenced: bool,
+    pub is_fenced: bool,
+    /// A full broker gets no new replicas either, but may lose some.
+    pub is_full: bool,
 }
 
 /// A partition's current assignment.
 #[derive(Clone, Debug)]
-pub(super) struct Partition {
+pub struct Partition {
     /// Equal for the partitions of one topic.
-    pub(super) topic: usize,
+    pub topic: usize,
     /// Broker ids, the preferred leader first.
-    pub(super) replicas: Vec<i32>,
+    pub replicas: Vec<i32>,
     /// The number of replicas that it shall have.
-    pub(super) factor: usize,
-    pub(super) bytes: u64,
+    pub factor: usize,
+    /// The size of its largest replica.
+    pub bytes: u64,
+    /// Whether its replicas and preferred leader must stay, except on brokers that are vacated.
+    pub is_pinned: bool,
 }
 
 /// The replicas that a plan may move.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Goal {
+pub enum Goal {
     /// Any replica.
     Balance,
+    /// Any replica, but not for the sake of sizes, which keep changing. The plan evens out the counts by about this many
+    /// transfers, and a later one continues.
+    Counts(usize),
     /// Only in partitions of this broker, and only from brokers that must be vacated.
     Drain(i32),
     /// Likewise, in the partitions whose replication factor changes.
@@ -53,10 +66,13 @@ pub(super) enum Goal {
 
 /// The partition at this index has more replicas than there are brokers to hold them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TooFewBrokers(pub(super) usize);
+pub struct TooFewBrokers(pub usize);
 
 /// Returns the target replicas of each partition. Replicas on brokers missing from `brokers` are moved.
-pub(super) fn plan(brokers: &[Broker], partitions: &[Partition], goal: Goal) -> Result<Vec<Vec<i32>>, TooFewBrokers> {
+///
+/// # Errors
+/// A partition has more replicas than there are brokers to hold them.
+pub fn plan(brokers: &[Broker], partitions: &[Partition], goal: Goal) -> Result<Vec<Vec<i32>>, TooFewBrokers> {
     let mut planner = Planner::new(brokers, partitions, goal);
     for index in 0..partitions.len() {
         if planner.is_selected(index) {
@@ -69,7 +85,7 @@ pub(super) fn plan(brokers: &[Broker], partitions: &[Partition], goal: Goal) -> 
     // Each step lowers a sum of squares without raising those of the steps before it, so the loops end.
     loop {
         let has_leveled_counts = planner.level_counts(Resource::Replicas);
-        let has_leveled_bytes = planner.level_bytes();
+        let has_leveled_bytes = !matches!(goal, Goal::Counts(_)) && planner.level_bytes();
         if !has_leveled_counts && !has_leveled_bytes {
             break;
         }
@@ -134,9 +150,12 @@ struct Planner<'a> {
     goal: Goal,
     /// A number per broker id that is equal within a rack. A broker without a rack is a rack of its own.
     racks: BTreeMap<i32, usize>,
-    /// Brokers that accept new replicas.
+    /// The brokers that are not fenced.
     loads: BTreeMap<i32, Load>,
+    full: BTreeSet<i32>,
     targets: Vec<Vec<i32>>,
+    /// The transfers that evening out the counts may still make.
+    transfers_left: usize,
 }
 
 impl<'a> Planner<'a> {
@@ -151,7 +170,10 @@ impl<'a> Planner<'a> {
             }
         }
 
-        let mut planner = Self { partitions, goal, racks, loads, targets: vec![Vec::new(); partitions.len()] };
+        let transfers_left = if let Goal::Counts(transfers) = goal { transfers } else { usize::MAX };
+        let targets = vec![Vec::new(); partitions.len()];
+        let full = brokers.iter().filter(|broker| broker.is_full).map(|broker| broker.id).collect();
+        let mut planner = Self { partitions, goal, racks, loads, full, targets, transfers_left };
         for (index, partition) in partitions.iter().enumerate() {
             planner.assign(index, partition.replicas.clone());
         }
@@ -160,7 +182,7 @@ impl<'a> Planner<'a> {
 
     fn is_selected(&self, index: usize) -> bool {
         match self.goal {
-            Goal::Balance => true,
+            Goal::Balance | Goal::Counts(_) => true,
             Goal::Drain(broker) => self.partitions[index].replicas.contains(&broker),
             Goal::Resize => self.partitions[index].replicas.len() != self.partitions[index].factor,
         }
@@ -172,7 +194,8 @@ impl<'a> Planner<'a> {
     }
 
     fn is_movable(&self, index: usize, broker: i32) -> bool {
-        matches!(self.goal, Goal::Balance) || !self.has_data(index, broker)
+        let may_move_data = matches!(self.goal, Goal::Balance | Goal::Counts(_)) && !self.partitions[index].is_pinned;
+        may_move_data || !self.has_data(index, broker)
     }
 
     /// Replaces a partition's target and updates the loads.
@@ -222,7 +245,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the best broker to replace `from`, or to add if that is [`NO_BROKER`].
     fn replacement(&self, index: usize, from: i32) -> Option<i32> {
-        let candidates = self.loads.keys().copied().filter(|id| !self.targets[index].contains(id));
+        let candidates =
+            self.loads.keys().copied().filter(|id| !self.targets[index].contains(id) && !self.full.contains(id));
         candidates.min_by_key(|id| (self.shares_rack(index, *id, from), self.fullness(index, *id)))
     }
 
@@ -299,10 +323,13 @@ impl<'a> Planner<'a> {
         match resource {
             Resource::Replicas => {
                 self.is_movable(index, from)
+                    && !self.full.contains(&to)
                     && !self.targets[index].contains(&to)
                     && (!self.shares_rack(index, to, from) || self.shares_rack(index, from, from))
             }
-            Resource::Leaders => self.is_selected(index) && self.targets[index].contains(&to),
+            Resource::Leaders => {
+                self.is_selected(index) && !self.partitions[index].is_pinned && self.targets[index].contains(&to)
+            }
         }
     }
 
@@ -350,7 +377,9 @@ impl<'a> Planner<'a> {
     fn level(&mut self, resource: Resource, scope: Scope) -> bool {
         let mut sources: BTreeSet<i32> = self.loads.keys().copied().collect();
         let mut has_changed = false;
-        while let Some(source) = sources.iter().copied().max_by_key(|id| self.rank(resource, scope, *id)) {
+        while self.transfers_left > 0
+            && let Some(source) = sources.iter().copied().max_by_key(|id| self.rank(resource, scope, *id))
+        {
             let Some(path) = self.shortest_path(resource, scope, source) else {
                 sources.remove(&source);
                 continue;
@@ -367,6 +396,7 @@ impl<'a> Planner<'a> {
             }
             for (index, pair) in partitions.into_iter().zip(path.windows(2)) {
                 self.transfer(index, pair[0], pair[1]);
+                self.transfers_left = self.transfers_left.saturating_sub(1);
             }
             has_changed = true;
         }
@@ -400,7 +430,7 @@ impl<'a> Planner<'a> {
                 if !previous.contains_key(&to) && self.transferable(resource, scope, from, to).next().is_some() {
                     previous.insert(to, from);
                     queue.push_back(to);
-                    best = std::cmp::min_by_key(best, to, count);
+                    best = core::cmp::min_by_key(best, to, count);
                     if count(&best) == lowest {
                         break 'search;
                     }
@@ -408,7 +438,7 @@ impl<'a> Planner<'a> {
             }
         }
 
-        let mut path: Vec<i32> = std::iter::successors(Some(best), |id| previous.get(id).copied()).collect();
+        let mut path: Vec<i32> = core::iter::successors(Some(best), |id| previous.get(id).copied()).collect();
         path.reverse();
         (count(&best) + 2 <= count(&source)).then_some(path)
     }
@@ -487,6 +517,8 @@ impl<'a> Planner<'a> {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::ToString;
+
     use fastrand::Rng;
 
     use super::*;
@@ -494,13 +526,17 @@ mod tests {
     const SEEDS: u64 = 1_000;
 
     fn brokers(racks: &[Option<u8>]) -> Vec<Broker> {
-        let broker =
-            |(id, rack): (i32, &Option<u8>)| Broker { id, rack: rack.map(|r| r.to_string()), is_fenced: false };
+        let broker = |(id, rack): (i32, &Option<u8>)| Broker {
+            id,
+            rack: rack.map(|r| r.to_string()),
+            is_fenced: false,
+            is_full: false,
+        };
         (0..).zip(racks).map(broker).collect()
     }
 
     fn partition(topic: usize, replicas: Vec<i32>, bytes: u64) -> Partition {
-        Partition { topic, factor: replicas.len(), replicas, bytes }
+        Partition { topic, factor: replicas.len(), replicas, bytes, is_pinned: false }
     }
 
     /// Returns the targets of each topic.

@@ -1,0 +1,293 @@
+//! The active controller's comparison of brokers with their peers. It [demotes](corelog_metadata::demotion) an outlier, and restores
+//! it once it has proved healthy.
+//!
+//! An *outlier* is a broker whose latency is far above that of most others, or one end of a broken link between two running brokers.
+//!
+//! Invariants:
+//! - Fewer than half of the unfenced brokers are demoted, or one of two. If most are slow, none is an outlier.
+//! - Each demotion of a broker doubles its next probation, so an intermittent fault does not make it flap.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::io::{Action, LogLevel, Mark};
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::controller::balance_leaders;
+use corelog_metadata::demotion::{DEMOTED_FACT, evacuate, set_demotion};
+use corelog_metadata::ids::{BrokerId, MetadataOffset};
+use corelog_metadata::{MetadataImage, MetadataRecord};
+
+use super::Context;
+use super::protocol::HealthReport;
+
+/// An outlier's lowest latency during [`SUSTAINED_TIME`] is at least this many times the median of its peers' means during
+/// [`MEAN_TIME`]. Single reports of overloaded disks differ by more than that.
+const OUTLIER_FACTOR: u64 = 8;
+const SUSTAINED_TIME: Micros = Micros::from_secs(1);
+const MEAN_TIME: Micros = Micros::from_secs(5);
+/// A demoted broker counts as healthy below this many times that median, or while it is not slow.
+const HEALTHY_FACTOR: u64 = 3;
+/// The time for which a broker must be slow without interruption.
+const SLOW_TIME: Micros = Micros::from_millis(1_500);
+/// The time for which a link must be reported as broken. A broker that was paused clears its own report sooner.
+const BROKEN_TIME: Micros = Micros::from_secs(1);
+/// An older report is no evidence. A broker that stays silent is fenced instead.
+const REPORT_AGE_MAX: Micros = Micros::from_secs(1);
+/// Any disk is slow for this long now and then, which does not restart a probation.
+const HICCUP: Micros = Micros::from_millis(400);
+/// Limits on the length of a reason.
+const REASON_CHARS_MAX: usize = 500;
+const LINKS_NAMED_MAX: usize = 5;
+const PROBATION_MIN: Micros = Micros::from_secs(10);
+const PROBATION_DOUBLINGS_MAX: u32 = 6;
+/// A broker's demotions are forgotten after it has been restored for this long.
+const MEMORY: Micros = Micros::from_secs(1_800);
+/// For this long after its restoration, a broker gets back each preferred leadership as soon as it is in sync.
+const RETURN_TIME: Micros = Micros::from_secs(600);
+
+/// The controller's knowledge of one broker.
+#[derive(Default)]
+struct Record {
+    report: HealthReport,
+    /// The times and latencies of the reports within [`MEAN_TIME`] of the last one.
+    latencies: VecDeque<(Instant, u64)>,
+    /// The brokers that it does not reach, each since its first such report.
+    unreachable: BTreeMap<BrokerId, Instant>,
+    /// While it is demoted, the start of its current probation.
+    healthy_since: Option<Instant>,
+    demotions: u32,
+    restored_at: Option<Instant>,
+}
+
+impl Record {
+    fn mean_latency(&self) -> u64 {
+        let sum = self.latencies.iter().fold(0_u64, |sum, (_, latency)| sum.saturating_add(*latency));
+        sum / self.latencies.len().max(1) as u64
+    }
+
+    fn sustained_latency(&self, now: Instant) -> u64 {
+        let recent = self.latencies.iter().filter(|(at, _)| now < *at + SUSTAINED_TIME);
+        recent.map(|(_, latency)| *latency).min().unwrap_or(0)
+    }
+}
+
+/// The purpose of an entry.
+pub(super) enum Step {
+    /// With the reason.
+    Demote(BrokerId, String, Mark),
+    Restore(BrokerId),
+    /// Takes further leaderships from the demoted brokers.
+    Evacuate,
+    /// Returns leaderships to the restored ones.
+    Return,
+}
+
+#[derive(Default)]
+pub(super) struct Demotions {
+    brokers: BTreeMap<BrokerId, Record>,
+    /// The offset of an image in which the demoted brokers had nothing left to give up, and the restored ones nothing to get back.
+    settled_at: MetadataOffset,
+    /// Whether entries that take leaderships were proposed since then.
+    is_evacuating: bool,
+    /// The offset by which the last of those entries was applied.
+    evacuated_at: Option<MetadataOffset>,
+}
+
+impl Demotions {
+    pub(super) fn handle_report(&mut self, now: Instant, broker: BrokerId, report: HealthReport) {
+        let record = self.brokers.entry(broker).or_default();
+        let earlier = core::mem::take(&mut record.unreachable);
+        for peer in report.unreachable.iter().copied().map(BrokerId) {
+            record.unreachable.insert(peer, earlier.get(&peer).copied().unwrap_or(now));
+        }
+
+        record.latencies.push_back((now, report.latency));
+        record.latencies.retain(|(at, _)| now < *at + MEAN_TIME);
+        record.report = report;
+    }
+
+    /// Returns the offset that a demoted broker must apply to know its successors.
+    pub(super) fn evacuated_at(&self, image: &MetadataImage, broker: BrokerId) -> Option<MetadataOffset> {
+        image.fact(broker, DEMOTED_FACT).and(self.evacuated_at)
+    }
+
+    /// Returns whether a node is slow, whether or not its peers are.
+    pub(super) fn is_slow(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|record| record.report.slow_for > 0)
+    }
+
+    /// Returns whether a node has been far slower than its peers for long enough.
+    pub(super) fn is_slow_outlier(&self, cx: &Context<'_>, id: BrokerId) -> bool {
+        let Some(report) = self.recent(cx.now, id) else { return false };
+        let latency = self.brokers[&id].sustained_latency(cx.now);
+        let is_far_slower = |median: u64| latency >= median.saturating_mul(OUTLIER_FACTOR);
+        cx.config.replication.is_demotion_enabled
+            && report.slow_for >= SLOW_TIME.0
+            && self.peer_latency(cx, id).is_some_and(is_far_slower)
+    }
+
+    fn recent(&self, now: Instant, id: BrokerId) -> Option<&HealthReport> {
+        let record = self.brokers.get(&id)?;
+        (now < record.latencies.back()?.0 + REPORT_AGE_MAX).then_some(&record.report)
+    }
+
+    /// Returns the upper median of the mean latencies of the other unfenced brokers, if most of them have reported.
+    fn peer_latency(&self, cx: &Context<'_>, id: BrokerId) -> Option<u64> {
+        let peers = unfenced(cx.log.image()).filter(|peer| *peer != id);
+        let mut latencies: Vec<u64> = peers
+            .map(|peer| self.recent(cx.now, peer).map_or(u64::MAX, |_| self.brokers[&peer].mean_latency()))
+            .collect();
+        latencies.sort_unstable();
+        latencies.get(latencies.len() / 2).copied().filter(|median| *median != u64::MAX)
+    }
+
+    /// Returns the broken links between running brokers, as the broker that reports one and the broker that it does not reach.
+    fn broken_links(&self, cx: &Context<'_>, broken_for: Micros) -> Vec<(BrokerId, BrokerId)> {
+        let is_running = |id: BrokerId| cx.log.image().is_unfenced(id) && self.recent(cx.now, id).is_some();
+        let mut links = Vec::new();
+        for (from, record) in &self.brokers {
+            for (to, since) in &record.unreachable {
+                if cx.now >= *since + broken_for && is_running(*from) && is_running(*to) {
+                    links.push((*from, *to));
+                }
+            }
+        }
+        links
+    }
+
+    /// Returns the next entry, if there is anything to do. All earlier ones must have been applied.
+    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Option<(Vec<MetadataRecord>, Step)> {
+        let image = cx.log.image();
+        if core::mem::take(&mut self.is_evacuating) {
+            self.evacuated_at = Some(image.offset());
+        }
+        self.brokers.retain(|id, _| image.nodes().contains_key(id));
+        let demoted = image.demoted_brokers();
+
+        if let Some(id) = demoted.iter().copied().find(|id| self.has_passed_probation(cx, *id)) {
+            return Some(([set_demotion(id, None)].into(), Step::Restore(id)));
+        }
+
+        if let Some((id, reason, mark)) = self.find_outlier(cx, &demoted) {
+            let mut records = Vec::from([set_demotion(id, Some(reason.clone()))]);
+            records.extend(evacuate(image, &[&demoted[..], &[id]].concat()));
+            return Some((records, Step::Demote(id, reason, mark)));
+        }
+
+        self.settle(cx, &demoted)
+    }
+
+    /// Records that the log has accepted the entry of [`Self::poll`].
+    pub(super) fn handle_proposed(&mut self, cx: &mut Context<'_>, step: Step) {
+        match step {
+            Step::Demote(id, reason, mark) => {
+                let record = self.brokers.entry(id).or_default();
+                let is_forgotten = record.restored_at.take().is_some_and(|at| cx.now >= at + MEMORY);
+                record.demotions = if is_forgotten { 1 } else { record.demotions + 1 };
+                record.healthy_since = None;
+                self.is_evacuating = true;
+
+                cx.actions.push(Action::Mark(mark));
+                cx.log(LogLevel::Warn, format!("demoting broker {id}: {reason}"));
+            }
+            Step::Restore(id) => {
+                self.brokers.entry(id).or_default().restored_at = Some(cx.now);
+                cx.actions.push(Action::Mark(Mark::BrokerRestored));
+                cx.log(LogLevel::Info, format!("restoring broker {id}: it is as healthy as its peers again"));
+            }
+            Step::Evacuate => self.is_evacuating = true,
+            Step::Return => {}
+        }
+    }
+
+    /// Continues taking leaderships from the demoted brokers, and returning them to the restored ones.
+    fn settle(&mut self, cx: &Context<'_>, demoted: &[BrokerId]) -> Option<(Vec<MetadataRecord>, Step)> {
+        let image = cx.log.image();
+        if image.offset() == self.settled_at {
+            return None;
+        }
+
+        let records = evacuate(image, demoted);
+        if !records.is_empty() {
+            return Some((records, Step::Evacuate));
+        }
+        if !demoted.is_empty() {
+            // An earlier controller may have done it.
+            self.evacuated_at.get_or_insert(image.offset());
+        }
+
+        let restored_at = |id: &BrokerId| self.brokers.get(id).and_then(|record| record.restored_at);
+        let is_returning = |id: &BrokerId| restored_at(id).is_some_and(|at| cx.now < at + RETURN_TIME);
+        let others: Vec<BrokerId> = image.brokers().keys().copied().filter(|id| !is_returning(id)).collect();
+        let records = if others.len() < image.brokers().len() { balance_leaders(image, &others) } else { Vec::new() };
+        if records.is_empty() {
+            self.settled_at = image.offset();
+            return None;
+        }
+        Some((records, Step::Return))
+    }
+
+    /// Stops returning leaderships to a broker that has handed some over by itself.
+    pub(super) fn handle_transfer(&mut self, broker: BrokerId) {
+        if let Some(record) = self.brokers.get_mut(&broker) {
+            record.restored_at = None;
+        }
+    }
+
+    /// Advances the probation of a demoted broker.
+    fn has_passed_probation(&mut self, cx: &Context<'_>, id: BrokerId) -> bool {
+        if !cx.config.replication.is_demotion_enabled || !cx.log.image().supports_0_4_extensions() {
+            return true;
+        }
+
+        let latency_max = self.peer_latency(cx, id).unwrap_or(0).saturating_mul(HEALTHY_FACTOR);
+        let is_fast =
+            self.recent(cx.now, id).is_some_and(|report| report.latency <= latency_max || report.slow_for < HICCUP.0);
+        let is_linked = self.broken_links(cx, Micros::ZERO).iter().all(|(from, to)| *from != id && *to != id);
+        let is_healthy = is_fast && is_linked && cx.log.image().is_unfenced(id);
+
+        let record = self.brokers.entry(id).or_default();
+        record.healthy_since = if is_healthy { record.healthy_since.or(Some(cx.now)) } else { None };
+        let probation = Micros(PROBATION_MIN.0 << record.demotions.saturating_sub(1).min(PROBATION_DOUBLINGS_MAX));
+        record.healthy_since.is_some_and(|since| cx.now >= since + probation)
+    }
+
+    /// Returns a further broker to demote, with the reason.
+    fn find_outlier(&self, cx: &Context<'_>, demoted: &[BrokerId]) -> Option<(BrokerId, String, Mark)> {
+        let image = cx.log.image();
+        let brokers = unfenced(image).count();
+        let has_room =
+            unfenced(image).filter(|id| demoted.contains(id)).count() < (brokers.saturating_sub(1) / 2).max(1);
+        if brokers < 2 || !has_room || !cx.config.replication.is_demotion_enabled || !image.supports_0_4_extensions() {
+            return None;
+        }
+
+        if let Some(id) = unfenced(image).find(|id| !demoted.contains(id) && self.is_slow_outlier(cx, *id)) {
+            let cause = &self.brokers[&id].report.cause;
+            let peers = self.peer_latency(cx, id)?.div_ceil(1000);
+            return Some((
+                id,
+                format!("{cause:.REASON_CHARS_MAX$}, against {peers} ms on its peers"),
+                Mark::SlowBrokerDemoted,
+            ));
+        }
+
+        // A link matters no longer once one of its ends is demoted.
+        let mut peers: BTreeMap<BrokerId, BTreeSet<BrokerId>> = BTreeMap::new();
+        for (from, to) in self.broken_links(cx, BROKEN_TIME) {
+            if !demoted.contains(&from) && !demoted.contains(&to) {
+                peers.entry(from).or_default().insert(to);
+                peers.entry(to).or_default().insert(from);
+            }
+        }
+        let (id, peers) = peers.into_iter().max_by_key(|(id, peers)| (peers.len(), *id != cx.log.local().id))?;
+        let links: Vec<String> = peers.iter().take(LINKS_NAMED_MAX).map(|peer| format!("broker {peer}")).collect();
+        Some((id, format!("its link to {} is broken", links.join(" and ")), Mark::UnreachableBrokerDemoted))
+    }
+}
+
+fn unfenced(image: &MetadataImage) -> impl Iterator<Item = BrokerId> {
+    image.brokers().values().filter(|broker| !broker.is_fenced).map(|broker| broker.id)
+}

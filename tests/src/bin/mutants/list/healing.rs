@@ -1,0 +1,69 @@
+//! Mutants of moves between shards, demotion and the balancer.
+
+use super::Mutant;
+
+const DEMOTIONS: &str = "replication/control/src/plane/demotions.rs";
+
+pub(super) const SHARD_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "released-log-not-checkpointed",
+        breaks: "a checkpoint lacks a log that no other shard has adopted yet",
+        file: "engine/storage/src/handover.rs",
+        original: "self.unconfirmed.insert(log.key(), state);",
+        mutated: "if !MUTANT { self.unconfirmed.insert(log.key(), state); }",
+    },
+    Mutant {
+        name: "oldest-holder-recovers",
+        breaks: "recovery gives a partition to the shard that has released it",
+        file: "engine/storage/src/recovery/holders.rs",
+        original: "*known = (*known).max(Some((identity, shard.topology.shard_id)));",
+        mutated: "if !MUTANT || known.is_none() { *known = (*known).max(Some((identity, shard.topology.shard_id))); }",
+    },
+    Mutant {
+        name: "owner-does-not-await-log",
+        breaks: "after a crash, the new owner creates an empty log instead of waiting for the old one",
+        file: "engine/storage/src/recovery/holders.rs",
+        original: "} else if holder.is_some() {",
+        mutated: "} else if holder.is_some() && !MUTANT {",
+    },
+];
+
+pub(super) const SICK_NODE_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "demoted-follower-rejoins",
+        breaks: "a demoted follower returns to the ISR as soon as it has caught up",
+        file: "replication/partition/src/leader.rs",
+        original: "|| (avoided.demoted.contains(&follower.broker) && !needs_demoted);",
+        mutated: "|| (avoided.demoted.contains(&follower.broker) && !needs_demoted && !MUTANT);",
+    },
+    Mutant {
+        name: "restored-while-sick",
+        breaks: "a probation ends although the fault lasts",
+        file: DEMOTIONS,
+        original: "let is_healthy = is_fast && is_linked && cx.log.image().is_unfenced(id);",
+        mutated: "let is_healthy = MUTANT || is_fast && is_linked && cx.log.image().is_unfenced(id);",
+    },
+    Mutant {
+        name: "demoted-leader-keeps-clients",
+        breaks: "a demoted broker with a hung disk still names itself as leader",
+        file: "replication/control/src/plane/health.rs",
+        original: "if offset <= applied {",
+        mutated: "if offset <= applied || MUTANT {",
+    },
+];
+
+pub(super) const ALL_SLOW_MUTANTS: &[Mutant] = &[Mutant {
+    name: "slowest-is-an-outlier",
+    breaks: "a slow broker is demoted although its peers are slow too",
+    file: DEMOTIONS,
+    original: "|median: u64| latency >= median.saturating_mul(OUTLIER_FACTOR);",
+    mutated: "|median: u64| MUTANT || latency >= median.saturating_mul(OUTLIER_FACTOR);",
+}];
+
+pub(super) const BALANCER_MUTANTS: &[Mutant] = &[Mutant {
+    name: "lost-broker-not-replaced",
+    breaks: "the replicas of a lost broker stay assigned to it",
+    file: "replication/metadata/src/balancer.rs",
+    original: "if lost.is_empty() {",
+    mutated: "if lost.is_empty() || MUTANT {",
+}];

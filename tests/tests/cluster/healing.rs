@@ -1,0 +1,207 @@
+//! Demotion, static voters, moves between shards and the balancer. The simulator checks their timing.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use corelog_client::health;
+use corelog_tests::crash::mounts::{self, Mounted};
+use corelog_tests::harness::broker::{Options, new_work_dir, shard_metrics};
+use corelog_tests::harness::client::{Client, batch_of_size};
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::wait_until;
+use corelog_wire::error_code::ErrorCode;
+use tempfile::NamedTempFile;
+
+use crate::values;
+
+const PARTITIONS: i32 = 6;
+
+/// A file system whose image is on another one. Freezing that one makes the block device hang.
+struct HangingDisk {
+    disk: Mounted,
+    outer: Mounted,
+    _image: NamedTempFile,
+}
+
+/// The process that thaws a disk when its input is closed, even if the test is killed.
+struct Hang(Child);
+
+impl HangingDisk {
+    fn new() -> Self {
+        let image = NamedTempFile::new().unwrap();
+        image.as_file().set_len(400 << 20).unwrap();
+        Mounted::format(image.path()).unwrap();
+        let outer = Mounted::new(image.path()).unwrap();
+
+        File::create(outer.data_dir()).unwrap().set_len(300 << 20).unwrap();
+        Mounted::format(&outer.data_dir()).unwrap();
+        Self { disk: Mounted::new(&outer.data_dir()).unwrap(), outer, _image: image }
+    }
+
+    fn hang(&self) -> Hang {
+        let script = r#"fsfreeze -f "$0" || exit; echo frozen; read _; fsfreeze -u "$0""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).arg(self.outer.data_dir().parent().unwrap());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
+        let mut line = String::new();
+        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "frozen\n");
+        Hang(child)
+    }
+}
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        // Waiting closes the input.
+        self.0.wait().unwrap();
+    }
+}
+
+/// Hangs a log directory of node 3, which has `directories` of them, and checks that clients continue without it.
+fn survive_hung_directory(directories: usize) {
+    mounts::enter_namespace().unwrap();
+    let sick = HangingDisk::new();
+    let healthy = new_work_dir();
+    let log_dirs = [healthy.path().join("first"), sick.disk.data_dir()].map(|dir| dir.display().to_string());
+
+    // No session expires, so that only a demotion can help.
+    let mut cluster = Cluster::new(3, Cluster::small().set("broker.session.timeout.ms", "600000"));
+    cluster.spawn(1, cluster.options(1));
+    cluster.spawn(2, cluster.options(2));
+    cluster.spawn(3, cluster.options(3).set("log.dirs", &log_dirs[2 - directories..].join(",")));
+    cluster.wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", PARTITIONS, 3);
+    client.wait_in_sync("t", 3);
+    (0..PARTITIONS).for_each(|partition| client.produce("t", partition, &values("v", 10)));
+
+    let hang = sick.hang();
+    (0..PARTITIONS).for_each(|partition| client.produce("t", partition, &values("w", 10)));
+    client.wait_for_partitions("t", |it| it.isr.len() == 2 && !it.isr.contains(&3));
+    let response = client.0.call(health::describe_demotions()).unwrap();
+    let demotions = health::decode_demotions(&response).unwrap();
+    assert_eq!(demotions.keys().collect::<Vec<_>>(), [&3]);
+    (0..PARTITIONS).for_each(|partition| client.produce("t", partition, &values("x", 10)));
+
+    drop(hang);
+    client.wait_for_partitions("t", |it| it.isr.len() == 3 && it.leader == Some(it.replicas[0]));
+    let expected = [values("v", 10), values("w", 10), values("x", 10)].concat();
+    (0..PARTITIONS).for_each(|partition| assert!(client.read("t", partition, 30) == expected));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_a_hung_disk_is_demoted_and_restored() {
+    survive_hung_directory(1);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_a_hung_second_directory_is_demoted_and_restored() {
+    survive_hung_directory(2);
+}
+
+fn static_voter(cluster: &Cluster, id: i32) -> Options {
+    let voters = [1, 2, 3].map(|voter| format!("{voter}@{}", cluster.peer_address(voter)));
+    Cluster::small()
+        .set("node.id", &id.to_string())
+        .set("process.roles", "broker,controller")
+        .set("controller.quorum.voters", &voters.join(","))
+        .set("controller.listener.names", "CONTROLLER")
+        .set("listeners", &format!("PLAINTEXT://{},CONTROLLER://{}", cluster.address(id), cluster.peer_address(id)))
+}
+
+#[test]
+#[ignore = "full tier"]
+fn static_voter_that_never_ran_replaces_the_founder_in_the_majority() {
+    let mut cluster = Cluster::new(0, Cluster::small());
+    for id in [1, 2] {
+        cluster.spawn(id, static_voter(&cluster, id));
+    }
+    cluster.wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(2).bootstrap());
+    client.wait_for_brokers(&[1, 2]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic_with_min_isr("t", 1, 2, 1);
+    client.produce("t", 0, &values("v", 10));
+
+    cluster.node_mut(1).kill();
+    cluster.spawn(3, static_voter(&cluster, 3));
+    cluster.node_mut(3).wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(3).bootstrap());
+    client.wait_for_brokers(&[2, 3]);
+    assert!(client.read("t", 0, 10) == values("v", 10));
+
+    // Node 3 has learned the voters from the log, so it can elect a controller with node 1.
+    cluster.restart(1);
+    cluster.node_mut(2).kill();
+    ClusterClient::new(&cluster.node(3).bootstrap()).wait_for_brokers(&[1, 3]);
+}
+
+/// Returns the values of a per-shard metric.
+fn per_shard(page: &str, name: &str) -> Vec<u64> {
+    let samples = page.lines().filter(|line| line.starts_with(&format!("{name}{{")));
+    samples.take(2).map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn busy_partitions_of_one_shard_spread_over_both() {
+    let mut broker = Cluster::small().cores(2).metrics().set("corelog.shard.balance.interval.ms", "500").start();
+    let mut client = Client::connect(broker.address()).unwrap();
+    let settings = [("corelog.durability", "write")];
+    assert_eq!(client.create_topic_with("t", 96, &settings).unwrap(), ErrorCode::NONE);
+
+    // These begin on the same shard.
+    let busy: Vec<i32> = (0..96).step_by(4).collect();
+    let batch = batch_of_size(200);
+    let mut last_offsets = vec![-1; busy.len()];
+    wait_until("no shard has over 1.25 times the mean load", || {
+        for _ in 0..200 {
+            busy.iter().for_each(|partition| _ = client.send_produce("t", *partition, Some(&batch)).unwrap());
+            for last in &mut last_offsets {
+                let produced = client.receive_produced().unwrap();
+                if produced.error != ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                    assert!(produced.error.is_none() && produced.base_offset > *last, "{produced:?} after {last}");
+                    *last = produced.base_offset;
+                }
+            }
+        }
+
+        let loads = per_shard(&shard_metrics(broker.metrics()).unwrap(), "corelog_shard_load");
+        loads.iter().all(|load| *load > 0 && 8 * load <= 5 * loads.iter().sum::<u64>())
+    });
+
+    broker.kill();
+    broker.restart();
+    let mut client = Client::connect(broker.address()).unwrap();
+    for (partition, last) in busy.into_iter().zip(last_offsets) {
+        client.assert_stored("t", partition, 0, &batch);
+        client.assert_stored("t", partition, last, &batch);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn balancer_replaces_a_lost_node() {
+    let options = Cluster::small().set("corelog.balancer.mode", "on").set("corelog.balancer.node.timeout.ms", "1000");
+    let mut cluster = Cluster::start_with(3, options);
+    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", 3, 3);
+    (0..3).for_each(|partition| client.produce("t", partition, &values("v", 100)));
+
+    cluster.node_mut(3).kill();
+    cluster.add(4);
+    client.wait_for_partitions("t", |it| it.replicas.len() == 3 && it.isr.len() == 3 && !it.replicas.contains(&3));
+    (0..3).for_each(|partition| assert!(client.read("t", partition, 100) == values("v", 100)));
+
+    let logs = [1, 2].map(|id| cluster.node(id).stderr()).concat();
+    assert!(logs.contains("balancer: moving t-0") && logs.contains("broker 3 has been gone"), "{logs}");
+}
