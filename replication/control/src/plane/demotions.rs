@@ -21,22 +21,29 @@ use corelog_metadata::{MetadataImage, MetadataRecord};
 
 use super::Context;
 use super::protocol::HealthReport;
+use crate::message::SLOW_LATENCY;
 
-/// An outlier's lowest latency during [`SUSTAINED_TIME`] is at least this many times the median of its peers' means during
-/// [`MEAN_TIME`]. Single reports of overloaded disks differ by more than that.
+/// An outlier's latency is this many times the median of its peers' means during [`MEAN_TIME`].
 const OUTLIER_FACTOR: u64 = 8;
-const SUSTAINED_TIME: Micros = Micros::from_secs(1);
 const MEAN_TIME: Micros = Micros::from_secs(5);
+/// From this median on, the cluster is overloaded. Any of its disks then has a long queue from time to time.
+const PEER_LATENCY_MAX: Micros = Micros::from_millis(50);
 /// A demoted broker counts as healthy below this many times that median, or while it is not slow.
 const HEALTHY_FACTOR: u64 = 3;
-/// The time for which a broker must be slow without interruption.
-const SLOW_TIME: Micros = Micros::from_millis(1_500);
+/// It is slow in this many reports, or about half of the time, during [`SLOW_WINDOW`]. A disk that stalls again and again completes
+/// some writes quickly in between.
+const SLOW_REPORTS_MIN: usize = 8;
+const SLOW_WINDOW: Micros = Micros::from_secs(3);
 /// The time for which a link must be reported as broken. A broker that was paused clears its own report sooner.
 const BROKEN_TIME: Micros = Micros::from_secs(1);
 /// An older report is no evidence. A broker that stays silent is fenced instead.
 const REPORT_AGE_MAX: Micros = Micros::from_secs(1);
-/// Any disk is slow for this long now and then, which does not restart a probation.
-const HICCUP: Micros = Micros::from_millis(400);
+/// Any disk is slow in this many reports per second now and then, which does not restart a probation.
+const HICCUP_REPORTS_MAX: usize = 2;
+/// A demoted broker that has been healthy for this long is restored early if another one needs to be demoted.
+const EARLY_RESTORATION: Micros = Micros::from_secs(1);
+/// After a broker was fenced, its links have this long to connect again.
+const RECONNECT_TIME: Micros = Micros::from_secs(5);
 /// Limits on the length of a reason.
 const REASON_CHARS_MAX: usize = 500;
 const LINKS_NAMED_MAX: usize = 5;
@@ -57,6 +64,8 @@ struct Record {
     unreachable: BTreeMap<BrokerId, Instant>,
     /// While it is demoted, the start of its current probation.
     healthy_since: Option<Instant>,
+    /// The last time at which it was fenced.
+    fenced_at: Option<Instant>,
     demotions: u32,
     restored_at: Option<Instant>,
 }
@@ -67,9 +76,10 @@ impl Record {
         sum / self.latencies.len().max(1) as u64
     }
 
-    fn sustained_latency(&self, now: Instant) -> u64 {
-        let recent = self.latencies.iter().filter(|(at, _)| now < *at + SUSTAINED_TIME);
-        recent.map(|(_, latency)| *latency).min().unwrap_or(0)
+    /// Counts the reports of the last `window` that are slow, and at least `latency_min`.
+    fn slow_reports(&self, now: Instant, window: Micros, latency_min: u64) -> usize {
+        let recent = self.latencies.iter().filter(|(at, _)| now < *at + window);
+        recent.filter(|(_, latency)| *latency >= latency_min.max(SLOW_LATENCY.0)).count()
     }
 }
 
@@ -115,17 +125,19 @@ impl Demotions {
 
     /// Returns whether a node is slow, whether or not its peers are.
     pub(super) fn is_slow(&self, id: BrokerId) -> bool {
-        self.brokers.get(&id).is_some_and(|record| record.report.slow_for > 0)
+        self.brokers.get(&id).is_some_and(|record| record.report.latency >= SLOW_LATENCY.0)
     }
 
     /// Returns whether a node has been far slower than its peers for long enough.
     pub(super) fn is_slow_outlier(&self, cx: &Context<'_>, id: BrokerId) -> bool {
-        let Some(report) = self.recent(cx.now, id) else { return false };
-        let latency = self.brokers[&id].sustained_latency(cx.now);
-        let is_far_slower = |median: u64| latency >= median.saturating_mul(OUTLIER_FACTOR);
-        cx.config.replication.is_demotion_enabled
-            && report.slow_for >= SLOW_TIME.0
-            && self.peer_latency(cx, id).is_some_and(is_far_slower)
+        let Some(median) = self.peer_latency(cx, id) else { return false };
+        if !cx.config.replication.is_demotion_enabled || self.recent(cx.now, id).is_none() || !self.is_slow(id) {
+            return false;
+        }
+
+        let latency_min = median.saturating_mul(OUTLIER_FACTOR);
+        median < PEER_LATENCY_MAX.0
+            && self.brokers[&id].slow_reports(cx.now, SLOW_WINDOW, latency_min) >= SLOW_REPORTS_MIN
     }
 
     fn recent(&self, now: Instant, id: BrokerId) -> Option<&HealthReport> {
@@ -145,7 +157,11 @@ impl Demotions {
 
     /// Returns the broken links between running brokers, as the broker that reports one and the broker that it does not reach.
     fn broken_links(&self, cx: &Context<'_>, broken_for: Micros) -> Vec<(BrokerId, BrokerId)> {
-        let is_running = |id: BrokerId| cx.log.image().is_unfenced(id) && self.recent(cx.now, id).is_some();
+        let is_running = |id: BrokerId| {
+            let fenced_at = self.brokers.get(&id).and_then(|record| record.fenced_at);
+            let is_settled = fenced_at.is_none_or(|at| cx.now >= at + RECONNECT_TIME);
+            is_settled && cx.log.image().is_unfenced(id) && self.recent(cx.now, id).is_some()
+        };
         let mut links = Vec::new();
         for (from, record) in &self.brokers {
             for (to, since) in &record.unreachable {
@@ -164,6 +180,9 @@ impl Demotions {
             self.evacuated_at = Some(image.offset());
         }
         self.brokers.retain(|id, _| image.nodes().contains_key(id));
+        for broker in image.brokers().values().filter(|broker| broker.is_fenced) {
+            self.brokers.entry(broker.id).or_default().fenced_at = Some(cx.now);
+        }
         let demoted = image.demoted_brokers();
 
         if let Some(id) = demoted.iter().copied().find(|id| self.has_passed_probation(cx, *id)) {
@@ -174,6 +193,19 @@ impl Demotions {
             let mut records = Vec::from([set_demotion(id, Some(reason.clone()))]);
             records.extend(evacuate(image, &[&demoted[..], &[id]].concat()));
             return Some((records, Step::Demote(id, reason, mark)));
+        }
+
+        // A broker that has recovered must not keep a sick one from being demoted.
+        for &id in &demoted {
+            let has_recovered = self
+                .brokers
+                .get(&id)
+                .and_then(|it| it.healthy_since)
+                .is_some_and(|at| cx.now >= at + EARLY_RESTORATION);
+            let others: Vec<BrokerId> = demoted.iter().copied().filter(|other| *other != id).collect();
+            if has_recovered && self.find_outlier(cx, &others).is_some_and(|(outlier, ..)| outlier != id) {
+                return Some(([set_demotion(id, None)].into(), Step::Restore(id)));
+            }
         }
 
         self.settle(cx, &demoted)
@@ -243,13 +275,19 @@ impl Demotions {
         }
 
         let latency_max = self.peer_latency(cx, id).unwrap_or(0).saturating_mul(HEALTHY_FACTOR);
-        let is_fast =
-            self.recent(cx.now, id).is_some_and(|report| report.latency <= latency_max || report.slow_for < HICCUP.0);
+        let slow_reports = |record: &Record| record.slow_reports(cx.now, Micros::from_secs(1), latency_max);
+        let is_fast = self.recent(cx.now, id).is_some() && slow_reports(&self.brokers[&id]) <= HICCUP_REPORTS_MAX;
         let is_linked = self.broken_links(cx, Micros::ZERO).iter().all(|(from, to)| *from != id && *to != id);
         let is_healthy = is_fast && is_linked && cx.log.image().is_unfenced(id);
 
         let record = self.brokers.entry(id).or_default();
         record.healthy_since = if is_healthy { record.healthy_since.or(Some(cx.now)) } else { None };
+
+        // From now on, its sickness must not count against comparing others with it.
+        if let Some(since) = record.healthy_since.filter(|since| cx.now >= *since + EARLY_RESTORATION) {
+            record.latencies.retain(|(at, _)| *at >= since);
+        }
+
         let probation = Micros(PROBATION_MIN.0 << record.demotions.saturating_sub(1).min(PROBATION_DOUBLINGS_MAX));
         record.healthy_since.is_some_and(|since| cx.now >= since + probation)
     }

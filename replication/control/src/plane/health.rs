@@ -38,7 +38,6 @@ enum Source {
 #[derive(Default)]
 pub(super) struct Health {
     pub(super) latency: Micros,
-    slow_since: Option<Instant>,
     log_dir_test: Progress,
     next_report: Instant,
     /// The offset at which this node has lost its leaderships, and when it first heard of that.
@@ -59,7 +58,6 @@ impl Health {
     ) {
         let (latency, source) = self.measure(cx, shards, log);
         self.latency = latency;
-        self.slow_since = if latency >= SLOW_LATENCY { self.slow_since.or(Some(cx.now)) } else { None };
 
         let Some(leader) = leader else { return };
         if cx.now >= self.next_report {
@@ -68,8 +66,7 @@ impl Health {
                 shards.states().iter().flat_map(|it| &it.unreachable).map(|id| id.0).collect();
             let report = HealthReport {
                 latency: latency.0,
-                slow_for: self.slow_since.map_or(0, |since| cx.now.saturating_duration_since(since).0),
-                cause: if self.slow_since.is_some() { describe(cx, source, latency) } else { String::new() },
+                cause: if latency >= SLOW_LATENCY { describe(cx, source, latency) } else { String::new() },
                 unreachable: unreachable.into_iter().collect(),
             };
             cx.send(leader, PeerMessage::Health(report));

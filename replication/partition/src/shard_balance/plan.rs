@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 const START_PERCENT: u64 = 120;
 /// It ends at this share. The difference keeps fluctuations from causing moves.
 const STOP_PERCENT: u64 = 108;
-/// A step must reduce the difference between two shards by this share of the load that it moves, in percent. Otherwise a replica
-/// would move back and forth between nearly equal shards.
+/// A step must lower the peak by this share of it, in percent, or by half of the load that it moves. Otherwise fluctuations would move
+/// a replica back and forth between nearly equal shards.
 const GAIN_PERCENT_MIN: u64 = 10;
 const STEPS_MAX: usize = 256;
 /// The busiest replicas of each shard that are considered for an exchange.
@@ -70,7 +70,8 @@ pub(super) fn plan<K: Copy + Ord>(mut totals: Vec<u64>, mut candidates: Vec<Vec<
 /// Returns the higher load of two shards after `net` has passed between them, if that is worth moving the load `moved`.
 fn peak_after(from: u64, to: u64, net: u64, moved: u64) -> Option<u64> {
     let peak = (from - net).max(to + net);
-    (peak + moved * GAIN_PERCENT_MIN / 100 < from).then_some(peak)
+    let gain_min = (from * GAIN_PERCENT_MIN / 100).min(moved / 2);
+    (peak + gain_min < from).then_some(peak)
 }
 
 fn best_move<K>(totals: &[u64], candidates: &[Vec<(u64, K)>], from: usize) -> Option<Step> {

@@ -112,7 +112,28 @@ impl Plan {
             }
         };
         plan.length = SICK_FROM + SICK_FOR;
-        plan.set_workload(clients, vec![(SICK_FROM, target, fault)]);
+        let mut faults = vec![(SICK_FROM, target, fault)];
+        match seed % 12 {
+            // The disk works for a moment each second.
+            1 => {
+                let node = Target::Node(random.below(nodes));
+                let stall = |second| {
+                    (SICK_FROM + Duration::from_secs(second), node, Fault::StallDisk(Duration::from_millis(970)))
+                };
+                faults = (0..SICK_FOR.as_secs()).map(stall).collect();
+            }
+            // Another node has just recovered, and is still demoted.
+            7 => {
+                faults[0].1 = Target::Node(1);
+                faults.push((
+                    Duration::ZERO,
+                    Target::Node(2),
+                    Fault::StallDisk(SICK_FROM - Duration::from_millis(500)),
+                ));
+            }
+            _ => {}
+        }
+        plan.set_workload(clients, faults);
         plan
     }
 

@@ -67,7 +67,9 @@ impl World {
         let Some((.., fault)) = self.plan.faults.first() else { return };
         let recovery = if matches!(fault, Fault::Partition(..)) { LINK_RECOVERY } else { DISK_RECOVERY };
         let end_us = self.now_us + self.plan.length.min(SICK_FROM + SICK_FOR).as_micros() as u64;
-        self.run_for(SICK_FROM + recovery - LATENCY_MAX);
+        self.run_for(SICK_FROM);
+        let earlier_demotions = self.demotions();
+        self.run_for(recovery - LATENCY_MAX);
 
         let commits = |world: &Self| world.history.transactions.counters.get("transaction: committed").copied();
         let mut commits_before = commits(self);
@@ -88,7 +90,7 @@ impl World {
             }
         }
 
-        let demotions = self.demotions();
+        let demotions = self.demotions() - earlier_demotions;
         self.history.check(demotions <= 1, || format!("one fault has caused {demotions} demotions"));
     }
 

@@ -103,7 +103,8 @@ impl Report {
         for (id, node) in &survey.nodes {
             if let Some(fault) = node.fault() {
                 problems.push(format!("node {id} is {fault}"));
-            } else if let Some(reason) = &node.demotion {
+            }
+            if let Some(reason) = &node.demotion {
                 problems.push(format!("node {id} is demoted: {reason}"));
             }
         }

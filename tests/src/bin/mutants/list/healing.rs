@@ -16,8 +16,8 @@ pub(super) const SHARD_MUTANTS: &[Mutant] = &[
         name: "oldest-holder-recovers",
         breaks: "recovery gives a partition to the shard that has released it",
         file: "engine/storage/src/recovery/holders.rs",
-        original: "*known = (*known).max(Some((identity, shard.topology.shard_id)));",
-        mutated: "if !MUTANT || known.is_none() { *known = (*known).max(Some((identity, shard.topology.shard_id))); }",
+        original: "*known = (*known).max(Some((identity, topology.shard_id)));",
+        mutated: "if !MUTANT || known.is_none() { *known = (*known).max(Some((identity, topology.shard_id))); }",
     },
     Mutant {
         name: "owner-does-not-await-log",
@@ -56,8 +56,8 @@ pub(super) const ALL_SLOW_MUTANTS: &[Mutant] = &[Mutant {
     name: "slowest-is-an-outlier",
     breaks: "a slow broker is demoted although its peers are slow too",
     file: DEMOTIONS,
-    original: "|median: u64| latency >= median.saturating_mul(OUTLIER_FACTOR);",
-    mutated: "|median: u64| MUTANT || latency >= median.saturating_mul(OUTLIER_FACTOR);",
+    original: "median < PEER_LATENCY_MAX.0 && self.brokers[&id].slow_reports(cx.now, SLOW_WINDOW, latency_min)",
+    mutated: "MUTANT || median < PEER_LATENCY_MAX.0 && self.brokers[&id].slow_reports(cx.now, SLOW_WINDOW, latency_min)",
 }];
 
 pub(super) const BALANCER_MUTANTS: &[Mutant] = &[Mutant {
