@@ -4,6 +4,7 @@
 //! connections until the node can serve. The data directory is locked before anything is written to it.
 
 mod cluster_id;
+pub mod conversion;
 mod log_dir_watch;
 mod log_dirs;
 mod membership;
@@ -43,7 +44,7 @@ use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, ControlSpec, ShardSpec};
-use crate::peer::{DiscoveryError, PeerSecurity, PeerSecurityError, PeerTransport};
+use crate::peer::{DiscoveryError, FoundingId, PeerSecurity, PeerSecurityError, PeerTransport};
 use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
@@ -72,6 +73,8 @@ pub struct BrokerOptions {
     pub config: BrokerConfig,
     /// Start even if acknowledged records are corrupt.
     pub accept_loss: bool,
+    /// Adopt the directories if they are Kafka's.
+    pub adoption: Option<conversion::ConversionOptions>,
     /// Make this node the only voter of the metadata quorum.
     pub force_new_quorum: bool,
     /// Number of cores, one shard each. `None` uses as many as CPU affinity and memory allow.
@@ -146,6 +149,27 @@ pub enum BrokerError {
     /// Another process holds the lock on the data directory.
     #[error("the data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
+    /// A directory is Kafka's, and the operator has not asked to adopt it.
+    #[error(
+        "{0} is an Apache Kafka data directory, and nothing was changed; choose another directory, or take it over \
+         with --adopt, after `corelog check --config`"
+    )]
+    KafkaDirectory(String),
+    /// Another process holds Kafka's lock on a directory.
+    #[error("{} is in use by Kafka or by another conversion; stop that first", .0.display())]
+    KafkaRunning(PathBuf),
+    /// An adoption was interrupted.
+    #[error("the adoption of this node was interrupted; complete it with `corelog start --adopt`")]
+    AdoptionIncomplete,
+    /// An export was interrupted.
+    #[error("the export of this node was interrupted; complete it with `corelog export --to-kafka`")]
+    ExportIncomplete,
+    /// An adoption failed. It can be run again.
+    #[error("cannot adopt Kafka's directories: {0}")]
+    Adoption(corelog_adoption::Error),
+    /// An export failed. It can be run again.
+    #[error("cannot export to Kafka: {0}")]
+    Export(corelog_adoption::Error),
     /// This log directory belongs to a set of which another is not configured, or is empty.
     #[error(
         "{0} is one of several log directories, and another is missing or empty; check log.dirs and the mounts \
@@ -194,10 +218,19 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     // Recovery opens every journal file.
     limits::raise_open_files();
     let resources = Resources::select(&mut options)?;
-    let mut ports = Ports::bind(&mut options.config, &stop)?;
+    let mut ports = match Ports::bind(&mut options.config, &stop) {
+        Ok(ports) => ports,
+        Err(error) => return Err(conversion::blame_kafka(&options.config, options.adoption.is_some(), error)),
+    };
     let http = HttpServers::start(&mut options, &resources, &ports)?;
 
+    let adopt = || conversion::begin_adoption(&options.config, options.adoption.as_ref(), &mut ports, resources.cores);
+    let adoption = stop.run_interruptible(adopt)?;
     let _locks = stop.run_interruptible(|| log_dirs::open(&mut options.config))?;
+    if let Some(adoption) = adoption {
+        stop.run_interruptible(|| adoption.complete(&mut options.config))?;
+    }
+
     options.config.replacement_log_dirs = stop.run_interruptible(|| replacement::find_all(&options.config));
     cluster_id::load(&mut options.config)?;
     log_start(&options.config, resources.cores);
@@ -263,6 +296,25 @@ impl Ports {
         let sasl = if has_clients { stop.run_interruptible(|| Sasl::start(config))? } else { Sasl::default() };
         Ok(Self { clients, advertised, control, peers: None, tls, sasl })
     }
+
+    /// Starts the peer thread, unless it is running. Its hellos name `own_cluster` from then on.
+    fn start_peers(
+        &mut self,
+        config: &BrokerConfig,
+        own_cluster: Option<(ClusterId, FoundingId)>,
+    ) -> Result<&PeerTransport, BrokerError> {
+        let peers = match self.peers.take() {
+            Some(peers) => peers,
+            None => {
+                let security = PeerSecurity::new(config, &self.tls, &self.sasl)?;
+                membership::start_peers(self.control.take(), config, own_cluster, security)?
+            }
+        };
+        if let Some((cluster_id, founding)) = own_cluster {
+            peers.set_cluster(cluster_id, founding);
+        }
+        Ok(self.peers.insert(peers))
+    }
 }
 
 /// The admin server and the REST services. They respond from before recovery until they are dropped.
@@ -315,14 +367,14 @@ fn find_cluster(
         return Ok(None);
     }
 
-    let security = PeerSecurity::new(config, &ports.tls, &ports.sasl)?;
     if let Some(collector) = &http.collector {
         collector.begin_discovery();
     }
     systemd::report(Phase::Discovering);
-    let listener = ports.control.take();
-    let (peers, known_cluster) = stop.run_interruptible(|| membership::find_cluster(listener, config, security))?;
-    ports.peers = Some(peers);
+    let known_cluster = stop.run_interruptible(|| {
+        let own_cluster = membership::own_cluster(config)?;
+        membership::find_cluster(ports.start_peers(config, own_cluster)?, config, own_cluster.is_none())
+    })?;
     http.enter(Phase::Recovering);
 
     // Before recovery, which ties a new data directory to the cluster.
@@ -651,6 +703,26 @@ fn random_uuid() -> std::io::Result<[u8; 16]> {
     Ok(id)
 }
 
+/// Returns the options of an ordinary start with one shard.
+fn start_options(config: &BrokerConfig, advertised: &[(String, u16)]) -> Result<StartOptions, BrokerError> {
+    let no_random = |error| BrokerError::System("cannot read random numbers", error);
+    let directory = Path::new(&config.data_dir);
+    let initial_voters = membership::read_initial_voters(directory);
+    Ok(StartOptions {
+        now: clock::now(),
+        seed: u64::from_ne_bytes(random().map_err(no_random)?),
+        entropy: random().map_err(no_random)?,
+        cluster_id: config.new_cluster_id(random_uuid().map_err(no_random)?).0,
+        directory_id: random_uuid().map_err(no_random)?,
+        advertised: advertised.to_vec(),
+        shards: 1,
+        accept_loss: false,
+        is_joining: false,
+        initial_voters: initial_voters.map_err(|error| BrokerError::Directory(directory.to_owned(), error))?,
+        force_new_quorum: false,
+    })
+}
+
 /// Recovers the data directory, retrying while a journal is locked.
 fn recover(
     options: &BrokerOptions,
@@ -659,11 +731,14 @@ fn recover(
     shards: u32,
     known_cluster: Option<ClusterId>,
 ) -> Result<(Vec<Machine>, StartReport, DiskFiles), BrokerError> {
-    let no_random = |error| BrokerError::System("cannot read random numbers", error);
-    let seed = u64::from_ne_bytes(random().map_err(no_random)?);
-    let entropy = random().map_err(no_random)?;
-    let cluster_id = options.config.new_cluster_id(random_uuid().map_err(no_random)?).0;
-    let directory_id = random_uuid().map_err(no_random)?;
+    let mut start = start_options(&options.config, advertised)?;
+    start.shards = shards;
+    start.accept_loss = options.accept_loss;
+    start.force_new_quorum = options.force_new_quorum;
+    if let Some(id) = known_cluster {
+        start.cluster_id = id.0;
+        start.is_joining = true;
+    }
 
     let deadline = Instant::now() + LOCK_WAIT;
     let unusable = |error| BrokerError::Directory(directory.to_owned(), error);
@@ -672,19 +747,7 @@ fn recover(
         let disk =
             DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(count, options.config.offline_log_dirs));
         let mut disk = disk.map_err(unusable)?;
-        let start_options = StartOptions {
-            now: clock::now(),
-            seed,
-            entropy,
-            cluster_id: known_cluster.map_or(cluster_id, |id| id.0),
-            directory_id,
-            advertised: advertised.to_vec(),
-            shards,
-            accept_loss: options.accept_loss,
-            is_joining: known_cluster.is_some(),
-            initial_voters: membership::read_initial_voters(directory).map_err(unusable)?,
-            force_new_quorum: options.force_new_quorum,
-        };
+        start.now = clock::now();
         let mut config = options.config.clone();
         config.journal.backlog_files_max = limits::descriptors_for_backlog(limits::raise_open_files()) as usize;
         if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
@@ -692,7 +755,7 @@ fn recover(
             // Sync each file separately instead.
             config.syncfs_partitions_min = usize::MAX;
         }
-        match recovery::start_node(&mut disk, config, &start_options) {
+        match recovery::start_node(&mut disk, config, &start) {
             Ok((shards, report)) => {
                 if report.offline_log_dirs != options.config.offline_log_dirs {
                     disk = disk.with_log_dirs(count, report.offline_log_dirs).map_err(unusable)?;

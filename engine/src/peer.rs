@@ -12,6 +12,7 @@ mod handshake;
 mod link;
 mod login;
 mod probing;
+mod requests;
 mod security;
 
 use std::cmp::Reverse;
@@ -94,6 +95,8 @@ struct State {
     /// The cluster of a node that has connected to this one by its node id.
     member_of: Option<(ClusterId, FoundingId)>,
     handshakes: InboundHandshakes,
+    /// Responds to the requests of a conversion.
+    handler: Option<requests::Handler>,
     /// The shards' inboxes, then the control plane's. Empty until the reactors exist.
     inboxes: Vec<Arc<ReactorInbox>>,
     /// Recent warnings and when they were logged.
@@ -164,6 +167,7 @@ impl PeerTransport {
         let state = State {
             hello,
             member_of: None,
+            handler: None,
             handshakes: InboundHandshakes::default(),
             inboxes: Vec::new(),
             warnings: BTreeMap::new(),
@@ -205,12 +209,33 @@ impl PeerTransport {
     }
 
     /// Probes the seeds until the node's cluster is known, or the node must found it. A node that already has a cluster id
-    /// probes them once.
+    /// probes them once. Static voters that it founds a cluster with get the id `new_cluster`.
     ///
     /// # Errors
     /// Fails if the responses show that the node is misconfigured.
-    pub fn discover(&self, config: &ClusterConfig) -> Result<Discovered, DiscoveryError> {
-        probing::discover(&self.connector, config)
+    pub fn discover(&self, config: &ClusterConfig, new_cluster: ClusterId) -> Result<Discovered, DiscoveryError> {
+        probing::discover(&self.connector, config, new_cluster)
+    }
+
+    /// Has `handler` respond to the requests of other nodes. It runs on the peer thread.
+    pub fn serve_requests(&self, handler: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + 'static) {
+        self.connector.shared.state().handler = Some(Arc::new(handler));
+    }
+
+    /// Sends a request to the node at `endpoint`, and waits for the response.
+    ///
+    /// # Errors
+    /// The reason why there is none.
+    pub fn request(&self, endpoint: &Endpoint, request: &[u8]) -> Result<Vec<u8>, String> {
+        let Connector { runtime, shared } = &self.connector;
+        runtime.block_on(requests::request(shared, endpoint, request)).map_err(|error| error.to_string())
+    }
+
+    /// Publishes the cluster of the data directory, before discovery.
+    pub fn set_cluster(&self, cluster_id: ClusterId, founding: FoundingId) {
+        let hello = &mut self.connector.shared.state().hello;
+        hello.cluster_id = Some(cluster_id);
+        hello.founding = founding;
     }
 
     /// Publishes the ids of the recovered data directory.
@@ -403,7 +428,13 @@ impl Shared {
         }
         let peer = PeerIdentity { is_inter_broker, ..handshake::admit(Role::Responder, &local, &remote)? };
         Ok(match remote.target {
-            None => Arrival::Probe,
+            None => {
+                let handler = self.state().handler.clone();
+                if let (Some(handler), Port::Main) = (handler, port) {
+                    requests::serve(&mut link, handler).await?;
+                }
+                Arrival::Probe
+            }
             Some(PeerTarget::Control) => Arrival::Peer(ShardId(local.shard_count), peer, link.finish()?),
             Some(PeerTarget::Shard(shard)) => Arrival::Peer(shard, peer, link.finish()?),
         })

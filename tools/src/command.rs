@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod consume;
 pub(crate) mod dev;
 pub(crate) mod dump;
+pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod man;
 pub(crate) mod migrate;

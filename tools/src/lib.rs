@@ -61,6 +61,8 @@ enum Command {
     Dev(command::dev::Dev),
     /// Check that this machine meets the broker's requirements
     Check(command::check::Check),
+    /// Give the directories of a stopped node to Apache Kafka
+    Export(command::export::Export),
     /// Print data files and check them for corruption
     Dump(command::dump::Dump),
     /// Create, list, describe, alter and delete topics
@@ -107,7 +109,8 @@ impl Command {
         match self {
             Self::Start(start) => start.run(loggers),
             Self::Dev(dev) => dev.run(log_filter),
-            Self::Check(check) => check.run(),
+            Self::Check(check) => check.run(command::start::load_kafka_config),
+            Self::Export(export) => export.run(),
             Self::Dump(dump) => dump.run(),
             Self::Produce(produce) => produce.run(),
             Self::Consume(consume) => consume.run(),

@@ -87,7 +87,7 @@ fn is_failure(error: &io::Error) -> bool {
     !is_transient(&IoError { step: 0, errno: error.raw_os_error().unwrap_or(0), what: String::new() })
 }
 
-fn absolute(dir: &str) -> String {
+pub(super) fn absolute(dir: &str) -> String {
     let path = std::path::absolute(dir).ok().and_then(|path| path.into_os_string().into_string().ok());
     path.unwrap_or_else(|| dir.to_owned())
 }
@@ -134,7 +134,7 @@ fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
 }
 
 /// Returns `None` for a directory that has no identity yet.
-fn number_of(dir: &Path) -> Option<u8> {
+pub(super) fn number_of(dir: &Path) -> Option<u8> {
     if superblock::PATHS.iter().any(|name| dir.join(name).exists()) {
         return Some(0);
     }

@@ -12,7 +12,7 @@ use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 
-use super::BrokerError;
+use super::{BrokerError, random_uuid};
 use crate::net::listener::Listener;
 use crate::peer::{Discovered, FoundingId, PeerSecurity, PeerTransport};
 use crate::runtime::disk::DirectDisk;
@@ -66,35 +66,49 @@ pub(super) fn control_endpoint(config: &BrokerConfig) -> Option<&Endpoint> {
     }
 }
 
-/// Starts the peer thread and probes the seeds. Returns the id of the cluster to join, unless the node founds one.
-pub(super) fn find_cluster(
+/// Starts the peer thread. `own_cluster` is that of the data directory, if it is known already.
+pub(super) fn start_peers(
     listener: Option<Listener>,
     config: &BrokerConfig,
+    own_cluster: Option<(ClusterId, FoundingId)>,
     security: PeerSecurity,
-) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
+) -> Result<PeerTransport, BrokerError> {
+    let timeout = Duration::from_micros(config.replication.connection_setup_timeout().0);
+    PeerTransport::start(listener, BrokerId(config.node_id), config.cluster.as_ref(), own_cluster, security, timeout)
+        .map_err(|error| BrokerError::System("cannot start the peer thread", error))
+}
+
+/// Returns the cluster of the data directory, unless that is new or the node has no peers.
+pub(super) fn own_cluster(config: &BrokerConfig) -> Result<Option<(ClusterId, FoundingId)>, BrokerError> {
+    let directory = Path::new(&config.data_dir);
+    if config.cluster.is_none() {
+        return Ok(None);
+    }
+
+    let Some((cluster_id, _)) = directory_ids(directory)? else { return Ok(None) };
+    let founding = read_founding(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
+    Ok(Some((cluster_id, founding)))
+}
+
+/// Probes the seeds. Returns the id of the cluster to join, unless the node founds one. `is_new` tells whether the data directory is.
+pub(super) fn find_cluster(
+    peers: &PeerTransport,
+    config: &BrokerConfig,
+    is_new: bool,
+) -> Result<Option<ClusterId>, BrokerError> {
     let directory = Path::new(&config.data_dir);
     let failed = |error| BrokerError::Directory(directory.to_owned(), error);
-    let node = BrokerId(config.node_id);
-    let timeout = Duration::from_micros(config.replication.connection_setup_timeout().0);
-    let start = |own_cluster| {
-        PeerTransport::start(listener, node, config.cluster.as_ref(), own_cluster, security, timeout)
-            .map_err(|error| BrokerError::System("cannot start the peer thread", error))
-    };
-    let Some(cluster) = &config.cluster else { return Ok((start(None)?, None)) };
+    let Some(cluster) = &config.cluster else { return Ok(None) };
 
-    let own_cluster = match directory_ids(directory)? {
-        Some((cluster_id, _)) => Some((cluster_id, read_founding(directory).map_err(failed)?)),
-        None => None,
-    };
-    let peers = start(own_cluster)?;
-    let Discovered { cluster_id, initial_voters } = peers.discover(cluster)?;
+    let Discovered { cluster_id, initial_voters } =
+        peers.discover(cluster, config.new_cluster_id(random_uuid().map_err(failed)?))?;
 
     // This precedes the superblock, so that no directory has a cluster without the founding id.
-    if own_cluster.is_none() {
+    if is_new {
         write_initial_voters(directory, &initial_voters).map_err(failed)?;
         write_founding(directory, peers.founding()).map_err(failed)?;
     }
-    Ok((peers, cluster_id))
+    Ok(cluster_id)
 }
 
 /// Gives the new directory of a node without peers its founding id, because it may grow into a cluster. As in
@@ -125,7 +139,7 @@ fn read_founding(directory: &Path) -> io::Result<FoundingId> {
     }
 }
 
-fn write_founding(directory: &Path, founding: FoundingId) -> io::Result<()> {
+pub(super) fn write_founding(directory: &Path, founding: FoundingId) -> io::Result<()> {
     write_atomically(directory, FOUNDING_FILE, &format!("{:032x}\n", founding.0))
 }
 

@@ -13,7 +13,7 @@
 //! different [`FoundingId`]s, and refuse each other.
 //!
 //! Static voters are the exception: the founder and its supporters start with all of them as voters. Such a founder can commit
-//! nothing without a majority, so its supporters may give up on it when it falls silent.
+//! nothing without a majority, so its supporters may give up on it when it falls silent. It stores the cluster only once one has joined.
 
 #[cfg(test)]
 mod tests;
@@ -67,6 +67,12 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Returns whether another node has joined this node's cluster.
+    pub(super) fn is_cluster_shared(&self) -> bool {
+        let own = self.local.cluster();
+        own.is_some() && self.hellos().any(|hello| hello.node != self.local.node && hello.cluster() == own)
+    }
+
     /// Iterates over the hellos of this node and of those that have responded.
     fn hellos(&self) -> impl Iterator<Item = &Hello> {
         let responses = self.probes.iter().flatten().flat_map(BTreeMap::values);

@@ -36,11 +36,17 @@ pub struct Discovered {
 }
 
 /// See [`super::PeerTransport::discover`].
-pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<Discovered, DiscoveryError> {
+pub(super) fn discover(
+    connector: &Connector,
+    config: &ClusterConfig,
+    new_cluster: ClusterId,
+) -> Result<Discovered, DiscoveryError> {
     let Connector { runtime, shared } = connector;
     let mut discovery = Discovery::new(config);
     let started = Instant::now();
     let mut log_at = started + FIRST_LOG_DELAY;
+    // The initial voters, once this node offers them a new cluster.
+    let mut offered_to: Option<Vec<BrokerId>> = None;
     loop {
         let (sender, receiver) = mpsc::channel();
         for (index, seed) in discovery.seeds().iter().enumerate() {
@@ -61,10 +67,23 @@ pub(super) fn discover(connector: &Connector, config: &ClusterConfig) -> Result<
                 elapsed: started.elapsed(),
             };
             let decision = discovery.handle_round(&round)?;
+            match offered_to {
+                Some(initial_voters) if round.is_cluster_shared() => {
+                    return Ok(Discovered { cluster_id: Some(new_cluster), initial_voters });
+                }
+                Some(_) => continue,
+                None => {}
+            }
+
             let initial_voters = discovery.initial_voters(&round, &decision);
             let has_only_joined = matches!(decision, Decision::Join(..)) && initial_voters.is_empty();
             state.hello.founder = if has_only_joined { None } else { discovery.nominee() };
             match decision {
+                // If the others have given up on this node, a stored cluster would keep it from joining theirs.
+                Decision::Found if !initial_voters.is_empty() => {
+                    state.hello.cluster_id = Some(new_cluster);
+                    offered_to = Some(initial_voters);
+                }
                 // The new cluster id is published after recovery, when it is durable.
                 Decision::Found => return Ok(Discovered { cluster_id: None, initial_voters }),
                 Decision::Join(id, founding) => {

@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_base::config::TopicConfig;
 use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
 use rkyv::with::{Inline, Skip};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -16,7 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::FlushPoint;
 use crate::ab_file::{Kind, Slot};
 use crate::journal::format::COUNT_MAX;
-use crate::log::aborted::{self, AbortedSummary};
+use crate::log::aborted::AbortedSummary;
 use crate::log::backlog::{Backlog, Span, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
@@ -181,7 +182,7 @@ pub struct SealedSegment {
     pub first_timestamp_ms: i64,
     /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
-    /// Whether it was replicated from a compacted log, with offset gaps.
+    /// Whether it may have offset gaps, because it was replicated from a compacted log or adopted from Kafka.
     pub has_gaps: bool,
 }
 
@@ -256,7 +257,7 @@ impl PartitionCheckpoint {
     }
 
     /// Encodes the payload of a truncate, reset, create or drop entry: an archive and a version byte.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         assert!(self.backlog.is_empty(), "the retained batches are in their segment files");
         let extended = ExtendedRef(self, transactions_of(core::slice::from_ref(self)));
         let mut body = rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory");
@@ -375,7 +376,7 @@ impl PartitionCheckpoint {
         let is_segment = |base: Offset| {
             base == self.flushed_segment || self.sealed.binary_search_by_key(&base, |s| s.base_offset).is_ok()
         };
-        if !indexes.iter().all(|(base, index)| is_segment(*base) && (1..=aborted::ENTRIES_MAX).contains(&index.count)) {
+        if !indexes.iter().all(|(base, index)| is_segment(*base) && index.count > 0) {
             return Err("a transaction index has no segment or an invalid size");
         }
         Ok(())
@@ -437,7 +438,7 @@ impl PartitionCheckpoint {
         partition.compaction = CompactionState::restore(
             self.cleanings,
             self.first_dirty,
-            self.compacted_end(),
+            self.compacted_end(partition.config()),
             self.written_point().segment,
         );
 
@@ -452,7 +453,12 @@ impl PartitionCheckpoint {
 
     /// Returns an upper bound on [`CompactionState::compacted_end`]. The checkpoint tells only which segments are
     /// affected, so it may be too high by part of a segment.
-    fn compacted_end(&self) -> Offset {
+    fn compacted_end(&self, config: &TopicConfig) -> Offset {
+        // A segment that was adopted from Kafka is flagged because nothing is known about its gaps.
+        if self.cleanings == 0 && !config.cleanup_policy.compact && !config.is_migrating {
+            return self.first_dirty;
+        }
+
         let compacted = self.sealed.iter().rfind(|segment| segment.cleaned > 0 || segment.has_gaps);
         let sealed_end = compacted.map_or(Offset(0), |segment| segment.next_offset);
         let segments_end = if self.has_gaps { self.flushed_offset } else { sealed_end };

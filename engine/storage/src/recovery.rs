@@ -11,6 +11,7 @@ mod error;
 mod event;
 mod flush;
 mod holders;
+mod import;
 mod layout;
 mod log_dirs;
 mod moves;
@@ -40,6 +41,7 @@ pub use data_directory::DataDirectory;
 use error::CLUSTER_ADVICE;
 pub use error::{StartError, StartErrorKind, data_loss, start_error};
 pub use event::RecoveryEvent;
+pub use import::import;
 pub use recovery_point::RecoveryPoint;
 use repair::{RepairPolicy, Scope};
 

@@ -110,7 +110,7 @@ pub enum SuperblockError {
     Corrupt,
     #[error("found '{beside}' but no superblock; restore {} or use another data directory", PATHS[0])]
     Missing { beside: String },
-    #[error("this is an Apache Kafka data directory, and using it would break Kafka; choose another --data-dir")]
+    #[error("this is an Apache Kafka data directory; choose another --data-dir, or take it over with --adopt")]
     Kafka,
     #[error("data directory belongs to node {found}, not {configured}; set node.id={found} or use another directory")]
     NodeId { found: i32, configured: i32 },

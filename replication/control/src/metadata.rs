@@ -23,7 +23,7 @@ use corelog_storage::journal::{EntryKind, JournalError};
 pub(crate) use log::{Applied, Update};
 pub use log::{LogOptions, MetadataLog};
 pub use operation::{MemberStatus, Operation, QuorumStatus};
-pub use stored::RecoveredLog;
+pub use stored::{RecoveredLog, write_first_snapshot};
 
 /// The snapshot file's magic and format version.
 pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 2, oldest: 1, name: "snapshot" };

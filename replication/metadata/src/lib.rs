@@ -21,6 +21,7 @@ pub mod encoding;
 mod error;
 pub mod ids;
 pub mod image;
+mod import;
 pub mod limits;
 mod lineage;
 mod offline_replicas;
@@ -46,6 +47,7 @@ pub use image::{
     ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
     MetadataImage,
 };
+pub use import::ImportedTopic;
 pub use lineage::BranchPoint;
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 pub use record::MetadataRecord;

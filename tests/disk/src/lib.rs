@@ -145,6 +145,7 @@ pub struct FaultDisk {
     names: Namespace,
     open: BTreeMap<FileId, OpenFile>,
     used_ids: BTreeSet<FileId>,
+    allows_id_reuse: bool,
     locks: BTreeSet<usize>,
     chains: Vec<Chain>,
     /// Steps run through [`Disk`] that the power cut interrupted.
@@ -176,6 +177,7 @@ impl FaultDisk {
             names: Namespace::default(),
             open: BTreeMap::new(),
             used_ids: BTreeSet::new(),
+            allows_id_reuse: false,
             locks: BTreeSet::new(),
             chains: Vec::new(),
             interrupted: Vec::new(),
@@ -195,6 +197,11 @@ impl FaultDisk {
     /// Cuts the power once `boundary` steps have completed, just before the next would.
     pub fn cut_at(&mut self, boundary: u64) {
         self.cut_at = Some(boundary);
+    }
+
+    /// Lets file ids be used again until the next restart. That is safe for a process without steps in flight.
+    pub fn allow_id_reuse(&mut self) {
+        self.allows_id_reuse = true;
     }
 
     /// Returns the number of completed steps.
@@ -348,6 +355,7 @@ impl FaultDisk {
         self.open.clear();
         self.cache.reset(false);
         self.used_ids.clear();
+        self.allows_id_reuse = false;
         self.locks.clear();
         self.chains.clear();
         self.interrupted.clear();

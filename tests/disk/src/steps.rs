@@ -85,7 +85,7 @@ impl FaultDisk {
     }
 
     fn open(&mut self, file: FileId, path: &str, mode: OpenMode) -> Result<(), i32> {
-        assert!(self.used_ids.insert(file), "{file:?} is used twice");
+        assert!(self.used_ids.insert(file) || self.allows_id_reuse, "{file:?} is used twice");
         if self.used_ids.len() > USED_IDS_MAX {
             self.used_ids.pop_first();
         }

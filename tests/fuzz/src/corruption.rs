@@ -182,6 +182,16 @@ pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
     }
 }
 
+/// Recomputes the checksums of the batches in Kafka's segments and metadata snapshots.
+pub(crate) fn seal_segments(files: &mut [(String, Vec<u8>)]) {
+    for (_, content) in files.iter_mut().filter(|(path, _)| path.ends_with(".log") || path.ends_with(".checkpoint")) {
+        let mut at = 0;
+        while let Some(len) = seal_batch(&mut content[at..]) {
+            at += len;
+        }
+    }
+}
+
 /// Seals the commit at the start of `commit`. `new_crcs` maps old checksums to their replacements.
 fn seal_commit(commit: &mut [u8], new_crcs: &mut HashMap<[u8; 4], [u8; 4]>) {
     let count = u32::from_le_bytes(take(commit, 12)).min(1 << 10);

@@ -19,8 +19,9 @@ use corelog_storage::log::index::SegmentIndex;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::log::producer_snapshot;
 use corelog_storage::superblock::Superblock;
+use corelog_tests::sim::conversion;
 
-use crate::corruption::{Files, seal};
+use crate::corruption::{Files, seal, seal_segments};
 use crate::disk::{self, BLOCK};
 use crate::node;
 
@@ -40,6 +41,27 @@ pub fn data_directory(input: &[u8]) {
     if mode & 32 != 0 {
         node::stop(&mut node);
     }
+}
+
+/// Adopts a corrupted log directory of Kafka, serves it and exports it. The first byte selects the fixture; the rest are edits.
+pub fn kafka_directory(input: &[u8]) {
+    static DIRS: LazyLock<[Files; 2]> =
+        LazyLock::new(|| ["kafka-4.4-killed", "kafka-4.4-stopped"].map(Files::from_fixture));
+    let Some((mode, edits)) = input.split_first() else { return };
+    let mut files = DIRS[usize::from(mode % 2)].clone();
+    files.edit(edits);
+    seal_segments(&mut files.files);
+
+    let mut disk = disk::with_files(&files.files);
+    if conversion::adopt(&mut disk, 1).is_err() {
+        let is_unchanged = files.files.iter().all(|(path, content)| disk.bytes(path).as_ref() == Some(content));
+        return assert!(is_unchanged, "a refused directory was changed");
+    }
+
+    let mut node = node::start_with(disk.kill(0), &conversion::config(), 1, false).expect("an adopted node starts");
+    node::read_all(&mut node);
+    node::stop(&mut node);
+    let _ = conversion::export(&mut node.disk.kill(0));
 }
 
 /// Scans a corrupted journal, which must yield only intact entries. The first byte selects the first file needed.
@@ -253,6 +275,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     for mode in 0..64_u8 {
         let edits = [[0, 0, mode, 0, mode, 0, 0, 0], [4, 130, 0, mode, 1, 0, 0, 0]].concat();
         seeds.push(("data_directory", format!("{mode}"), [&[mode], &edits[..]].concat()));
+        seeds.push(("kafka_directory", format!("{mode}"), [&[mode], &edits[..]].concat()));
         seeds.push(("journal", format!("{mode}"), [&[mode], &edits[..]].concat()));
     }
     seeds

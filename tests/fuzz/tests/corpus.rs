@@ -46,7 +46,7 @@ fn stored_corpus() {
 fn random_inputs() {
     for seed in 0..by_tier(20, 100, 1000) * env_number("CORELOG_SEEDS").unwrap_or(1) {
         let mut random = fastrand::Rng::with_seed(seed);
-        for target in ["data_directory", "journal", "client", "requests"] {
+        for target in ["data_directory", "journal", "kafka_directory", "client", "requests"] {
             let len = 1 + 8 * random.usize(..12);
             let input: Vec<u8> = (0..len).map(|_| random.u8(..)).collect();
             run(target, &format!("seed {seed}"), &input);

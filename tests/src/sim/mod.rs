@@ -6,6 +6,7 @@
 pub mod backlogs;
 mod bucket;
 pub mod clock;
+pub mod conversion;
 mod copies;
 pub mod history;
 pub mod indexes;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corelog_base::config::BrokerConfig;
 use corelog_base::types::SHARDS_MAX;
+use corelog_engine::broker::conversion::{self, Findings};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_engine::{config, remote};
@@ -22,12 +23,15 @@ const FREE_SPACE: &str = "free space";
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "The checks modify nothing, apart from a test object in the object store. Linux-only.md explains the others.\n\n\
-     Examples:\n  corelog check\n  corelog check --data-dir /var/lib/corelog --cores 4\n\n{HELP}"
+     Examples:\n  corelog check\n  corelog check --data-dir /var/lib/corelog --cores 4\n  corelog check --config server.properties\n\n{HELP}"
 ))]
 pub(crate) struct Check {
     /// Data directory to check; it need not exist yet
     #[arg(long, value_name = "DIR", default_value = "./corelog-data")]
     data_dir: PathBuf,
+    /// Check a node with this server.properties instead. If Kafka has its directories, also check whether they can be adopted
+    #[arg(long, value_name = "FILE", conflicts_with = "data_dir")]
+    config: Option<PathBuf>,
     /// Number of cores to check for [default: all, limited to one per 64 MiB of memory]
     #[arg(long, value_name = "N", value_parser = cores)]
     cores: Option<u32>,
@@ -50,23 +54,41 @@ pub(super) fn cores(text: &str) -> Result<u32, String> {
 }
 
 impl Check {
-    /// Prints the result of each check and fails if any check failed.
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
-        config.data_dir = self.data_dir.to_string_lossy().into_owned();
+    /// Prints the result of each check and fails if any check failed. `load_config` reads `--config` as the broker would.
+    pub(crate) fn run(self, load_config: fn(&Path) -> Result<BrokerConfig, Failure>) -> Result<(), Failure> {
+        let config = match &self.config {
+            Some(file) => load_config(file)?,
+            None => {
+                let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
+                config.data_dir = self.data_dir.to_string_lossy().into_owned();
+                config
+            }
+        };
         let mut results = run_checks(&config, self.cores, self.io_backend);
         results.extend(self.remote_storage.as_deref().map(object_store));
 
-        let mut out = std::io::stdout().lock();
-        for finding in &results {
-            let CheckResult { name, ok, observed, remediation } = finding;
-            let written = if *ok {
-                writeln!(out, "ok       {name}: {observed}")
+        let adoption = match self.config {
+            Some(_) => conversion::check_adoption(&config).map_err(|error| Failure::new(error.to_string()))?,
+            None => None,
+        };
+
+        for CheckResult { name, ok, observed, remediation } in &results {
+            if *ok {
+                print_line(format_args!("ok       {name}: {observed}"));
             } else {
-                writeln!(out, "MISSING  {name}: {observed}\n         fix: {remediation}")
-            };
-            // Ignore a closed pipe: the exit status still reports the result.
-            let _ = written;
+                print_line(format_args!("MISSING  {name}: {observed}\n         fix: {remediation}"));
+            }
+        }
+
+        if let Some((summary, findings)) = adoption {
+            print_line(format_args!("Kafka    {summary}"));
+            print_findings(&findings);
+            if !findings.blockers.is_empty() {
+                return Err(Failure::new("this node cannot be adopted"));
+            }
+            print_line(format_args!(
+                "ok       adoption: possible with `corelog start --adopt`, once Kafka has stopped"
+            ));
         }
 
         match results.iter().filter(|finding| !finding.ok).count() {
@@ -74,6 +96,17 @@ impl Check {
             missing => Err(Failure::new(format!("{missing} of {} checks failed", results.len()))),
         }
     }
+}
+
+/// Ignores a closed pipe: the exit status still reports the result.
+pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Prints the result of examining a node before its conversion.
+pub(super) fn print_findings(findings: &Findings) {
+    findings.changes.iter().for_each(|change| print_line(format_args!("changes  {change}")));
+    findings.blockers.iter().for_each(|blocker| print_line(format_args!("BLOCKED  {blocker}")));
 }
 
 /// Fails if a system requirement is not met.
@@ -168,7 +201,7 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
     let free = space.blocks_available().saturating_mul(space.fragment_size());
     let observed = format!("{}: {} free", at.display(), size::show(free));
     if free >= needed {
-        return passed(FREE_SPACE, observed);
+        return passed(FREE_SPACE, format!("{observed}, {} needed", size::show(needed)));
     }
 
     let remediation = format!(

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use clap::Args;
+use clap::{Args, FromArgMatches};
 use corelog_base::config::{
     BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, NamedEndpoint, SecurityProtocol,
 };
 use corelog_console::Console;
 use corelog_engine::admin::METRICS_ADDRESS;
+use corelog_engine::broker::conversion::ConversionOptions;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, LOG_FORMAT_KEY, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
@@ -85,6 +86,12 @@ pub(crate) struct Start {
     /// a failed start has reported the loss
     #[arg(long)]
     accept_loss: bool,
+    /// If the directories are those of a stopped Kafka node, take them over. All nodes of its cluster must do so together
+    #[arg(long)]
+    adopt: bool,
+    /// Do not wait for these nodes of Kafka, which are gone for good. Give the same list on all nodes
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', requires = "adopt")]
+    adopt_without: Vec<i32>,
     /// Exit when the parent process, which has this id, does
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<u32>,
@@ -418,6 +425,7 @@ impl Start {
         let options = BrokerOptions {
             config,
             accept_loss: self.accept_loss,
+            adoption: self.adopt.then(|| ConversionOptions { absent: self.adopt_without.into_iter().collect() }),
             force_new_quorum: self.cluster.force_new_quorum,
             cores: self.cores,
             metrics,
@@ -520,6 +528,14 @@ impl Start {
         warn_about_ineffective_settings(&config);
         Ok(config)
     }
+}
+
+/// Loads a properties file as `corelog start --config` does.
+pub(crate) fn load_kafka_config(file: &Path) -> Result<BrokerConfig, Failure> {
+    let command = Start::augment_args(clap::Command::new("start"));
+    let matches = command.try_get_matches_from([Path::new("start"), Path::new("--config"), file]);
+    let start = matches.and_then(|matches| Start::from_arg_matches(&matches));
+    start.map_err(|error| Failure::new(error.to_string()))?.configuration()
 }
 
 #[cfg(test)]

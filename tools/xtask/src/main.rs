@@ -25,6 +25,7 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
   scale      measure costs with many shards and many partitions
   curves     plot the CPU cost per record of Corelog and Kafka
   migration  compare `corelog migrate` with MirrorMaker 2
+  adoption   compare `corelog start --adopt` with Kafka's restart
   tuned      build a profile-guided binary for this machine";
 
 fn main() -> ExitCode {
@@ -52,6 +53,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "scale" => (perf::scale::run, perf::scale::USAGE),
         "curves" => (perf::curves::run, perf::curves::USAGE),
         "migration" => (perf::migration::run, perf::migration::USAGE),
+        "adoption" => (perf::adoption::run, perf::adoption::USAGE),
         "tuned" => (perf::tuned::run, perf::tuned::USAGE),
         name if is_help(name) => {
             println!("{USAGE}");

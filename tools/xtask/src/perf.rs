@@ -1,5 +1,6 @@
 //! Benchmarks that need several brokers or builds. `corelog bench` does the measuring; see `perf/README.md`.
 
+pub(crate) mod adoption;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod compare;

@@ -78,6 +78,13 @@ pub struct RecoveredNode {
     pub config: BrokerConfig,
 }
 
+impl RecoveredNode {
+    /// Returns the metadata log.
+    pub fn metadata(&self) -> &MetadataLog {
+        &self.metadata
+    }
+}
+
 /// Recovers or creates the data directory, and returns the shards in order, followed by the control plane. Each open file
 /// has an id of the machine that owns it.
 ///

@@ -23,7 +23,8 @@ use smallvec::smallvec;
 pub const EXTENSION: &str = "txnindex";
 /// Size of one entry.
 pub const ENTRY_BYTES: usize = 34;
-/// A segment rolls at this many entries, so that its file is read and verified in one piece of at most 1 MiB.
+/// A segment rolls at this many entries, so that its file is read and verified in one piece of at most 1 MiB. One that was
+/// adopted from Kafka may have more.
 pub const ENTRIES_MAX: u32 = (1 << 20) / ENTRY_BYTES as u32;
 
 const VERSION: [u8; 2] = [0, 0];

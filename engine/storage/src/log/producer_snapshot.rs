@@ -69,12 +69,12 @@ pub(crate) fn flushed_producers(p: &PartitionLog) -> Vec<ProducerEntry> {
 }
 
 /// The producers at the log end, in the order of their ids.
-pub(crate) fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
+pub fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
     p.producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
 }
 
 /// Returns the state in the snapshot file at `offset`, with one batch per producer, or `None` if the file is invalid.
-pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
+pub fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
     let mut state = ProducerState::default();
     for entry in decode(content).ok()? {
         let ProducerEntry { last_sequence, last_offset, offset_delta, timestamp_ms, .. } = entry;

@@ -10,10 +10,15 @@ use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_wire::ids::TopicId;
 
-use super::shard_files::RecoveredShard;
+use super::replay::Replay;
 
 /// Leaves the state of each partition to at most one of `shards`, which are those of `shard_count` that are readable.
-pub(super) fn resolve(shards: &mut [RecoveredShard], shard_count: u32, image: &MetadataImage, node: BrokerId) {
+pub(super) fn resolve(
+    shards: &mut [(ShardTopology, &mut Replay)],
+    shard_count: u32,
+    image: &MetadataImage,
+    node: BrokerId,
+) {
     if shard_count == 1 {
         return;
     }
@@ -26,10 +31,10 @@ pub(super) fn resolve(shards: &mut [RecoveredShard], shard_count: u32, image: &M
         let moved = topic.partitions().iter().filter(|partition| partition.shard_assignment(node).is_some());
         newest.extend(moved.map(|partition| ((topic.id(), partition.index.0), None)));
     }
-    for shard in shards.iter() {
-        for (key, identity) in shard.replay.identities() {
+    for (topology, replay) in shards.iter() {
+        for (key, identity) in replay.identities() {
             let known = newest.entry(key).or_default();
-            *known = (*known).max(Some((identity, shard.topology.shard_id)));
+            *known = (*known).max(Some((identity, topology.shard_id)));
         }
     }
 
@@ -51,7 +56,7 @@ pub(super) fn resolve(shards: &mut [RecoveredShard], shard_count: u32, image: &M
             continue;
         }
 
-        for RecoveredShard { topology, replay, .. } in shards.iter_mut() {
+        for (topology, replay) in shards.iter_mut() {
             if holder == Some(topology.shard_id) {
                 continue;
             }

@@ -197,7 +197,7 @@ impl LogDirStates {
 }
 
 /// Initializes a log directory and makes that durable.
-fn write_marker(recovery: &mut Recovery<'_>, number: u8, marker: LogDirMarker) -> Result<(), StartError> {
+pub(super) fn write_marker(recovery: &mut Recovery<'_>, number: u8, marker: LogDirMarker) -> Result<(), StartError> {
     let sync_dir = || Step::SyncDir { path: paths::log_dir(number) };
     let mut steps = vec![Step::CreateDir { path: paths::topics(number), is_new: false }, sync_dir()];
     write_small_file(paths::in_log_dir(number, MARKER), marker.encode().into(), &mut recovery.ids, &mut steps);

@@ -199,7 +199,8 @@ pub(super) fn read_shards(
         shards.push(files.read(recovery, layout, superblock, image)??);
     }
 
-    super::holders::resolve(&mut shards, layout.shards, image, BrokerId(config.node_id));
+    let mut replays: Vec<_> = shards.iter_mut().map(|shard| (shard.topology, &mut shard.replay)).collect();
+    super::holders::resolve(&mut replays, layout.shards, image, BrokerId(config.node_id));
     Ok(shards)
 }
 

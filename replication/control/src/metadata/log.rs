@@ -256,6 +256,19 @@ impl MetadataLog {
         &self.image
     }
 
+    /// Returns the image and the membership as they will be if this node's whole log is committed.
+    pub fn image_at_log_end(&self) -> (MetadataImage, Membership) {
+        let mut image = self.image.clone();
+        let mut membership = self.quorum.membership().clone();
+        for entry in &self.unapplied {
+            membership = entry.membership().unwrap_or(membership);
+
+            // As in replay, an entry without records or with rejected ones only advances the offset.
+            let _ = image.apply(entry.offset, entry.term, &encoding::decode(&entry.payload).unwrap_or_default());
+        }
+        (image, membership)
+    }
+
     /// Returns the identity of this process.
     #[inline]
     pub fn local(&self) -> LocalNode {

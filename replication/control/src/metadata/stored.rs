@@ -13,13 +13,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, IoError};
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::quorum::{HardState, LogEntry, Membership, Role, SnapshotMeta};
 use corelog_metadata::{MetadataImage, snapshot};
 use corelog_storage::ab_file::Slot;
 use corelog_storage::journal::{EntryHeader, EntryKind};
+use corelog_storage::recovery::run_chain;
+use corelog_storage::superblock::Contents;
 
-use super::MetadataError;
+use super::{DIR, MetadataError, SNAPSHOT};
 
 /// Encodes a snapshot. `entries` are those that follow the serialized `image`.
 pub(super) fn encode_snapshot<'a>(
@@ -44,6 +48,25 @@ pub(super) fn encode_snapshot<'a>(
     }
     out.put_slice(image);
     out.into()
+}
+
+/// Stores the snapshot with which every node of an adopted cluster begins, in a data directory that has no metadata log yet.
+///
+/// # Errors
+/// An I/O error.
+pub fn write_first_snapshot(
+    disk: &mut dyn Disk,
+    ids: &mut Ids,
+    superblock: &Contents,
+    image: &MetadataImage,
+    membership: &Membership,
+) -> Result<(), IoError> {
+    let hard_state = HardState { term: image.term(), vote: 0, committed: image.offset() };
+    let content = encode_snapshot(0, hard_state, membership, [].iter(), &snapshot::to_bytes(image));
+
+    let incarnation = superblock.incarnation;
+    let slot = Slot { version: SNAPSHOT.version, generation: 1, first_ordinal: 0, incarnation, content };
+    run_chain(disk, SNAPSHOT.write(DIR, &slot, superblock.block as usize, ids)).map(drop)
 }
 
 fn take_u64(bytes: &mut &[u8]) -> Result<u64, MetadataError> {

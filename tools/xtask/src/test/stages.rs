@@ -37,6 +37,7 @@ pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
         check_command(runner, "pipelines", "tests/clients/pipelines.sh")?;
         check_command(runner, "queues", "tests/clients/queue_faults.sh")?;
         check_command(runner, "migration", "tests/clients/migration.sh")?;
+        check_command(runner, "adoption", "tests/clients/adoption.sh")?;
     }
     if runner.plan.includes("upstream") {
         if runner.plan.tier == Tier::Long {
@@ -101,6 +102,8 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
         check_command(runner, "schemas", "tests/clients/schemas.sh")?;
         check_command(runner, "tiering", "tests/clients/tiering.sh")?;
         check_command(runner, "migration-3.9", "tests/clients/migration.sh 3.9")?;
+        check_command(runner, "adoption-3.9", "tests/clients/adoption.sh --kafka 3.9 --separate-controller")?;
+        check_command(runner, "adoption-4.1", "tests/clients/adoption.sh --kafka 4.1 --clean-stop")?;
     }
     if plan.includes("crash") {
         check(runner, "crash", Priority::Normal, LogKind::Script, |job| crash(runner, job))?;
