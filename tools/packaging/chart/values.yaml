@@ -26,6 +26,18 @@ storage:
 # Broker settings, which override those of the chart.
 config: {}
 
+# Each pod serves these on ports 8081 and 8082, behind the service NAME-http. They use the TLS and the users of the Kafka port.
+schemaRegistry: {enabled: false}
+httpGateway: {enabled: false}
+
+# Further options of `corelog start`, and variables in the format of a container's `env` and `envFrom`.
+extraArgs: []
+extraEnv: []
+extraEnvFrom: []
+
+# An existing service account, such as one that grants access to a bucket. Its token for the Kubernetes API is not mounted.
+serviceAccountName: ""
+
 # An existing secret whose key `secret` has at least 16 characters. By default the name of the StatefulSet and `-peer`.
 peerSecretName: ""
 
@@ -60,7 +72,7 @@ clusterDomain: cluster.local
 
 networkPolicy:
   enabled: true
-  # The peers that may reach the Kafka port, and the admin port. By default the pods of this namespace.
+  # The peers that may reach the Kafka and HTTP ports, and the admin port. By default the pods of this namespace.
   clients: [{podSelector: {}}]
   monitoring: [{podSelector: {}}]
 

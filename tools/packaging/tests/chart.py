@@ -28,6 +28,12 @@ CORELOG = os.environ["CORELOG_BIN"]
 WORK = Path(sys.argv[1])
 DOMAIN = "events-corelog.shop.svc.cluster.local"
 SMALL = {"cores": 1, "memory": "256MiB", "config": {"corelog.journal.file.bytes": 8388608}}
+EXTENDED = {
+    "schemaRegistry": {"enabled": True},
+    "httpGateway": {"enabled": True},
+    "extraEnv": [{"name": "PARTITIONS", "value": "3"}],
+    "extraArgs": ["--set=num.partitions=$(PARTITIONS)"],
+}
 SECURED = SMALL | {
     "tls": {"secretName": "certificate"},
     "sasl": {"secretName": "admin"},
@@ -37,11 +43,11 @@ SECURED = SMALL | {
 
 
 def render(values, version="1.35.0"):
-    """Returns the manifests by kind."""
+    """Returns the manifests by kind, and the service of the HTTP ports as `HttpService`."""
     options = [PACKAGING / "chart", "--namespace", "shop", "--kube-version", version, "--values", "-"]
     text = run("helm", "template", "events", *options, input=json.dumps(values), stderr=subprocess.PIPE)
     run("helm", "lint", "--strict", *options, input=json.dumps(values))
-    return {manifest["kind"]: manifest for manifest in yaml.safe_load_all(text)}
+    return {("Http" if it["metadata"]["name"].endswith("-http") else "") + it["kind"]: it for it in yaml.safe_load_all(text)}
 
 
 def create_secrets():
@@ -185,6 +191,13 @@ def test_manifests():
 
     closed = render({"networkPolicy": {"clients": [], "monitoring": []}, "requireSeparateMachines": False})
     assert [bool(rule["from"]) for rule in closed["NetworkPolicy"]["spec"]["ingress"]] == [True]
+
+    extended = render({"httpGateway": {"enabled": True}, "serviceAccountName": "s3", "extraEnvFrom": [{"secretRef": {"name": "a"}}]})
+    assert extended["HttpService"]["spec"] == {"selector": labels, "ports": [{"name": "http-gateway", "port": 8082}]}
+    assert extended["NetworkPolicy"]["spec"]["ingress"][1]["ports"] == [{"port": 9092}, {"port": 8082}]
+    pod = extended["StatefulSet"]["spec"]["template"]["spec"]
+    assert (pod["serviceAccountName"], pod["containers"][0]["envFrom"]) == ("s3", [{"secretRef": {"name": "a"}}])
+
     version = run(CORELOG, "--version").split()[1]
     assert default["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"corelog:{version}"
 
@@ -198,9 +211,13 @@ def test_manifests():
 
 
 def test_single_node():
-    (pod,) = install(SMALL | {"replicas": 1})
+    (pod,) = install(SMALL | EXTENDED | {"replicas": 1})
     run(CORELOG, "produce", "events", "--bootstrap", DOMAIN, input="hello\n")
     assert run(*pod.command("corelog", "consume", "events", "--exit")) == "hello"
+
+    assert pod.get("/subjects", "schema-registry") == (200, "[]")
+    assert '"events"' in pod.get("/topics", "http-gateway")[1]
+    assert 'kafka_topic_partitions{topic="events"} 3' in pod.get("/metrics")[1]
     pod.delete()
 
 

@@ -21,3 +21,13 @@ labels:
   app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
   app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
+
+{{/* The ports of the enabled HTTP services, as a YAML map from the name of each. */}}
+{{- define "corelog.httpPorts" -}}
+{{- if .Values.schemaRegistry.enabled }}
+schema-registry: 8081
+{{- end }}
+{{- if .Values.httpGateway.enabled }}
+http-gateway: 8082
+{{- end }}
+{{- end }}

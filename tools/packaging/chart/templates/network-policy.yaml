@@ -18,7 +18,11 @@ spec:
     {{- /* A rule with an empty list of peers would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
-      ports: [{port: 9092}]
+      ports:
+        - port: 9092
+        {{- range include "corelog.httpPorts" $ | fromYaml }}
+        - port: {{ . }}
+        {{- end }}
     {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{ toJson . }}

@@ -1,6 +1,7 @@
 {{- if and .Values.racksFromZones (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
 {{- fail "racksFromZones needs Kubernetes 1.35, which copies the zone of a machine to its pods" }}
 {{- end }}
+{{- $httpPorts := include "corelog.httpPorts" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,6 +21,9 @@ spec:
       annotations:
         checksum/config: {{ include "corelog.properties" . | sha256sum | quote }}
     spec:
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.safeToStopSeconds 60 }}
@@ -66,6 +70,15 @@ spec:
             {{- if .Values.racksFromZones }}
             - --rack=$(POD_ZONE)
             {{- end }}
+            {{- range $name, $port := $httpPorts }}
+            - --{{ $name }}=0.0.0.0:{{ $port }}
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ . | quote }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -86,10 +99,16 @@ spec:
             - name: KAFKA_CORELOG_SASL_INITIAL_PASSWORD
               valueFrom: {secretKeyRef: {name: {{ . }}, key: password}}
             {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: peer, containerPort: 9093}
             - {name: admin, containerPort: 9644}
+            {{- range $name, $port := $httpPorts }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
           # This passes during recovery too, so no startup probe is needed.
           livenessProbe:
             httpGet: {path: /healthz, port: admin}
