@@ -96,7 +96,7 @@ pub struct MetricsSnapshot {
     pub listed_leaders: usize,
     /// Number of groups that this shard coordinates.
     pub group_count: u64,
-    /// Per-group values, up to the cardinality limit.
+    /// Per-group values, except for groups with very long ids.
     pub groups: Vec<GroupSnapshot>,
     /// Topic, partition and high watermark of those partitions of [`Self::groups`] that have no in-sync replica on this node.
     pub remote_high_watermarks: Vec<(String, i32, Offset)>,

@@ -18,9 +18,6 @@ use corelog_storage::log::partition_log::PartitionLog;
 use super::{GroupStats, Shard};
 
 const PARTITIONS_PER_CALL: usize = 1_024;
-const GROUPS_MAX: usize = 1_000;
-/// Limit on committed offsets in a snapshot, over all groups.
-const COMMITTED_MAX: usize = 12_000;
 const SHARE_PARTITIONS_MAX: usize = 5_000;
 const SCHEDULE_PARTITIONS_MAX: usize = 5_000;
 /// Time beyond `transaction.max.timeout.ms` after which a transaction is late, as in KIP-664.
@@ -139,18 +136,9 @@ impl Shard {
         self.server.stats()
     }
 
-    /// Iterates over the groups within the cardinality limits. A group is listed with all its offsets or not at all.
+    /// Iterates over the groups that have series. Their number is not limited, since any may be the one that falls behind.
     fn listed_groups(&self) -> impl Iterator<Item = GroupStats<'_>> {
-        let mut remaining = COMMITTED_MAX;
-        let fits = move |group: &GroupStats<'_>| {
-            let offsets = group.offsets().take(remaining + 1).count();
-            if offsets > remaining {
-                return false;
-            }
-            remaining -= offsets;
-            true
-        };
-        self.groups().filter(|group| group.group().len() <= GROUP_NAME_BYTES_MAX).take(GROUPS_MAX).filter(fits)
+        self.groups().filter(|group| group.group().len() <= GROUP_NAME_BYTES_MAX)
     }
 
     fn collect_group_stats(&self, metrics: &mut MetricsSnapshot) {

@@ -635,6 +635,19 @@ fn full_offset_memory_does_not_block_existing_groups() {
 }
 
 #[test]
+fn metrics_list_every_group() {
+    let mut host = host(1);
+    let id = open(&mut host, 1);
+    for number in 0..1_100 {
+        let group = &format!("g{number}");
+        SimpleCommit { group, partitions: &[partition(0, 7, None)] }.send(&mut host, id, 7, "t");
+        host.commit();
+        assert_eq!(commit_errors(7, &host.reply(id)), [ErrorCode::NONE]);
+    }
+    assert_eq!(host.shard().metrics().groups.len(), 1_100);
+}
+
+#[test]
 fn metrics_count_but_omit_long_group_ids() {
     let mut host = host(1);
     let id = open(&mut host, 1);

@@ -11,17 +11,16 @@ use corelog_base::metrics::GroupSnapshot;
 use super::Families;
 use crate::metrics::aggregator::Page;
 
-/// Node-wide limit on the committed offsets of the listed groups.
+/// Node-wide limit on the committed offsets that have series of their own. The sums per topic have no limit.
 const COMMITTED_MAX: usize = 25_000;
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let mut remaining = COMMITTED_MAX;
-    let fits =
-        |group: &&GroupSnapshot| remaining.checked_sub(group.committed.len()).map(|left| remaining = left).is_some();
-    let listed: Vec<_> = page.snapshots().flat_map(|(_, reactor)| &reactor.shard.groups).filter(fits).collect();
-    let groups = || listed.iter().copied();
-    let omitted = page.snapshots().map(|(_, reactor)| reactor.shard.group_count).sum::<u64>() - listed.len() as u64;
-    out.gauge("corelog_groups_omitted", "Groups omitted from per-group metrics by the cardinality limit.")?
+    let listed = choose_details(page.snapshots().flat_map(|(_, reactor)| &reactor.shard.groups).collect());
+    let groups = || listed.iter().map(|(group, _)| group);
+
+    let detailed = listed.iter().filter(|(_, is_detailed)| *is_detailed).count() as u64;
+    let omitted = page.snapshots().map(|(_, reactor)| reactor.shard.group_count).sum::<u64>() - detailed;
+    out.gauge("corelog_groups_omitted", "Groups omitted from per-partition metrics by the cardinality limit.")?
         .sample(&[], omitted)?;
     if groups().next().is_none() {
         return Ok(());
@@ -50,25 +49,44 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     encode_offsets(out, "kafka_consumergroup_lag", "High watermark minus committed offset", &listed, lag)
 }
 
+/// Returns each group with whether all its offsets fit within [`COMMITTED_MAX`]. Those with members come first.
+fn choose_details(mut groups: Vec<&GroupSnapshot>) -> Vec<(&GroupSnapshot, bool)> {
+    groups.sort_by_key(|group| group.members == 0);
+
+    let mut remaining = COMMITTED_MAX;
+    let mut chosen = Vec::new();
+    for group in groups {
+        let fits = group.committed.len() <= remaining;
+        if fits {
+            remaining -= group.committed.len();
+        }
+        chosen.push((group, fits));
+    }
+    chosen
+}
+
 /// Encodes a value that depends on topic, partition and committed offset, and its sum per topic as `NAME_sum`.
 fn encode_offsets(
     out: &mut Families<'_>,
     name: &str,
     help: &str,
-    groups: &[&GroupSnapshot],
+    groups: &[(&GroupSnapshot, bool)],
     value: impl Fn(&str, i32, i64) -> Option<i64>,
 ) -> Result<(), Error> {
     let mut sums = Vec::new();
     let mut family = out.gauge(name, &format!("{help}."))?;
-    for group in groups {
+    for (group, is_detailed) in groups {
         for of_topic in group.committed.chunk_by(|a, b| a.0 == b.0) {
             let topic = &*of_topic[0].0;
             let mut sum = None::<i64>;
             for (_, index, offset) in of_topic {
                 let Some(value) = value(topic, *index, offset.0) else { continue };
-                let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &index.to_string())];
-                family.sample_i64(&labels, value)?;
                 sum = Some(sum.unwrap_or(0).saturating_add(value));
+                if *is_detailed {
+                    let index = index.to_string();
+                    let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &index)];
+                    family.sample_i64(&labels, value)?;
+                }
             }
             sums.extend(sum.map(|sum| ([("consumergroup", &*group.group), ("topic", topic)], sum)));
         }

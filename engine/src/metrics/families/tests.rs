@@ -186,6 +186,27 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
 }
 
 #[test]
+fn every_group_has_its_total_lag_and_active_ones_have_details() {
+    let mut snapshots = snapshots();
+    let active = snapshots[0].shard.groups.pop().unwrap();
+    for number in 0..9_000 {
+        snapshots[0].shard.groups.push(GroupSnapshot { group: format!("old-{number}"), members: 0, ..active.clone() });
+    }
+    snapshots[0].shard.groups.push(active);
+    snapshots[0].shard.group_count = 9_001;
+
+    let mut aggregator = Aggregator::new(2);
+    let [first, second] = snapshots;
+    aggregator.record(0, first);
+    aggregator.record(1, second);
+    let page = page(&mut aggregator);
+    assert_eq!(page.lines().filter(|line| line.starts_with("kafka_consumergroup_lag_sum{")).count(), 9_001);
+    assert!(page.contains("kafka_consumergroup_lag{consumergroup=\"g\""));
+    assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"old-8999\""));
+    assert!(page.contains("corelog_groups_omitted 668\n"));
+}
+
+#[test]
 fn lag_saturates_for_extreme_offsets() {
     for (offset, lag) in [(i64::MIN, i64::MAX), (-1, 8), (i64::MAX, 0)] {
         let mut aggregator = Aggregator::new(2);
