@@ -54,7 +54,7 @@ impl Format {
     /// Returns the bytes that a valid JSON value other than `null` stands for, or `None` if it is not of this format.
     pub(crate) fn decode(self, json: &str) -> Option<Cow<'_, [u8]>> {
         match self {
-            Self::Json => Some(compact(json.as_bytes())),
+            Self::Json => Some(compact(json)),
             Self::Binary => {
                 let text = json.strip_prefix('"')?.strip_suffix('"')?;
                 // Some JSON libraries escape `/` or `=`.
@@ -93,25 +93,42 @@ fn media_types(headers: &HeaderMap, name: header::HeaderName) -> impl Iterator<I
     entries.map(|entry| entry.split_once(';').map_or(entry, |(media_type, _)| media_type).trim())
 }
 
-/// Removes the white space between the tokens of valid JSON, so that the layout of a key does not affect its partition.
-fn compact(json: &[u8]) -> Cow<'_, [u8]> {
-    if !matches!(json.first(), Some(b'{' | b'[')) || !json.iter().any(u8::is_ascii_whitespace) {
-        return Cow::Borrowed(json);
+/// Removes the white space between the tokens of valid JSON, and the needless escapes in its strings. Otherwise the library that has
+/// written a key would affect its partition.
+fn compact(json: &str) -> Cow<'_, [u8]> {
+    let has_layout = json.starts_with(['{', '[']) && json.bytes().any(|byte| byte.is_ascii_whitespace());
+    if !has_layout && !json.contains('\\') {
+        return Cow::Borrowed(json.as_bytes());
     }
 
     let mut compact = Vec::with_capacity(json.len());
-    let mut is_in_string = false;
-    let mut is_escaped = false;
-    for &byte in json {
-        if is_in_string || !byte.is_ascii_whitespace() {
-            compact.push(byte);
+    let mut rest = json;
+    loop {
+        let (between, from_quote) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
+        compact.extend(between.bytes().filter(|byte| !byte.is_ascii_whitespace()));
+        if from_quote.is_empty() {
+            return Cow::Owned(compact);
         }
+
+        let string = &from_quote[..string_len(from_quote)];
+        rest = &from_quote[string.len()..];
+
+        // A string with half of a surrogate pair has no other form.
+        let printed = serde_json::from_str::<String>(string).and_then(|text| serde_json::to_string(&text));
+        compact.extend(printed.as_deref().unwrap_or(string).as_bytes());
+    }
+}
+
+/// Returns the length of the string with which `json` begins, with both quotes.
+fn string_len(json: &str) -> usize {
+    let mut is_escaped = false;
+    for (at, byte) in json.bytes().enumerate().skip(1) {
         if byte == b'"' && !is_escaped {
-            is_in_string = !is_in_string;
+            return at + 1;
         }
         is_escaped = byte == b'\\' && !is_escaped;
     }
-    Cow::Owned(compact)
+    json.len()
 }
 
 #[cfg(test)]
@@ -123,6 +140,18 @@ mod tests {
         let json = "{ \"b\\\\\" : [1.10, 123456789012345678901234567890],\n \"a\": \"x \\\" y\" }";
         let expected = r#"{"b\\":[1.10,123456789012345678901234567890],"a":"x \" y"}"#;
         assert_eq!(Format::Json.decode(json).unwrap(), expected.as_bytes());
+    }
+
+    /// Python's `json` escapes all but ASCII, and JavaScript's does not. Confluent REST Proxy 8.3.1 stores both keys alike.
+    #[test]
+    fn json_strings_lose_needless_escapes() {
+        for (json, expected) in [
+            (r#""Z\u00fcrich""#, r#""Zürich""#),
+            (r#"{"\u0061\/":["\u0022", "\u000a"]}"#, r#"{"a/":["\"","\n"]}"#),
+            (r#""\ud800""#, r#""\ud800""#),
+        ] {
+            assert_eq!(Format::Json.decode(json).unwrap(), expected.as_bytes());
+        }
     }
 
     #[test]
