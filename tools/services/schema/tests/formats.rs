@@ -77,6 +77,14 @@ fn common_imports_need_no_reference() {
     }
 }
 
+/// Confluent's Java serializer 8.3.1 sends the second text for a class that was generated from the first.
+#[test]
+fn the_place_of_a_oneof_makes_no_other_schema() {
+    let texts = ["oneof how { string card = 1; } int64 cents = 2;", "int64 cents = 2; oneof how { string card = 1; }"];
+    let [first, last] = texts.map(|it| parse(Format::Protobuf, &format!("syntax = 'proto3'; message Pay {{ {it} }}")));
+    assert_eq!(first.unwrap().print(false), last.unwrap().print(false));
+}
+
 #[test]
 fn changes_are_accepted_or_refused_with_their_place() {
     let cases = [
@@ -133,6 +141,12 @@ fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
         (r#"{"properties":{"a":{"maximum":3}},"unevaluatedProperties":false}"#, "3", "4", true),
         (r#"{"properties":{"a":{}},"unevaluatedProperties":false}"#, r#""a":{}"#, "", false),
         (r#"{"patternProperties":{"a":{}},"additionalProperties":false}"#, "{}", r#"{},"b":{"const":1}"#, false),
+        (r#"{"if":{"required":["a"]},"then":{"description":"old","required":["b"]}}"#, "old", "new", true),
+        (r#"{"not":{"type":"null"}}"#, r#""type""#, r#""connect.index":1,"type""#, true),
+        (r#"{"not":{"properties":{"description":{"const":1}}}}"#, "1", "2", false),
+        (r#"{"not":{"const":{"description":"old"}}}"#, "old", "new", false),
+        (r##"{"propertyNames":{"$ref":"#/$defs/K"},"$defs":{"K":{"enum":["a"]}}}"##, r#""a""#, r#""a","b""#, true),
+        (r#"{"propertyNames":{"enum":["a","b"]}}"#, r#","b""#, "", false),
         (r#"{"maximum":9223372036854775807}"#, "807", "806", false),
         (r#"{"minimum":-9223372036854775807}"#, "807", "808", true),
         (r#"{"multipleOf":10000000000000001}"#, "10000000000000001", "2", false),

@@ -7,19 +7,18 @@ use std::collections::HashSet;
 use indexmap::IndexMap;
 
 use super::validation::{is_multiple, passes};
-use super::{ANY, BOUNDS, Node, Schema, TYPES};
+use super::{ANY, APPLICATORS, BOUNDS, NUMERIC, Node, REFERENCES, SCHEMA_MAPS, Schema, TYPES};
 use crate::json::Json;
 use crate::{Budget, Result};
 
 /// Keywords that the writer must have with the same value, with the type to which they apply if there is one.
-const EXACT: [(&str, &str); 16] = [
+const EXACT: [(&str, &str); 15] = [
     ("pattern", "string"),
     ("uniqueItems", "array"),
     ("contains", "array"),
     ("minContains", "array"),
     ("maxContains", "array"),
     ("unevaluatedItems", "array"),
-    ("propertyNames", "object"),
     ("dependencies", "object"),
     ("dependentRequired", "object"),
     ("dependentSchemas", "object"),
@@ -41,6 +40,35 @@ const CONTEXT: [(&str, &str); 3] = [
     ),
 ];
 
+/// The remaining keywords that affect validation. Any other is an annotation.
+const OTHER_KEYWORDS: &str = "$anchor $dynamicAnchor $id $recursiveAnchor $schema const dependentRequired enum \
+                              exclusiveMaximum exclusiveMinimum id pattern required type uniqueItems";
+
+/// The meaning of a value in a schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// A subschema, or an array of them.
+    Schema,
+    /// An object of subschemas.
+    SchemaMap,
+    Data,
+}
+
+impl Role {
+    /// Returns the role of a member of an object that has this one, or `None` for an annotation.
+    fn of_member(self, key: &str) -> Option<Self> {
+        let is_in = |list: &str| list.split(' ').any(|it| it == key);
+        match self {
+            Self::Data => Some(Self::Data),
+            Self::SchemaMap => Some(Self::Schema),
+            Self::Schema if is_in(APPLICATORS) => Some(Self::Schema),
+            Self::Schema if is_in(SCHEMA_MAPS) => Some(Self::SchemaMap),
+            Self::Schema if is_in(NUMERIC) || is_in(OTHER_KEYWORDS) || REFERENCES.contains(&key) => Some(Self::Data),
+            Self::Schema => None,
+        }
+    }
+}
+
 /// The first problem: the path below the current place, and the reason.
 type Verdict = Option<(String, String)>;
 
@@ -54,29 +82,31 @@ fn refuse(reason: impl ToString) -> Result<Verdict> {
     Ok(Some((String::new(), reason.to_string())))
 }
 
-/// Returns whether two values are equal, and so are the targets of all references in them.
-fn is_identical(reader: Node<'_>, writer: Node<'_>, budget: &mut Budget) -> Result<bool> {
+/// Returns whether two values are equal apart from annotations, and so are the targets of all references in them.
+fn is_identical(reader: Node<'_>, writer: Node<'_>, role: Role, budget: &mut Budget) -> Result<bool> {
     let mut followed = HashSet::new();
-    let mut pending = vec![(reader, writer)];
-    while let Some((read, written)) = pending.pop() {
+    let mut pending = vec![(reader, writer, role)];
+    while let Some((read, written, role)) = pending.pop() {
         match (read.json, written.json) {
             (Json::Array(ours), Json::Array(theirs)) if ours.len() == theirs.len() => {
                 budget.spend(ours.len())?;
-                pending.extend(ours.iter().zip(theirs).map(|(ours, theirs)| (read.with(ours), written.with(theirs))));
+                let items = ours.iter().zip(theirs);
+                pending.extend(items.map(|(ours, theirs)| (read.with(ours), written.with(theirs), role)));
             }
-            (Json::Object(ours), Json::Object(theirs)) if ours.len() == theirs.len() => {
-                for (key, value) in ours.iter() {
+            (Json::Object(ours), Json::Object(theirs)) => {
+                for key in ours.keys().chain(theirs.keys().filter(|key| !ours.contains_key(*key))) {
                     budget.spend(4 + key.len() / 16)?;
-                    let Some(other) = written.get(key) else { return Ok(false) };
-                    pending.push((read.with(value), other));
+                    let Some(role) = role.of_member(key) else { continue };
+                    let (Some(ours), Some(theirs)) = (read.get(key), written.get(key)) else { return Ok(false) };
+                    pending.push((ours, theirs, role));
                 }
 
-                // Data, such as a default, may look like a reference without resolving.
-                if let (Ok(Some((ours, _))), Ok(Some((theirs, _)))) =
-                    (read.referenced(budget), written.referenced(budget))
+                if role == Role::Schema
+                    && let (Some((ours, _)), Some((theirs, _))) =
+                        (read.referenced(budget)?, written.referenced(budget)?)
                     && followed.insert([ours.json, theirs.json].map(std::ptr::from_ref))
                 {
-                    pending.push((ours, theirs));
+                    pending.push((ours, theirs, Role::Schema));
                 }
             }
             (Json::Array(_) | Json::Object(_), _) => return Ok(false),
@@ -98,8 +128,9 @@ fn agree_on(keyword: &str, reader: Node<'_>, writer: Node<'_>, budget: &mut Budg
     } else {
         [reader.get(keyword), writer.get(keyword)]
     };
+    let role = if keyword == "$ref" { Role::Schema } else { Role::Schema.of_member(keyword).unwrap_or(Role::Data) };
     match pair {
-        [Some(read), Some(written)] => is_identical(read, written, budget),
+        [Some(read), Some(written)] => is_identical(read, written, role, budget),
         [read, written] => Ok(read.is_none() && written.is_none()),
     }
 }
@@ -153,7 +184,7 @@ impl Comparison<'_> {
         let mut verdict = self.split_writer(reader, writer, kind)?;
 
         // The rules are conservative, and would refuse some parts that have not changed.
-        if verdict.is_some() && is_identical(reader, writer, self.budget)? {
+        if verdict.is_some() && is_identical(reader, writer, Role::Schema, self.budget)? {
             verdict = None;
         }
         self.budget.leave();
@@ -281,6 +312,11 @@ impl Comparison<'_> {
 
     fn objects(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
         require!(sizes(reader, writer, "Properties"));
+        if let Some(names) = reader.get("propertyNames")
+            && let Some((path, reason)) = self.one_type(names, writer.or_any("propertyNames"), "string")?
+        {
+            return Ok(Some((format!("/propertyNames{path}"), reason)));
+        }
         for name in reader.list("required") {
             self.budget.spend(1 + writer.list("required").len() / 4)?;
             let property = name.as_str().and_then(|name| reader.get("properties")?.get(name));

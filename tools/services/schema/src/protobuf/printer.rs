@@ -154,6 +154,9 @@ impl Printer {
             fields.sort_by_key(|field| field.number("number"));
         }
         let oneof_of = |field: Node<'_>| if field.is("proto3_optional") { None } else { field.number("oneof_index") };
+
+        // Java's serializer prints oneofs last, and must find the schema that it was generated from.
+        fields.sort_by_key(|field| oneof_of(*field).is_some());
         let mut oneofs: BTreeMap<_, Vec<_>> = BTreeMap::new();
         fields.iter().for_each(|field| oneofs.entry(oneof_of(*field)).or_default().push(*field));
         let declared = node.children("oneof_decl");
