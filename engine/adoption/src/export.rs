@@ -354,7 +354,8 @@ impl<'a> CorelogNode<'a> {
             operations.extend(findings.collect(arrange_log(files, log))?.into_iter().flatten());
         }
 
-        let offsets: [(&str, fn(&Log) -> Offset); 4] = [
+        type OffsetOf = fn(&Log) -> Offset;
+        let offsets: [(&str, OffsetOf); 4] = [
             (LOG_START_FILE, |log| log.log_start),
             (HIGH_WATERMARK_FILE, |log| log.high_watermark),
             (RECOVERY_POINT_FILE, |log| Offset(log.end.offset)),

@@ -11,13 +11,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::config::TopicConfig;
 use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
+use corelog_wire::record_batch::HEADER_LEN;
 use rkyv::with::{Inline, Skip};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::FlushPoint;
 use crate::ab_file::{Kind, Slot};
 use crate::journal::format::COUNT_MAX;
-use crate::log::aborted::AbortedSummary;
+use crate::log::aborted::{self, AbortedSummary};
 use crate::log::backlog::{Backlog, Span, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
@@ -373,10 +374,13 @@ impl PartitionCheckpoint {
             return Err("a transaction is outside the log");
         }
 
-        let is_segment = |base: Offset| {
-            base == self.flushed_segment || self.sealed.binary_search_by_key(&base, |s| s.base_offset).is_ok()
+        // Kafka does not limit the entries of a segment, but each has a marker in it.
+        let entries_max = |base: Offset| match self.sealed.binary_search_by_key(&base, |segment| segment.base_offset) {
+            Ok(at) => (self.sealed[at].len / HEADER_LEN as u64).max(aborted::ENTRIES_MAX.into()),
+            Err(_) if base == self.flushed_segment => aborted::ENTRIES_MAX.into(),
+            Err(_) => 0,
         };
-        if !indexes.iter().all(|(base, index)| is_segment(*base) && index.count > 0) {
+        if !indexes.iter().all(|(base, index)| (1..=entries_max(*base)).contains(&index.count.into())) {
             return Err("a transaction index has no segment or an invalid size");
         }
         Ok(())

@@ -100,7 +100,7 @@ fn missing_first_or_foreign_directory_stops_startup() {
         ("b", "another is missing or empty"),
         ("ay", "y belongs to another broker"),
         ("abx", "belong to different brokers"),
-        ("abk", "k: it already has meta.properties"),
+        ("abk", "k is an Apache Kafka data directory"),
     ] {
         let failure = options(root.path(), dirs).try_start(new_work_dir(), broker.address()).err().expect(dirs);
         assert!(failure.stderr.contains(expected), "{dirs}: {failure:?}");

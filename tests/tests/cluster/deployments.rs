@@ -444,7 +444,9 @@ fn majority_of_the_voters_forms_and_refuses_another_founding() {
     let mut deployment = Deployment::prepare(COMPOSE_COMBINED, "PLAINTEXT");
     deployment.start_nodes(&[2, 3]);
     let mut client = deployment.client(2);
-    client.wait_for_voters(&[2, 3]);
+
+    // As in Kafka, a static voter counts before it has started.
+    client.wait_for_voters(&[1, 2, 3]);
     client.wait_for_brokers(&[2, 3]);
     client.create_topic("t", 1, 2);
     let expected = values("v", 10);
@@ -452,7 +454,7 @@ fn majority_of_the_voters_forms_and_refuses_another_founding() {
 
     // The late node has the lowest id, and would be the founder.
     deployment.start_nodes(&[1]);
-    client.wait_for_voters(&[1, 2, 3]);
+    client.wait_for_brokers(&[1, 2, 3]);
 
     // A directory of another founding differs in this file, even if it has the same cluster id.
     let node = deployment.node(3);

@@ -35,13 +35,14 @@ const MUTATED_CRATES: [&str; 8] = [
 ];
 
 /// The other workspace members that the simulator's package depends on.
-const OTHER_CRATES: [&str; 10] = [
+const OTHER_CRATES: [&str; 11] = [
     "perf",
     "wire",
     "wire/testing",
     "wire/tls",
     "wire/client",
     "engine",
+    "engine/adoption",
     "engine/http",
     "tests",
     "tests/disk",
