@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use corelog_client::health;
 use corelog_tests::crash::mounts::{self, Mounted};
-use corelog_tests::harness::broker::{Options, new_work_dir, shard_metrics};
+use corelog_tests::harness::broker::{Options, http_get, new_work_dir, shard_metrics};
 use corelog_tests::harness::client::{Client, batch_of_size};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
@@ -68,7 +68,7 @@ fn survive_hung_directory(directories: usize) {
     let log_dirs = [healthy.path().join("first"), sick.disk.data_dir()].map(|dir| dir.display().to_string());
 
     // No session expires, so that only a demotion can help.
-    let mut cluster = Cluster::new(3, Cluster::small().set("broker.session.timeout.ms", "600000"));
+    let mut cluster = Cluster::new(3, Cluster::small().metrics().set("broker.session.timeout.ms", "600000"));
     cluster.spawn(1, cluster.options(1));
     cluster.spawn(2, cluster.options(2));
     cluster.spawn(3, cluster.options(3).set("log.dirs", &log_dirs[2 - directories..].join(",")));
@@ -86,6 +86,9 @@ fn survive_hung_directory(directories: usize) {
     let response = client.0.call(health::describe_demotions()).unwrap();
     let demotions = health::decode_demotions(&response).unwrap();
     assert_eq!(demotions.keys().collect::<Vec<_>>(), [&3]);
+    let page = |node| http_get(cluster.node(node).metrics(), "/metrics").unwrap();
+    let is_reported = |node| page(node).contains("corelog_broker_demoted{broker=\"3\"");
+    wait_until("the active controller reports the demotion", || (1..=3).any(is_reported));
     (0..PARTITIONS).for_each(|partition| client.produce("t", partition, &values("x", 10)));
 
     drop(hang);

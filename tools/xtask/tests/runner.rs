@@ -224,9 +224,10 @@ fn a_script_counts_as_one_test() {
     fixture.write_script("tests/clients/run", "sleep 600 & echo $! >tools/child");
     fixture.write_script("tests/clients/pipelines.sh", "echo first; echo no Java; exit 77");
     fixture.write_script("tests/clients/queue_faults.sh", "echo lost a record; exit 3");
+    fixture.write_script("tests/clients/adoption.sh", "true");
 
     // The script of the migration check is missing.
-    let expected = ["no Java: 1", "lost a record", "failed: migration", "1 passed, 2 failed, 2 skipped"];
+    let expected = ["no Java: 1", "lost a record", "failed: migration", "2 passed, 2 failed, 2 skipped"];
     assert_run(&mut fixture.command("full clients pipelines counts"), 1, &expected);
     assert_ends(&fixture.child_of("tools"));
 }

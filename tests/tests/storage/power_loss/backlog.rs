@@ -209,6 +209,11 @@ impl Script {
             model.batches.push(bytes.into());
         }
 
+        // The check above also passes if a batch of that size would be refused for lack of disk space.
+        if !store.logs.has_capacity(model.batches[next].len()) {
+            return;
+        }
+
         let (durability, is_flushed) = self.settings[index];
         let level = if is_flushed { Durability::Fsync } else { durability };
         let log = store.logs.partition(id);
