@@ -639,7 +639,7 @@ fn metrics_list_every_group() {
     let mut host = host(1);
     let id = open(&mut host, 1);
     for number in 0..1_100 {
-        let group = &format!("g{number}");
+        let group = &alloc::format!("g{number}");
         SimpleCommit { group, partitions: &[partition(0, 7, None)] }.send(&mut host, id, 7, "t");
         host.commit();
         assert_eq!(commit_errors(7, &host.reply(id)), [ErrorCode::NONE]);
