@@ -3,6 +3,9 @@
 //! A synced commit takes two or three device operations, whatever its size. A volume with a rate limit serves them at full
 //! speed until its allowance is used up, and then stalls. Repeated stalls therefore start a *hold*, during which commits keep
 //! a minimum interval. If the stalls return right after it, the next hold is twice as long.
+//!
+//! The rate that commits reach while they stall shows the device's allowance. On a basic cloud volume, write-back needs half
+//! of that. On a faster device, commits only stay a little below it.
 
 use corelog_base::types::{Instant, Micros};
 
@@ -14,7 +17,11 @@ const STALLED_DIVISOR: u64 = 25;
 const STALLED_WINDOWS_MIN: u32 = 3;
 /// Below this many commits per second on the device, a stall is due to bytes, and the interval would only add latency.
 const COMMIT_RATE_MIN: u64 = 700;
-/// The interval for each shard on the device, which leaves half of a basic cloud volume's 3,000 operations per second.
+/// The most commits per second that a basic cloud volume's 3,000 operations allow.
+const BASIC_COMMIT_RATE: u64 = 1_500;
+/// The interval on a faster device, as a percentage of the mean time between commits in a stalled window.
+const FAST_INTERVAL_PERCENT: u64 = 125;
+/// The interval for each shard on a basic volume.
 const INTERVAL_PER_SHARD: Micros = Micros::from_millis(2);
 const INTERVAL_MAX: Micros = Micros::from_millis(8);
 const HOLD_MIN: Micros = Micros::from_secs(10);
@@ -30,22 +37,29 @@ pub(crate) struct Totals {
     pub(crate) stalled: Micros,
 }
 
+/// A period in which commits are spaced.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    interval: Micros,
+    length: Micros,
+    end: Instant,
+}
+
 /// Chooses the minimum time between the commits of one shard.
 #[derive(Debug)]
 pub(crate) struct CommitSpacing {
     shards: u32,
-    held_interval: Micros,
+    basic_interval: Micros,
     window_start: Totals,
     stalled_windows: u32,
-    /// The length and the end of the last hold.
-    hold: Option<(Micros, Instant)>,
+    last_hold: Option<Hold>,
 }
 
 impl CommitSpacing {
     /// Creates the state for a device that `shards` shards use.
     pub(crate) fn new(shards: u32) -> Self {
-        let held_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
-        Self { shards, held_interval, window_start: Totals::default(), stalled_windows: 0, hold: None }
+        let basic_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
+        Self { shards, basic_interval, window_start: Totals::default(), stalled_windows: 0, last_hold: None }
     }
 
     #[inline]
@@ -59,19 +73,31 @@ impl CommitSpacing {
         let start = core::mem::replace(&mut self.window_start, totals);
         let now = totals.at;
         let elapsed = now.0 - start.at.0;
-        let rate = (totals.commits - start.commits) * u64::from(self.shards) * 1_000_000 / elapsed;
+        let commits = totals.commits - start.commits;
+        let rate = commits * u64::from(self.shards) * 1_000_000 / elapsed;
 
         let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= COMMIT_RATE_MIN;
         self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
+        let keeps_stalling = self.stalled_windows >= STALLED_WINDOWS_MIN;
+        let interval = if rate > BASIC_COMMIT_RATE {
+            Micros(elapsed * FAST_INTERVAL_PERCENT / 100 / commits).min(self.basic_interval)
+        } else {
+            self.basic_interval
+        };
 
-        let length = match self.hold {
-            Some((_, end)) if now < end => return self.held_interval,
-            Some((length, end)) if now < end + PROBATION && is_stalled => Micros(2 * length.0).min(HOLD_MAX),
-            _ if self.stalled_windows >= STALLED_WINDOWS_MIN => HOLD_MIN,
+        let hold = match self.last_hold {
+            Some(hold) if now < hold.end && keeps_stalling => Hold { interval: interval.max(hold.interval), ..hold },
+            Some(hold) if now < hold.end => return hold.interval,
+            Some(hold) if now < hold.end + PROBATION && is_stalled => {
+                let length = Micros(2 * hold.length.0).min(HOLD_MAX);
+                Hold { interval, length, end: now + length }
+            }
+            _ if keeps_stalling => Hold { interval, length: HOLD_MIN, end: now + HOLD_MIN },
             _ => return Micros::ZERO,
         };
-        self.hold = Some((length, now + length));
-        self.held_interval
+        self.last_hold = Some(hold);
+        self.stalled_windows = 0;
+        hold.interval
     }
 }
 
@@ -92,7 +118,7 @@ mod tests {
         let mut stalled_windows = 0;
         for window in 0..windows {
             totals.at += WINDOW;
-            totals.commits += commits;
+            totals.commits += commits.min(WINDOW.0 / interval.0.max(1));
             if stalls(window, interval) {
                 totals.stalled.0 += WINDOW.0 / 2;
                 stalled_windows += 1;
@@ -118,6 +144,17 @@ mod tests {
         let (stalled_windows, interval) = run(ten_minutes, |_, interval| interval == Micros::ZERO);
         assert_eq!(stalled_windows, 8);
         assert_eq!(interval, INTERVAL_PER_SHARD);
+    }
+
+    #[test]
+    fn fast_device_keeps_most_of_its_rate() {
+        assert_eq!(run_at(1_000, 20, |_, interval| interval == Micros::ZERO).1, Micros(250));
+    }
+
+    #[test]
+    fn interval_grows_until_the_stalls_end() {
+        let (stalled_windows, interval) = run_at(1_000, 40, |_, interval| interval < Micros(300));
+        assert_eq!((stalled_windows, interval), (6, Micros(312)));
     }
 
     #[test]
