@@ -159,6 +159,7 @@ impl PeerTransport {
             directory_id: DirectoryId::ZERO,
             is_controller: config.is_none_or(|config| config.is_controller),
             founder: None,
+            co_founders: None,
             shard_count: 0,
             target: None,
             expected: None,
@@ -407,7 +408,8 @@ impl Shared {
         let local = self.hello()?;
         let key = self.proof_key(loaded.as_ref().map(|loaded| &loaded.server.certificate().der()[..]));
         let mut remote = handshake::authenticate(&mut link, Role::Responder, &local, &key).await?;
-        let has_login = handshake::negotiate(Role::Responder, &local, &remote)? >= LOGIN_VERSION;
+        let version = handshake::negotiate(Role::Responder, &local, &remote)?;
+        let has_login = version >= LOGIN_VERSION;
 
         let is_inter_broker = port != Port::Main;
         let obstacle = match remote.target {
@@ -417,8 +419,8 @@ impl Shared {
         };
         let responder = Responder { security: &self.security, protection, session: client, obstacle };
         if has_login {
-            remote.founding =
-                responder.respond(&mut link, Accepted { founding: local.founding, is_inter_broker }).await?;
+            let accepted = Accepted { founding: local.founding, is_inter_broker, co_founders: local.co_founders };
+            remote.founding = responder.respond(&mut link, version, accepted).await?;
         } else {
             responder.admit_without_login()?;
         }
@@ -564,9 +566,11 @@ impl Shared {
         let mut remote = handshake::authenticate(&mut link, Role::Initiator, local, &key).await?;
 
         let mut is_inter_broker = false;
-        if handshake::negotiate(Role::Initiator, local, &remote)? >= LOGIN_VERSION {
-            let accepted = login::initiate(&mut link, local.founding, protection.login.as_ref()).await?;
+        let version = handshake::negotiate(Role::Initiator, local, &remote)?;
+        if version >= LOGIN_VERSION {
+            let accepted = login::initiate(&mut link, version, local.founding, protection.login.as_ref()).await?;
             remote.founding = accepted.founding;
+            remote.co_founders = accepted.co_founders;
             is_inter_broker = accepted.is_inter_broker;
         } else if let Some(login) = &protection.login {
             return Err(HandshakeError::Mechanism(login.mechanism().to_string()));

@@ -30,8 +30,8 @@ pub const PEER_VERSION_MIN: u16 = 1;
 ///
 /// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
 /// that nodes publish in the metadata, and the metadata record of tiered storage.
-/// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, and the
-/// messages for demotion.
+/// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, the
+/// messages for demotion, and the co-founders in the login.
 pub const PEER_VERSION_MAX: u16 = 4;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].

@@ -21,7 +21,7 @@ use crate::tls::{TlsError, TlsService};
 
 /// The file with the [`FoundingId`] of a data directory, as 32 hexadecimal digits. The directories of 0.2.0 have none.
 const FOUNDING_FILE: &str = "founding.id";
-/// The file with the ids of the initial voters, one per line. Only the static voters that founded a cluster together have it.
+/// The file with the ids of the initial voters, one per line. Only the voters that founded a cluster together have it.
 const VOTERS_FILE: &str = "founding.voters";
 
 /// Loads the certificates of all listeners.

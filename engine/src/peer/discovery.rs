@@ -12,8 +12,9 @@
 //! that restarts or loses its disk can still be part of a second majority of static voters. The two clusters then have
 //! different [`FoundingId`]s, and refuse each other.
 //!
-//! Static voters are the exception: the founder and its supporters start with all of them as voters. Such a founder can commit
-//! nothing without a majority, so its supporters may give up on it when it falls silent. It stores the cluster only once one has joined.
+//! A founder does not start as the only voter, or the others would depend on it. It starts with all static voters, or else with
+//! two of its supporters, its *co-founders*. It stores the cluster only once another node has joined. A founder with static voters
+//! can commit nothing without a majority of them, so its supporters may give up on it when it falls silent.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,7 @@ use corelog_base::config::{ClusterConfig, Endpoint};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 
-use super::handshake::{FoundingId, Hello};
+use super::handshake::{FoundingId, Hello, JOINT_FOUNDING_VERSION};
 
 /// Nodes that found a cluster if the configuration does not give their number: a majority of up to five.
 const UNCOUNTED_NODES_MIN: usize = 3;
@@ -35,9 +36,6 @@ const UNCOUNTED_NODES_MIN: usize = 3;
 const SOLE_FOUNDER_WAIT: Duration = Duration::from_millis(1_500);
 /// Time for which a majority of the static voters waits for the others. One of those may be the only one with a cluster.
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
-
-/// The first version of the peer protocol in which static voters found a cluster together.
-const JOINT_FOUNDING_VERSION: u16 = 4;
 
 /// The result of probing one address.
 #[derive(Clone, Debug)]
@@ -327,17 +325,38 @@ impl Discovery {
         is_joint.then_some(voters)
     }
 
+    /// Returns the co-founders of the cluster that `decision` is about. This node's hellos must carry them from then on.
+    pub(super) fn co_founders(&self, round: &Round<'_>, decision: &Decision) -> Option<[BrokerId; 2]> {
+        match decision {
+            Decision::Found if !matches!(self.evidence, Evidence::Voters(_)) => {
+                let is_eligible = |hello: &&Hello| {
+                    hello.is_controller && hello.founder == self.nominee && hello.versions.1 >= JOINT_FOUNDING_VERSION
+                };
+                let mut supporters = self.nodes.values().filter(is_eligible).map(|hello| hello.node);
+                Some([supporters.next()?, supporters.next()?])
+            }
+            Decision::Join(id, founding) => {
+                round.hellos().filter(|hello| hello.cluster() == Some((*id, *founding))).find_map(|it| it.co_founders)
+            }
+            Decision::Found | Decision::Wait(_) => None,
+        }
+    }
+
     /// Returns the initial voters if `decision` makes this node one of several. Otherwise it learns the voters from the log.
     pub(super) fn initial_voters(&self, round: &Round<'_>, decision: &Decision) -> Vec<BrokerId> {
-        let founder = match decision {
-            Decision::Found => Some(&round.local),
-            Decision::Join(..) if round.hellos().any(|it| it.cluster_id.is_some() && it.founder == self.nominee) => {
-                self.nominee.and_then(|nominee| self.nodes.get(&nominee))
-            }
-            Decision::Join(..) | Decision::Wait(_) => None,
+        let nominee = self.nominee.and_then(|nominee| self.nodes.get(&nominee));
+        let founder = match (decision, nominee) {
+            (Decision::Found, _) => &round.local,
+            // Each process draws its own founding id, so an older cluster, whose votes this node may have lost, has another.
+            (Decision::Join(_, founding), Some(nominee)) if nominee.founding == *founding => nominee,
+            (Decision::Join(..) | Decision::Wait(_), _) => return Vec::new(),
         };
-        let voters = founder.and_then(|founder| self.joint_voters(founder)).unwrap_or_default();
-        if round.local.is_controller && voters.contains(&round.local.node) { voters.to_vec() } else { Vec::new() }
+
+        let voters = match self.co_founders(round, decision) {
+            Some([second, third]) => vec![founder.node, second, third],
+            None => self.joint_voters(founder).unwrap_or_default().to_vec(),
+        };
+        if round.local.is_controller && voters.contains(&round.local.node) { voters } else { Vec::new() }
     }
 
     fn withdraw_if_silent(&mut self, round: &Round<'_>) {

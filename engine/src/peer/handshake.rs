@@ -27,6 +27,9 @@ use crate::net::frame_decoder::TLS_HANDSHAKE;
 use crate::net::handoff::PEER_MAGIC as MAGIC;
 use crate::tls::channel::Channel;
 
+/// The first protocol version in which several nodes found a cluster together.
+pub(super) const JOINT_FOUNDING_VERSION: u16 = 4;
+
 const HELLO_BYTES: usize = 81;
 const PROOF_BYTES: usize = 32;
 const TARGET_CONTROL: u16 = u16::MAX;
@@ -47,12 +50,14 @@ pub(super) struct Hello {
     pub(super) instance: u64,
     /// `None` until the node has founded or found its cluster.
     pub(super) cluster_id: Option<ClusterId>,
-    /// Valid together with `cluster_id`. It is sent in the login.
+    /// Without `cluster_id`, that of the cluster that the node would found. It is sent in the login.
     pub(super) founding: FoundingId,
     pub(super) directory_id: DirectoryId,
     pub(super) is_controller: bool,
     /// The node that the sender expects to found the cluster.
     pub(super) founder: Option<BrokerId>,
+    /// The initial voters besides the founder, if it has chosen them. Only a responder sends them, in the login.
+    pub(super) co_founders: Option<[BrokerId; 2]>,
     /// Zero until the reactors accept connections.
     pub(super) shard_count: u16,
     /// `None` for a probe, which ends after the handshake.
@@ -166,6 +171,7 @@ impl Hello {
             directory_id: DirectoryId(bytes.get_u128().to_be_bytes()),
             is_controller: bytes.get_u8() != 0,
             founder: node(bytes.get_i32()),
+            co_founders: None,
             shard_count: bytes.get_u16(),
             target: match bytes.get_u16() {
                 TARGET_NONE => None,
@@ -297,6 +303,7 @@ pub(super) mod tests {
             directory_id: DirectoryId([node as u8; 16]),
             is_controller: true,
             founder: None,
+            co_founders: None,
             shard_count: 2,
             target: Some(PeerTarget::Control),
             expected: None,

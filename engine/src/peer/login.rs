@@ -6,7 +6,7 @@
 //! |---|---|
 //! | initiator | its founding id; the length and name of its SASL mechanism, which may be empty; its first SASL message |
 //! | responder | 0 and a SASL challenge, to which the initiator responds with a SASL message |
-//! | responder | or 1, its founding id, whether this is its inter-broker listener, and its last SASL message |
+//! | responder | or 1, its founding id, whether this is its inter-broker listener, from version 4 the two co-founders or -1, and its last SASL message |
 //! | responder | or 2 and the reason for a refusal |
 
 use std::time::Duration;
@@ -14,9 +14,10 @@ use std::time::Duration;
 use bytes::{Buf, BufMut};
 use corelog_base::types::Session;
 use corelog_client::security::sasl::Sasl;
+use corelog_metadata::ids::BrokerId;
 use corelog_shard::security::peers::PeerStep;
 
-use super::handshake::{FoundingId, HandshakeError};
+use super::handshake::{FoundingId, HandshakeError, JOINT_FOUNDING_VERSION};
 use super::security::{PeerSecurity, Protection};
 use crate::runtime::clock;
 use crate::tls::channel::Channel;
@@ -36,11 +37,13 @@ const MESSAGE_BYTES_MAX: usize = 16 << 10;
 pub(super) struct Accepted {
     pub(super) founding: FoundingId,
     pub(super) is_inter_broker: bool,
+    pub(super) co_founders: Option<[BrokerId; 2]>,
 }
 
 /// Runs the initiator's side.
 pub(super) async fn initiate(
     channel: &mut impl Channel,
+    version: u16,
     founding: FoundingId,
     login: Option<&Sasl>,
 ) -> Result<Accepted, HandshakeError> {
@@ -73,6 +76,11 @@ pub(super) async fn initiate(
             (ACCEPTED, exchange) => {
                 let founding = FoundingId(rest.try_get_u128().map_err(malformed)?);
                 let is_inter_broker = rest.try_get_u8().map_err(malformed)? != 0;
+                let mut co_founders = None;
+                if version >= JOINT_FOUNDING_VERSION {
+                    let ids = [rest.try_get_i32().map_err(malformed)?, rest.try_get_i32().map_err(malformed)?];
+                    co_founders = ids.iter().all(|id| *id >= 0).then_some(ids.map(BrokerId));
+                }
 
                 // SCRAM's last message proves that the responder knows the user, so it must not be skipped.
                 if let Some((sasl, expected)) = exchange
@@ -80,7 +88,7 @@ pub(super) async fn initiate(
                 {
                     return Err(HandshakeError::NotAPeer);
                 }
-                return Ok(Accepted { founding, is_inter_broker });
+                return Ok(Accepted { founding, is_inter_broker, co_founders });
             }
             (REFUSED, _) => return Err(HandshakeError::Refused(printable(rest))),
             _ => return Err(HandshakeError::NotAPeer),
@@ -103,6 +111,7 @@ impl Responder<'_> {
     pub(super) async fn respond(
         mut self,
         channel: &mut impl Channel,
+        version: u16,
         accepted: Accepted,
     ) -> Result<FoundingId, HandshakeError> {
         let sasl_bytes_max =
@@ -122,6 +131,11 @@ impl Responder<'_> {
                 let mut response = vec![ACCEPTED];
                 response.put_u128(accepted.founding.0);
                 response.put_u8(accepted.is_inter_broker.into());
+                if version >= JOINT_FOUNDING_VERSION {
+                    for node in accepted.co_founders.unwrap_or([BrokerId(-1); 2]) {
+                        response.put_i32(node.0);
+                    }
+                }
                 response.put_slice(&last);
                 send(channel, &response).await?;
                 Ok(founding)

@@ -31,7 +31,7 @@ enum Progress {
 pub struct Discovered {
     /// The cluster to join, or `None` if the node must found it.
     pub cluster_id: Option<ClusterId>,
-    /// The static voters, if this node founds the cluster together with others of them.
+    /// The initial voters, if this node is one of several.
     pub initial_voters: Vec<BrokerId>,
 }
 
@@ -76,8 +76,8 @@ pub(super) fn discover(
             }
 
             let initial_voters = discovery.initial_voters(&round, &decision);
-            let has_only_joined = matches!(decision, Decision::Join(..)) && initial_voters.is_empty();
-            state.hello.founder = if has_only_joined { None } else { discovery.nominee() };
+            state.hello.founder = discovery.nominee();
+            state.hello.co_founders = discovery.co_founders(&round, &decision);
             match decision {
                 // If the others have given up on this node, a stored cluster would keep it from joining theirs.
                 Decision::Found if !initial_voters.is_empty() => {

@@ -171,15 +171,53 @@ fn only_supporters_of_a_founding_start_as_voters() {
     let founder = voter(1, Some(1));
     assert_eq!(after_nominating(founder, founded(founder), None), (join(), 3));
     assert_eq!(after_nominating(founder, None, founded(voter(3, Some(1)))), (join(), 3));
+    assert_eq!(after_nominating(founder, None, founded(voter(3, None))), (join(), 3));
 
     // The cluster is older than the nomination, or has a founder that starts alone.
-    assert_eq!(after_nominating(founder, None, founded(voter(3, None))), (join(), 0));
+    let later = Hello { founding: FoundingId(1), ..founder };
+    assert_eq!(after_nominating(later, None, founded(voter(3, Some(1)))), (join(), 0));
     let old = Hello { versions: (2, 3), ..founder };
     assert_eq!(after_nominating(old, founded(old), None), (join(), 0));
 
     // A node with a new disk has supported no founding.
     assert_eq!(SecondVoter::new().decide(0, founded(founder), None), (join(), 0));
     assert_eq!(SecondVoter::new().decide(0, founded(voter(1, None)), None), (join(), 0));
+}
+
+/// Runs a round of node `id`, whose seeds are four nodes. Returns the co-founders and the initial voters.
+fn seeded_round(discovery: &mut Discovery, id: i32, others: &[Hello]) -> (Option<[i32; 2]>, Vec<i32>) {
+    let response = |node| match others.iter().find(|hello| hello.node.0 == node) {
+        _ if node == id => Response::Local,
+        Some(hello) => Response::Node(*hello),
+        None => refused(),
+    };
+    let probes = [1, 2, 3, 4].map(|node| Ok([(address(1, false), response(node))].into()));
+    let local = voter(id, None);
+    let round = Round { local, probes: &probes, member_of: None, is_complete: true, elapsed: Duration::ZERO };
+
+    let decision = discovery.handle_round(&round).unwrap();
+    let co_founders = discovery.co_founders(&round, &decision).map(|nodes| nodes.map(|node| node.0));
+    (co_founders, discovery.initial_voters(&round, &decision).iter().map(|node| node.0).collect())
+}
+
+#[test]
+fn founder_with_seeds_starts_with_two_supporters_as_voters() {
+    let seeded = |id| Discovery::new(&config(id, &["n1", "n2", "n3", "n4"]));
+    let [first, second, third, fourth] = [1, 2, 3, 4].map(|node| voter(node, Some(1)));
+    let broker = Hello { is_controller: false, ..second };
+    let old = Hello { versions: (2, 3), ..third };
+    assert_eq!(seeded_round(&mut seeded(1), 1, &[second, third, fourth]), (Some([2, 3]), vec![1, 2, 3]));
+    assert_eq!(seeded_round(&mut seeded(1), 1, &[broker, third, fourth]), (Some([3, 4]), vec![1, 3, 4]));
+    assert_eq!(seeded_round(&mut seeded(1), 1, &[broker, old, fourth]), (None, vec![]));
+
+    // The founder has died, and only node 4 has seen its offer.
+    let joined = Hello { cluster_id: Some(CLUSTER), co_founders: Some([2, 3].map(BrokerId)), ..fourth };
+    let mut supporter = seeded(2);
+    seeded_round(&mut supporter, 2, &[first, third, fourth]);
+    assert_eq!(seeded_round(&mut supporter, 2, &[third, joined]), (Some([2, 3]), vec![1, 2, 3]));
+
+    // A co-founder that returns with an empty disk has forgotten its votes.
+    assert_eq!(seeded_round(&mut seeded(2), 2, &[third, joined]), (Some([2, 3]), vec![]));
 }
 
 #[test]
