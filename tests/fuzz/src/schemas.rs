@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corelog_registry::{Operation, Page, Position, Record, Replica, Response, Step};
 use corelog_schema::framing::{Framed, prefix};
-use corelog_schema::{Budget, Error, Format, STACK_BYTES, Schema, Validation};
+use corelog_schema::{Budget, Error, Format, JsonStyle, Policy, STACK_BYTES, Schema, Validation};
 use corelog_wire::ids::TopicId;
 
 /// Separates the parts of an input. It does not occur in UTF-8.
@@ -36,18 +36,18 @@ pub fn schema(format: Format, input: &[u8]) {
                 Err(error) => assert_eq!(error, Error::TooComplex, "{printed}"),
             }
         }
-        if let Some(descriptor) = schema.descriptor() {
+        if let Ok(descriptor) = schema.descriptor() {
             let _ = parse(descriptor.as_bytes());
         }
         if let Ok(other) = parse(second) {
-            let _ = schema.incompatibilities(&other, &mut Budget::default());
+            let _ = schema.incompatibilities(&other, Policy::Strict, &mut Budget::default());
         }
 
         let mut encoded = prefix(1);
-        if schema.encode(record, None, &mut encoded).is_err() {
+        if schema.encode(record, JsonStyle::Plain, None, &mut encoded).is_err() {
             encoded = [&prefix(1), record].concat();
         }
-        let _ = schema.decode(&Framed::parse(&encoded, None).expect("it has a prefix"));
+        let _ = schema.decode(&Framed::parse(&encoded, None).expect("it has a prefix"), JsonStyle::Plain);
     });
 }
 

@@ -93,6 +93,11 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
+    pub(crate) fn has_top_level_field(&self, name: &str) -> bool {
+        let Type::Named(index) = self.root else { return false };
+        matches!(&self.definitions[index].body, Body::Record { fields, .. } if fields.contains_key(name))
+    }
+
     /// Returns the name that identifies a branch of a union.
     fn name_of(&self, kind: &Type) -> &str {
         match kind {

@@ -3,14 +3,15 @@
 //! A `$ref` resolves only within the schema and its dependencies. `format` is an annotation, and is not checked.
 
 mod compatibility;
+mod pattern;
 mod validation;
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 pub(crate) use compatibility::compare;
+use pattern::Pattern;
 use percent_encoding::percent_decode_str;
-use regex::{Regex, RegexBuilder};
 use url::Url;
 pub(crate) use validation::validate;
 
@@ -30,9 +31,6 @@ const BOUNDS: [(&str, &str, i8); 2] = [("maximum", "exclusiveMaximum", 1), ("min
 const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
 /// The base of relative names. Nothing is ever loaded from a URL.
 const BASE_URL: &str = "https://registry.invalid/";
-const PATTERN_BYTES_MAX: usize = 8 << 10;
-/// The steps charged for a class such as `\p{L}`, which expands to hundreds of ranges.
-const UNICODE_CLASS_STEPS: usize = 8 << 10;
 static ANY: Json = Json::Bool(true);
 
 #[derive(Debug)]
@@ -46,7 +44,7 @@ pub(crate) struct Schema {
     by_address: HashMap<usize, usize>,
     /// The resource of the schema itself.
     root: usize,
-    patterns: Mutex<HashMap<String, Regex>>,
+    patterns: Mutex<HashMap<String, Pattern>>,
 }
 
 /// A document, or a subschema with an `$id`.
@@ -121,6 +119,10 @@ impl Schema {
             json.sort();
         }
         json.to_string()
+    }
+
+    pub(crate) fn has_top_level_field(&self, name: &str) -> bool {
+        self.root().or_any("properties").get(name).is_some()
     }
 
     fn root(&self) -> Node<'_> {
@@ -209,53 +211,14 @@ impl Schema {
         Ok(())
     }
 
-    /// Searches in linear time, and so fails for a pattern with look-around or back-references.
     fn is_match(&self, pattern: &str, text: &str, budget: &mut Budget) -> Result<bool> {
         budget.spend((1 + text.len()) * (1 + pattern.len() / 8))?;
         let mut patterns = self.patterns.lock().unwrap_or_else(PoisonError::into_inner);
         if !patterns.contains_key(pattern) {
-            patterns.insert(pattern.to_owned(), compile(pattern, budget)?);
+            patterns.insert(pattern.to_owned(), Pattern::compile(pattern, budget)?);
         }
-        Ok(patterns[pattern].is_match(text))
+        patterns.get_mut(pattern).expect("it was inserted").is_match(text, budget)
     }
-}
-
-/// The size limit of the `regex` crate applies only after it has expanded the classes, so that work is charged beforehand.
-fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex> {
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(invalid(format!("a pattern may have {PATTERN_BYTES_MAX} bytes")));
-    }
-    let unsupported = || invalid(format!("the pattern {pattern} is not supported"));
-    let translated = with_ascii_classes(pattern);
-    if may_ignore_case(&translated) && may_exceed_ascii(&translated) {
-        return Err(unsupported());
-    }
-
-    // A small limit comes first, so that only large patterns are charged for their memory.
-    let classes = translated.matches("\\p").chain(translated.matches("\\P")).count();
-    for bytes_max in [32 << 10, 1 << 20] {
-        budget.spend(bytes_max / 4 + 16 * pattern.len() + UNICODE_CLASS_STEPS * classes)?;
-        if let Ok(regex) = RegexBuilder::new(&translated).size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
-            return Ok(regex);
-        }
-    }
-    Err(unsupported())
-}
-
-/// Looks for the flag `i`, which ECMA-262 lacks but Java has.
-fn may_ignore_case(pattern: &str) -> bool {
-    pattern.split('?').skip(1).any(|group| {
-        let rest = group.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '-');
-        group[..group.len() - rest.len()].contains('i') && rest.starts_with([')', ':'])
-    })
-}
-
-/// Looks for every way in which a class can get other characters. Folding their case takes time for each one.
-fn may_exceed_ascii(pattern: &str) -> bool {
-    // The flag `x` allows white space and comments between a bracket and its `^`.
-    let has_negation = pattern.trim_start_matches(|char| char != '[').contains('^');
-    let has_escape = ["\\p", "\\P", "\\x", "\\u", "\\U"].iter().any(|escape| pattern.contains(escape));
-    has_negation || has_escape || !pattern.is_ascii()
 }
 
 fn has_valid_shape(keyword: &str, value: &Json) -> bool {
@@ -267,27 +230,6 @@ fn has_valid_shape(keyword: &str, value: &Json) -> bool {
         "pattern" | "$ref" | "$schema" => value.as_str().is_some(),
         _ => true,
     }
-}
-
-/// In ECMA-262, these escapes match only ASCII.
-fn with_ascii_classes(pattern: &str) -> String {
-    let mut out = String::new();
-    let mut chars = pattern.chars();
-    while let Some(first) = chars.next() {
-        match (first, if first == '\\' { chars.next() } else { None }) {
-            (_, Some(class @ ('d' | 'D' | 'w' | 'W' | 's' | 'S'))) => {
-                let name = match class.to_ascii_lowercase() {
-                    'd' => "digit",
-                    'w' => "word",
-                    _ => "space",
-                };
-                out += &format!("[[:{}{name}:]]", if class.is_uppercase() { "^" } else { "" });
-            }
-            (_, Some('b')) => out += "(?-u:\\b)",
-            (first, second) => out.extend([first].into_iter().chain(second)),
-        }
-    }
-    out
 }
 
 impl<'a> Node<'a> {

@@ -100,6 +100,24 @@ pub enum Validation {
     Lenient,
 }
 
+/// The JSON of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonStyle {
+    /// An Avro union of null and one type is not wrapped, and Protobuf's fields have the names of the `.proto` file.
+    Plain,
+    /// That of each format's specification, as in Confluent's REST Proxy.
+    Standard,
+}
+
+/// The `compatibilityPolicy`, which affects only JSON Schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// The reader must accept every document of the writer.
+    Strict,
+    /// Properties that only one of the schemas declares are disregarded, unless the reader requires them.
+    Lenient,
+}
+
 /// A parsed schema with its dependencies.
 #[derive(Debug)]
 pub struct Schema(Parsed);
@@ -161,6 +179,17 @@ impl Schema {
         if text.len() > TEXT_BYTES_MAX { Err(Error::TooComplex) } else { Ok(text) }
     }
 
+    /// Returns a text that is the same for schemas that other registries store as one. It is not a schema.
+    ///
+    /// # Errors
+    /// If the printed form would be too complex to parse.
+    pub fn identity(&self, normalize: bool) -> Result<String> {
+        match &self.0 {
+            Parsed::Protobuf(schema) => schema.identity(normalize),
+            Parsed::Avro(_) | Parsed::Json(_) => self.print(normalize),
+        }
+    }
+
     /// Prints an Avro schema with the types of its dependencies inlined. Other formats are printed as usual.
     ///
     /// # Errors
@@ -172,11 +201,23 @@ impl Schema {
         }
     }
 
-    /// Returns the FileDescriptorProto of a Protobuf schema in base64, or `None` for another format.
-    pub fn descriptor(&self) -> Option<String> {
+    /// Returns the FileDescriptorProto of a Protobuf schema in base64.
+    ///
+    /// # Errors
+    /// For another format, or if the descriptor is too deeply nested.
+    pub fn descriptor(&self) -> Result<String> {
         match &self.0 {
-            Parsed::Protobuf(schema) => Some(schema.descriptor()),
-            Parsed::Avro(_) | Parsed::Json(_) => None,
+            Parsed::Protobuf(schema) => schema.descriptor(),
+            Parsed::Avro(_) | Parsed::Json(_) => Err(invalid("only a Protobuf schema has a descriptor")),
+        }
+    }
+
+    /// Returns whether the outermost record or object, or an outermost Protobuf message, has this field.
+    pub fn has_top_level_field(&self, name: &str) -> bool {
+        match &self.0 {
+            Parsed::Avro(schema) => schema.has_top_level_field(name),
+            Parsed::Protobuf(schema) => schema.has_top_level_field(name),
+            Parsed::Json(schema) => schema.has_top_level_field(name),
         }
     }
 
@@ -184,11 +225,11 @@ impl Schema {
     ///
     /// # Errors
     /// If the comparison is too complex.
-    pub fn incompatibilities(&self, writer: &Self, budget: &mut Budget) -> Result<Vec<String>> {
+    pub fn incompatibilities(&self, writer: &Self, policy: Policy, budget: &mut Budget) -> Result<Vec<String>> {
         let mut reasons = match (&self.0, &writer.0) {
             (Parsed::Avro(reader), Parsed::Avro(writer)) => avro::compare(reader, writer, budget)?,
             (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => protobuf::compare(reader, writer, budget)?,
-            (Parsed::Json(reader), Parsed::Json(writer)) => json_schema::compare(reader, writer, budget)?,
+            (Parsed::Json(reader), Parsed::Json(writer)) => json_schema::compare(reader, writer, policy, budget)?,
             _ => vec![format!("the reader is {} and the writer is {}", self.format().name(), writer.format().name())],
         };
         reasons.truncate(REASONS_MAX);
@@ -200,12 +241,12 @@ impl Schema {
     ///
     /// # Errors
     /// If the document does not match the schema. The contents of `out` are then unspecified.
-    pub fn encode(&self, json: &[u8], message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
+    pub fn encode(&self, json: &[u8], style: JsonStyle, message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
         let budget = &mut Budget::for_record(json.len());
         match (&self.0, message) {
             (Parsed::Protobuf(schema), _) => schema.encode(json, message, out),
             (_, Some(_)) => Err(invalid("only a Protobuf schema has messages")),
-            (Parsed::Avro(schema), None) => avro::encode(schema, &Json::parse(json)?, budget, out),
+            (Parsed::Avro(schema), None) => avro::encode(schema, &Json::parse(json)?, style, budget, out),
             (Parsed::Json(schema), None) => {
                 json_schema::validate(schema, &Json::parse(json)?, budget)?;
                 out.extend_from_slice(json.trim_ascii());
@@ -218,11 +259,11 @@ impl Schema {
     ///
     /// # Errors
     /// If it is not an encoding of this schema. JSON is only checked for its syntax.
-    pub fn decode(&self, framed: &framing::Framed<'_>) -> Result<String> {
+    pub fn decode(&self, framed: &framing::Framed<'_>, style: JsonStyle) -> Result<String> {
         let budget = &mut Budget::for_record(framed.payload.len());
         match &self.0 {
-            Parsed::Avro(schema) => Ok(avro::decode(schema, framed.payload, budget)?.to_string()),
-            Parsed::Protobuf(schema) => schema.decode(framed, budget),
+            Parsed::Avro(schema) => Ok(avro::decode(schema, framed.payload, style, budget)?.to_string()),
+            Parsed::Protobuf(schema) => schema.decode(framed, style, budget),
             Parsed::Json(_) => {
                 // Printing it anew could round its numbers. Line breaks can only be white space.
                 Json::parse(framed.payload)?;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use corelog_schema::framing::{Framed, prefix};
-use corelog_schema::{Budget, Dependency, Error, Format, Schema, Validation};
+use corelog_schema::{Budget, Dependency, Error, Format, JsonStyle, Policy, Schema, Validation};
 
 const AVRO: &str = r#"{"type":"record","name":"a.R",/* comment */"fields":[{"name":"n","type":"long"},
     {"name":"u","type":["int","string"]},{"name":"l","type":{"type":"array","items":"float"}},
@@ -29,18 +29,21 @@ fn parse(format: Format, text: &str) -> Result<Schema, Error> {
 
 fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, Error> {
     let mut out = prefix(7);
-    schema.encode(json.as_bytes(), None, &mut out).map(|()| out)
+    schema.encode(json.as_bytes(), JsonStyle::Plain, None, &mut out).map(|()| out)
 }
 
 #[test]
 fn records_and_texts_survive_a_round_trip() {
     for (format, text, json) in SAMPLES {
         let schema = parse(format, text).unwrap();
-        assert_eq!(schema.decode(&Framed::parse(&encode(&schema, json).unwrap(), None).unwrap()).unwrap(), json);
+        assert_eq!(
+            schema.decode(&Framed::parse(&encode(&schema, json).unwrap(), None).unwrap(), JsonStyle::Plain).unwrap(),
+            json
+        );
         assert!(encode(&schema, r#"{"n":"x"}"#).is_err());
         for normalize in [false, true] {
             let printed = schema.print(normalize).unwrap();
-            for form in [Some(printed.clone()), schema.descriptor()].into_iter().flatten() {
+            for form in [Some(printed.clone()), schema.descriptor().ok()].into_iter().flatten() {
                 assert_eq!(parse(format, &form).unwrap().print(normalize).unwrap(), printed);
             }
         }
@@ -48,11 +51,22 @@ fn records_and_texts_survive_a_round_trip() {
     assert!(parse(Format::Protobuf, PROTOBUF).unwrap().print(false).unwrap().contains(r#"doc: "d""#));
 }
 
+/// As Confluent REST Proxy 8.3.1 stores it.
+#[test]
+fn avro_bytes_at_the_top_level_have_no_length() {
+    let schema = parse(Format::Avro, r#""bytes""#).unwrap();
+    let record = encode(&schema, r#""abÿ""#).unwrap();
+    assert_eq!(record[5..], *b"ab\xff");
+    assert_eq!(schema.decode(&Framed::parse(&record, None).unwrap(), JsonStyle::Plain).unwrap(), r#""abÿ""#);
+}
+
 /// The indexes of confluent-kafka 2.16.2, of @confluentinc/schemaregistry 1.10.1, and none as in KafkaJS's 4.1.0.
 #[test]
 fn message_indexes_of_all_clients_are_read() {
     let schema = parse(Format::Protobuf, &parse(Format::Protobuf, PROTOBUF).unwrap().print(true).unwrap()).unwrap();
-    let decode = |bytes: &[u8]| schema.decode(&Framed::parse(&[&prefix(1), bytes].concat(), None).unwrap()).unwrap();
+    let decode = |bytes: &[u8]| {
+        schema.decode(&Framed::parse(&[&prefix(1), bytes].concat(), None).unwrap(), JsonStyle::Plain).unwrap()
+    };
     assert_eq!(decode(b"\x04\x00\x02\x0a\x01x"), r#"{"s":"x"}"#);
     assert_eq!(decode(b"\x04\x00\x00\x0a\x01x"), r#"{"s":"x"}"#);
     assert_eq!(decode(b"\x08\x05"), r#"{"n":5}"#);
@@ -103,7 +117,7 @@ fn changes_are_accepted_or_refused_with_their_place() {
     for (sample, from, to, place) in cases {
         let (format, text, _) = SAMPLES[sample];
         let [old, new] = [text, &text.replace(from, to)].map(|text| parse(format, text).unwrap());
-        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap().concat();
+        let reasons = new.incompatibilities(&old, Policy::Strict, &mut Budget::default()).unwrap().concat();
         assert!(reasons.contains(place) && reasons.is_empty() == place.is_empty(), "{to}: {reasons}");
     }
 }
@@ -155,7 +169,7 @@ fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
     ];
     for (text, from, to, is_compatible) in cases {
         let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
-        let reasons = new.incompatibilities(&old, &mut Budget::default()).unwrap();
+        let reasons = new.incompatibilities(&old, Policy::Strict, &mut Budget::default()).unwrap();
         assert_eq!(reasons.is_empty(), is_compatible, "{text}, {to}: {reasons:?}");
     }
 }
@@ -170,7 +184,7 @@ fn a_recursive_json_schema_is_not_accepted_on_a_refuted_assumption() {
             "B":{"properties":{"a":{"$ref":"#/$defs/A"}}}}}"##;
             parse(Format::Json, &text.replace('P', p).replace('V', v)).unwrap()
         });
-    assert!(new.incompatibilities(&old, &mut Budget::default()).unwrap().concat().contains("#/q/a/v"));
+    assert!(new.incompatibilities(&old, Policy::Strict, &mut Budget::default()).unwrap().concat().contains("#/q/a/v"));
 }
 
 #[test]
@@ -185,6 +199,95 @@ fn patterns_are_bounded() {
     }
     assert!(check(&"a".repeat(8193), "").unwrap_err().contains("8192 bytes"));
     assert_eq!(check(&r"\p{Ogham}".repeat(200), ""), Err(Error::TooComplex.to_string()));
+}
+
+#[test]
+fn patterns_may_look_around() {
+    let check = |pattern: &str, text: &str| {
+        let schema = parse(Format::Json, &serde_json::json!({"pattern": pattern}).to_string()).unwrap();
+        encode(&schema, &format!("\"{text}\"")).map(drop).map_err(|error| error.to_string())
+    };
+    for (pattern, valid, invalid) in [
+        (r"^(?=.*[A-Z])(?=.*\d).{8,}$", "Secret123", "secret123"),
+        (r"^(?!\.)(?!.*\.\.)[\w.+-]+@([a-z0-9][a-z0-9-]*\.)+[a-z]{2,}$", "a.b@mail.example", "a..b@mail.example"),
+        (r"^((?!draft).)*$", &"final ".repeat(30), "a draft"),
+        (r"(?<!-)\b\d+$", "a 12", "a -12"),
+        (r"^(\w)\1$", "aa", "ab"),
+    ] {
+        assert_eq!(check(pattern, valid), Ok(()), "{pattern}");
+        assert!(check(pattern, invalid).unwrap_err().contains("violates"), "{pattern}");
+    }
+
+    // The work is estimated before the search, which here would be quick.
+    assert_eq!(check("^(?:(?=.*b).)*$", &"a".repeat(10_000)), Err(Error::TooComplex.to_string()));
+}
+
+/// Confluent 8.3.1 registers each of these, and serves it as a descriptor.
+#[test]
+fn protobuf_follows_the_registry_where_protoc_is_stricter() {
+    let meta = r#"[(confluent.field_meta) = { params: [{ key: "connect.type", value: "int16" }] }]"#;
+    let cases = [
+        (&*format!("message M {{ int32 a = 1 {meta}; }}"), r#"{"a":1}"#, "connect.type"),
+        (
+            "message M { int32 a = 1 [(other.x) = { b: [1, 2] }, (other.y).z = -1.5]; }",
+            r#"{"a":1}"#,
+            "(other.y).z = -1.5",
+        ),
+        ("import 'other/x.proto'; option java_package = 5; message M {}", "{}", "java_package = 5"),
+        ("message M { string _id = 1; string id = 2; string ID = 3; }", r#"{"_id":"a","id":"b","ID":"c"}"#, " ID = 3"),
+        ("message M { string id = 1; string _id = 2; }", r#"{"id":"a","_id":"b"}"#, " _id = 2"),
+        ("package db-1.2024.t; message M { db-1.2024.t.N n = 1; } message N {}", r#"{"n":{}}"#, " .db-1.2024.t.N n"),
+        (
+            "message M { repeated F f = 1; } enum E { A = 0; } enum F { B = 0; A = 1; }",
+            r#"{"f":["A","B"]}"#,
+            "  A = 1;",
+        ),
+        ("message M { E e = 1; } enum E { A = 1; B = 1; }", r#"{"e":"A"}"#, "true;\n  A = 1;"),
+        ("message M { reserved 1; oneof a { int32 a = 1; } }", r#"{"a":1}"#, "reserved 1;\n  oneof a {"),
+        ("option go_package = 'a\nb\\d'; message M {}", "{}", r#""a\012bd""#),
+        (
+            "package google.protobuf; message Duration { Duration half = 1; }",
+            r#"{"half":{}}"#,
+            " .google.protobuf.Duration half",
+        ),
+    ];
+    for (declarations, json, expected) in cases {
+        let schema = parse(Format::Protobuf, &format!("syntax = 'proto3'; {declarations}")).unwrap();
+        let printed = schema.print(false).unwrap();
+        assert!(printed.contains(expected), "{printed}");
+
+        let again = parse(Format::Protobuf, &printed).unwrap();
+        assert_eq!(again.print(false).unwrap(), printed);
+        assert_eq!(again.incompatibilities(&schema, Policy::Strict, &mut Budget::default()), Ok(Vec::new()));
+
+        let record = encode(&schema, json).unwrap();
+        let described = parse(Format::Protobuf, &schema.descriptor().unwrap()).unwrap();
+        let decoded = described.decode(&Framed::parse(&record, None).unwrap(), JsonStyle::Plain).unwrap();
+        assert_eq!(decoded.replace(r#""e":"B""#, r#""e":"A""#), json);
+
+        // Only options without a definition are missing from the descriptor.
+        assert_eq!(described.print(false).unwrap() == printed, !declarations.contains("other"), "{printed}");
+    }
+}
+
+/// Both forms occur in files that protoc compiles: in `descriptor.proto`, and with `message_set_wire_format`.
+#[test]
+fn extension_ranges_survive_a_round_trip() {
+    for range in ["5 [verification = UNVERIFIED]", "5 to max"] {
+        let text = format!("message M {{ option message_set_wire_format = true; extensions {range}; }}");
+        let printed = parse(Format::Protobuf, &text).unwrap().print(false).unwrap();
+        assert!(printed.contains(range), "{printed}");
+    }
+}
+
+/// Confluent 8.3.1 refuses the first two, and cannot serve the others as descriptors.
+#[test]
+fn protobuf_that_no_client_can_load_is_refused() {
+    for fields in
+        ["Missing a = 1;", "string 1a = 1;", "int32 a = 1; int32 b = 1;", "int32 a = 1; int32 a = 2;", "int32 a-b = 1;"]
+    {
+        assert!(parse(Format::Protobuf, &format!("syntax = 'proto3'; message M {{ {fields} }}")).is_err(), "{fields}");
+    }
 }
 
 /// As in Confluent 8.4. Draft 2020-12 would apply the keyword beside the reference, and has no array of items.
@@ -203,7 +306,7 @@ fn a_spelled_out_map_entry_is_a_map() {
     let short = "syntax = 'proto3'; message M { map<string, int32> m = 1; }";
     let [spelled, short] = [spelled, short].map(|text| parse(Format::Protobuf, text).unwrap());
     assert_eq!(spelled.print(false), short.print(false));
-    assert_eq!(short.incompatibilities(&spelled, &mut Budget::default()), Ok(Vec::new()));
+    assert_eq!(short.incompatibilities(&spelled, Policy::Strict, &mut Budget::default()), Ok(Vec::new()));
 }
 
 #[test]
@@ -228,9 +331,12 @@ fn protobuf_beyond_the_limits_is_refused() {
 #[test]
 fn nothing_is_loaded_and_empty_items_are_bounded() {
     assert!(parse(Format::Json, r#"{"$ref":"file:///dev/null"}"#).is_err());
-    assert!(parse(Format::Protobuf, r#"import "Cargo.toml";"#).is_err());
+    assert!(parse(Format::Protobuf, r#"import "Cargo.toml";"#).is_ok(), "the file would not parse");
     let nulls = parse(Format::Avro, r#"{"type":"array","items":"null"}"#).unwrap();
-    assert_eq!(nulls.decode(&Framed::parse(b"\0\0\0\0\x01\x80\x80\x10\0", None).unwrap()), Err(Error::TooComplex));
+    assert_eq!(
+        nulls.decode(&Framed::parse(b"\0\0\0\0\x01\x80\x80\x10\0", None).unwrap(), JsonStyle::Plain),
+        Err(Error::TooComplex)
+    );
 }
 
 #[test]
@@ -245,13 +351,17 @@ fn mutated_schemas_and_records_cause_no_panic() {
     for (format, text, json) in SAMPLES {
         let schema = parse(format, text).unwrap();
         let record = encode(&schema, json).unwrap();
-        for form in [Some(text.to_owned()), schema.descriptor()].iter().flatten().flat_map(|form| [form; 100]) {
-            let _ = Framed::parse(&mutate(&record), None).map(|framed| schema.decode(&framed));
+        for form in [Some(text.to_owned()), schema.descriptor().ok()].iter().flatten().flat_map(|form| [form; 100]) {
+            let _ = Framed::parse(&mutate(&record), None).map(|framed| schema.decode(&framed, JsonStyle::Plain));
             let Ok(mutant) = parse(format, str::from_utf8(&mutate(form.as_bytes())).unwrap()) else { continue };
             let printed = mutant.print(false).unwrap();
             let again = parse(format, &printed).unwrap();
             assert_eq!(again.print(false).unwrap(), printed);
-            assert_eq!(again.incompatibilities(&mutant, &mut Budget::default()), Ok(Vec::new()), "{printed}");
+            assert_eq!(
+                again.incompatibilities(&mutant, Policy::Strict, &mut Budget::default()),
+                Ok(Vec::new()),
+                "{printed}"
+            );
         }
     }
 }

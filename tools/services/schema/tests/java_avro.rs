@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use corelog_schema::{Budget, Format, Schema, Validation};
+use corelog_schema::{Budget, Format, Policy, Schema, Validation};
 use fastrand::Rng;
 
 /// Generates a schema from a list of choices, so that a change to one choice gives a similar schema.
@@ -73,7 +73,7 @@ fn verdict(reader: &str, writer: &str) -> String {
     else {
         return "INVALID".to_owned();
     };
-    let prefix = if reader.incompatibilities(&writer, budget).unwrap().is_empty() { "" } else { "IN" };
+    let prefix = if reader.incompatibilities(&writer, Policy::Strict, budget).unwrap().is_empty() { "" } else { "IN" };
     format!("{prefix}COMPATIBLE {}", reader.print(false).unwrap())
 }
 

@@ -1,21 +1,39 @@
 //! Conversion between JSON and Avro's binary encoding.
 //!
-//! The JSON is that of the Avro specification, with bytes as characters up to U+00FF and a union as `{"TYPE": value}`. There
-//! are two simplifications: a union of null and one type is not wrapped, and input may omit any wrapper or default.
+//! The JSON is that of the Avro specification, with bytes as characters up to U+00FF and a union as `{"TYPE": value}`. Input
+//! may omit any wrapper or default. With [`JsonStyle::Plain`], a union of null and one type is not wrapped.
+//!
+//! If the whole schema is `bytes`, Confluent's serializers write them without their length.
 
 use serde_json::Number;
 
 use super::{Body, Primitive, Schema, Type};
 use crate::framing::{read_zigzag, write_zigzag};
 use crate::json::{Json, Object};
-use crate::{Budget, Error, Result, invalid};
+use crate::{Budget, Error, JsonStyle, Result, invalid};
 
-pub(crate) fn encode(schema: &Schema, value: &Json, budget: &mut Budget, out: &mut Vec<u8>) -> Result<()> {
-    Encoder { schema, budget, out }.value(&schema.root, value)
+pub(crate) fn encode(
+    schema: &Schema,
+    value: &Json,
+    style: JsonStyle,
+    budget: &mut Budget,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    if let Type::Primitive(Primitive::Bytes, _) = schema.root
+        && let Some(bytes) = latin1(value)
+    {
+        out.extend(bytes);
+        return Ok(());
+    }
+    Encoder { schema, style, budget, out }.value(&schema.root, value)
 }
 
-pub(crate) fn decode(schema: &Schema, input: &[u8], budget: &mut Budget) -> Result<Json> {
-    let mut decoder = Decoder { schema, budget, input };
+pub(crate) fn decode(schema: &Schema, input: &[u8], style: JsonStyle, budget: &mut Budget) -> Result<Json> {
+    if let Type::Primitive(Primitive::Bytes, _) = schema.root {
+        return Ok(Json::String(input.iter().copied().map(char::from).collect()));
+    }
+
+    let mut decoder = Decoder { schema, style, budget, input };
     let value = decoder.value(&schema.root)?;
     match decoder.input.len() {
         0 => Ok(value),
@@ -30,6 +48,7 @@ fn is_simple(branches: &[Type]) -> bool {
 
 struct Encoder<'a> {
     schema: &'a Schema,
+    style: JsonStyle,
     budget: &'a mut Budget,
     out: &'a mut Vec<u8>,
 }
@@ -115,7 +134,8 @@ impl Encoder<'_> {
         if let Some((name, inner)) = value.as_object().filter(|it| it.len() == 1).and_then(Object::first)
             && let Some(index) = branches.iter().position(|branch| self.schema.name_of(branch) == name)
         {
-            candidates.insert(if is_simple(branches) { branches.len() } else { 0 }, (index, inner));
+            let is_unwrapped = self.style == JsonStyle::Plain && is_simple(branches);
+            candidates.insert(if is_unwrapped { branches.len() } else { 0 }, (index, inner));
         }
 
         let start = self.out.len();
@@ -153,6 +173,7 @@ fn latin1(value: &Json) -> Option<Vec<u8>> {
 
 struct Decoder<'a> {
     schema: &'a Schema,
+    style: JsonStyle,
     budget: &'a mut Budget,
     input: &'a [u8],
 }
@@ -179,8 +200,9 @@ impl<'a> Decoder<'a> {
             }
             Type::Union(branches) => {
                 let branch = &branches[self.index(branches.len())?];
+                let is_unwrapped = self.style == JsonStyle::Plain && is_simple(branches);
                 match self.value(branch)? {
-                    value if is_simple(branches) || matches!(value, Json::Null) => value,
+                    value if is_unwrapped || matches!(value, Json::Null) => value,
                     value => Object::from([(self.name(self.schema.name_of(branch))?, value)]).into(),
                 }
             }

@@ -9,7 +9,7 @@ use indexmap::IndexMap;
 use super::validation::{is_multiple, passes};
 use super::{ANY, APPLICATORS, BOUNDS, NUMERIC, Node, REFERENCES, SCHEMA_MAPS, Schema, TYPES};
 use crate::json::Json;
-use crate::{Budget, Result};
+use crate::{Budget, Policy, Result};
 
 /// Keywords that the writer must have with the same value, with the type to which they apply if there is one.
 const EXACT: [(&str, &str); 15] = [
@@ -72,8 +72,8 @@ impl Role {
 /// The first problem: the path below the current place, and the reason.
 type Verdict = Option<(String, String)>;
 
-pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> Result<Vec<String>> {
-    let verdict = Comparison { known: IndexMap::new(), assumed: HashSet::new(), budget }
+pub(crate) fn compare(reader: &Schema, writer: &Schema, policy: Policy, budget: &mut Budget) -> Result<Vec<String>> {
+    let verdict = Comparison { known: IndexMap::new(), assumed: HashSet::new(), policy, budget }
         .all_types(reader.root(), writer.root())?;
     Ok(verdict.into_iter().map(|(path, reason)| format!("#{path}: {reason}")).collect())
 }
@@ -152,6 +152,7 @@ struct Comparison<'a> {
     known: IndexMap<Pair, Verdict>,
     /// The pairs whose verdict was used by another.
     assumed: HashSet<Pair>,
+    policy: Policy,
     budget: &'a mut Budget,
 }
 
@@ -326,6 +327,11 @@ impl Comparison<'_> {
         }
         for (name, _) in reader.members("properties").chain(writer.members("properties")) {
             self.budget.spend(name.len())?;
+            let declares = |node: Node<'_>| node.or_any("properties").get(name).is_some();
+            if self.policy == Policy::Lenient && !(declares(reader) && declares(writer)) {
+                continue;
+            }
+
             let written = writer.property(name, self.budget)?;
             for mut read in reader.property(name, self.budget)? {
                 if std::ptr::eq(read.json, &ANY) {
@@ -349,6 +355,10 @@ impl Comparison<'_> {
                     problem => return Ok(problem),
                 }
             }
+        }
+
+        if self.policy == Policy::Lenient {
+            return Ok(None);
         }
 
         // Patterns may overlap in any way, unless they are the same.

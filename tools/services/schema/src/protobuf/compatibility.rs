@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
 use super::Schema;
+use super::relaxation::without_marks;
 use crate::{Budget, REASONS_MAX, Result};
 
 pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> Result<Vec<String>> {
-    let [read, written] = [reader, writer].map(|schema| schema.file.package_name());
+    let [read, written] = [reader, writer].map(|schema| schema.written.package());
     if read != written {
         return Ok(vec![format!("the reader's package is \"{read}\" and the writer's is \"{written}\"")]);
     }
@@ -35,7 +36,7 @@ pub(crate) fn compare(reader: &Schema, writer: &Schema, budget: &mut Budget) -> 
             pending.extend(value_kind(&field).as_message().cloned());
         }
     }
-    Ok(reasons)
+    Ok(reasons.iter().map(|reason| without_marks(reason)).collect())
 }
 
 fn compare_fields(reader: &MessageDescriptor, writer: &MessageDescriptor, reasons: &mut Vec<String>) {

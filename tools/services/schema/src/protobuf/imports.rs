@@ -21,6 +21,28 @@ pub(super) fn built_in(path: &str) -> Option<String> {
     Some(format!("syntax = 'proto3'; package {package}; {declarations}"))
 }
 
+/// Returns whether a full name is in a package whose files need no import.
+pub(super) fn is_in_built_in_package(name: &str) -> bool {
+    ["google.protobuf.", "google.type.", "confluent."].iter().any(|package| name.starts_with(package))
+}
+
+/// Returns the path and the text of the built-in file that is named after a type, or that has Confluent's options.
+pub(super) fn built_in_with(full_name: &str) -> Option<(String, String)> {
+    let (package, name) = full_name.rsplit_once('.')?;
+    let joined = name.to_ascii_lowercase();
+    let mut separated = String::new();
+    for char in name.chars() {
+        if char.is_ascii_uppercase() && !separated.is_empty() {
+            separated.push('_');
+        }
+        separated.push(char.to_ascii_lowercase());
+    }
+
+    let files = if package == "confluent" { vec!["meta".to_owned()] } else { vec![joined, separated] };
+    let mut paths = files.into_iter().map(|file| format!("{}/{file}.proto", package.replace('.', "/")));
+    paths.find_map(|path| built_in(&path).map(|text| (path, text)))
+}
+
 fn google_type(file: &str) -> Option<String> {
     Some(match file {
         "calendar_period" => {

@@ -15,7 +15,7 @@ const DOTS_MAX: usize = 32;
 const NON_ASCII_BYTES_MAX: usize = 4096;
 /// Limit on the full name of a type or service.
 const NAME_BYTES_MAX: usize = 1024;
-/// Limit on the reserved and extension ranges of one type, each of which is compared with every field.
+/// Limit on the extension ranges of one type, each of which is compared with every field.
 const RANGES_MAX: usize = 1000;
 
 /// Checks the lines of a file and, outside strings and comments, the depth of its brackets and the parts of each name.
@@ -59,10 +59,6 @@ pub(super) fn check_nesting(text: &str) -> Result<()> {
 pub(super) struct Limits {
     /// By file, the steps of following all paths through its public imports.
     import_steps: HashMap<String, usize>,
-    /// The number of values of the largest enum.
-    values_max: usize,
-    /// The fields of the current file that have a default.
-    defaults: usize,
 }
 
 impl Limits {
@@ -74,50 +70,34 @@ impl Limits {
         let steps = public.map(steps_of).sum::<usize>() + file.dependency.len() * (1 + file.public_dependency.len());
         self.import_steps.insert(file.name().to_owned(), steps);
 
-        self.defaults = 0;
         let scope = enter(0, file.package(), file.extension.len(), budget)?;
-        self.fields(&file.extension);
-        self.types(scope, &file.message_type, &file.enum_type, budget)?;
+        check_types(scope, &file.message_type, &file.enum_type, budget)?;
         for service in &file.service {
             enter(scope, service.name(), service.method.len(), budget)?;
         }
-
-        // A default may be searched for among the values of an enum.
-        budget.spend(self.defaults * self.values_max / 16)
-    }
-
-    fn fields(&mut self, fields: &[FieldDescriptorProto]) {
-        self.defaults += fields.iter().filter(|field| field.default_value.is_some()).count();
-    }
-
-    fn types(
-        &mut self,
-        scope: usize,
-        messages: &[DescriptorProto],
-        enums: &[EnumDescriptorProto],
-        budget: &mut Budget,
-    ) -> Result<()> {
-        for enumeration in enums {
-            enter(scope, enumeration.name(), enumeration.value.len(), budget)?;
-            self.values_max = self.values_max.max(enumeration.value.len());
-            if enumeration.reserved_range.len() > RANGES_MAX {
-                return Err(Error::TooComplex);
-            }
-        }
-        for message in messages {
-            let members = message.field.len() + message.extension.len() + message.oneof_decl.len();
-            let scope = enter(scope, message.name(), members, budget)?;
-            if message.reserved_range.len() + message.extension_range.len() > RANGES_MAX {
-                return Err(Error::TooComplex);
-            }
-            check_map_entry(message)?;
-
-            self.fields(&message.field);
-            self.fields(&message.extension);
-            self.types(scope, &message.nested_type, &message.enum_type, budget)?;
-        }
         Ok(())
     }
+}
+
+fn check_types(
+    scope: usize,
+    messages: &[DescriptorProto],
+    enums: &[EnumDescriptorProto],
+    budget: &mut Budget,
+) -> Result<()> {
+    for enumeration in enums {
+        enter(scope, enumeration.name(), enumeration.value.len(), budget)?;
+    }
+    for message in messages {
+        let members = message.field.len() + message.extension.len() + message.oneof_decl.len();
+        let scope = enter(scope, message.name(), members, budget)?;
+        if message.extension_range.len() > RANGES_MAX {
+            return Err(Error::TooComplex);
+        }
+        check_map_entry(message)?;
+        check_types(scope, &message.nested_type, &message.enum_type, budget)?;
+    }
+    Ok(())
 }
 
 /// Returns the length of a full name, and charges its repetition in the names of the members.

@@ -17,6 +17,8 @@ const STRING: i32 = 9;
 const BYTES: i32 = 12;
 const REQUIRED: i32 = 2;
 const REPEATED: i32 = 3;
+const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
+const UNINTERPRETED: &str = "uninterpreted_option";
 
 /// A message of `descriptor.proto`. Unlike the generated types, it keeps custom options.
 #[derive(Clone, Copy)]
@@ -57,7 +59,8 @@ impl<'a> Node<'a> {
     /// Returns each option as `NAME = VALUE`.
     fn options(self) -> Vec<String> {
         let Some(options) = self.get("options").and_then(Value::as_message) else { return Vec::new() };
-        let standard = options.fields().map(|(field, value)| (field.name().to_owned(), field.kind(), value));
+        let interpreted = options.fields().filter(|(field, _)| field.name() != UNINTERPRETED);
+        let standard = interpreted.map(|(field, value)| (field.name().to_owned(), field.kind(), value));
         let custom =
             options.extensions().map(|(field, value)| (format!("(.{})", field.full_name()), field.kind(), value));
         let mut printed = Vec::new();
@@ -66,14 +69,61 @@ impl<'a> Node<'a> {
                 printed.push(format!("{name} = {}", literal(&kind, value)));
             }
         }
+        printed.extend(Self(options).children(UNINTERPRETED).into_iter().map(Self::uninterpreted));
         printed
+    }
+
+    /// Prints an UninterpretedOption.
+    fn uninterpreted(self) -> String {
+        let part = |part: Self| match part.text("name_part") {
+            name if part.is("is_extension") => format!("({name})"),
+            name => name.to_owned(),
+        };
+        let name: Vec<_> = self.children("name").into_iter().map(part).collect();
+
+        let mut value = String::new();
+        for (field, content) in self.0.fields() {
+            match (field.name(), content) {
+                ("name", _) => {}
+                ("identifier_value", Value::String(identifier)) => value.clone_from(identifier),
+                ("aggregate_value", Value::String(fields)) => value = format!("{{ {fields} }}"),
+                _ => value = literal(&field.kind(), content),
+            }
+        }
+        format!("{} = {value}", name.join("."))
     }
 }
 
 pub(super) fn print(file: &DynamicMessage, normalize: bool) -> String {
+    print_file(file, normalize, false)
+}
+
+/// Prints a file without the differences that Confluent's printer removes. The result need not parse.
+///
+/// That printer puts groups and nested messages after all fields, which changes their indexes, and joins the strings of an option.
+pub(super) fn identity(file: &DynamicMessage, normalize: bool) -> String {
+    let text = print_file(file, normalize, true);
+
+    let mut out = String::with_capacity(text.len());
+    let mut is_in_string = false;
+    let mut chars = text.chars();
+    while let Some(char) = chars.next() {
+        match (char, is_in_string) {
+            ('\\', true) => out.extend([char].into_iter().chain(chars.next())),
+            ('"', false) if out.ends_with('"') => drop(out.pop()),
+            (' ' | ',' | ';' | ':', false) if !out.ends_with([' ', '"']) => out.push(' '),
+            (' ' | ',' | ';' | ':', false) => {}
+            _ => out.push(char),
+        }
+        is_in_string ^= char == '"';
+    }
+    out
+}
+
+fn print_file(file: &DynamicMessage, normalize: bool, is_identity: bool) -> String {
     let file = Node(file);
     let syntax = Some(file.text("syntax")).filter(|it| !it.is_empty()).unwrap_or("proto2");
-    let mut printer = Printer { out: String::new(), depth: 0, is_proto3: syntax == "proto3", normalize };
+    let mut printer = Printer { out: String::new(), depth: 0, is_proto3: syntax == "proto3", normalize, is_identity };
     printer.line(&format!("syntax = {};", quote(syntax.as_bytes())));
     let mut scope = String::new();
     if let package @ [_, ..] = file.text("package").as_bytes() {
@@ -114,6 +164,8 @@ struct Printer {
     depth: usize,
     is_proto3: bool,
     normalize: bool,
+    /// See [`identity`].
+    is_identity: bool,
 }
 
 impl Printer {
@@ -156,7 +208,8 @@ impl Printer {
         let oneof_of = |field: Node<'_>| if field.is("proto3_optional") { None } else { field.number("oneof_index") };
 
         // Java's serializer prints oneofs last, and must find the schema that it was generated from.
-        fields.sort_by_key(|field| oneof_of(*field).is_some());
+        let is_moved_group = |field: Node<'_>| self.is_identity && field.number("type") == Some(GROUP);
+        fields.sort_by_key(|field| (oneof_of(*field).is_some(), is_moved_group(*field)));
         let mut oneofs: BTreeMap<_, Vec<_>> = BTreeMap::new();
         fields.iter().for_each(|field| oneofs.entry(oneof_of(*field)).or_default().push(*field));
         let declared = node.children("oneof_decl");
@@ -188,6 +241,9 @@ impl Printer {
 
     /// Prints the messages that precede those that `fields` define.
     fn reach(&mut self, fields: &[Node<'_>], nested: &mut Nested<'_>) {
+        if self.is_identity {
+            return;
+        }
         for _ in fields.iter().filter(|field| nested.implicit.contains_key(field.text("type_name"))) {
             while let Some(Some(message)) = nested.slots.pop_front() {
                 self.message(message, nested.scope);
@@ -246,7 +302,11 @@ impl Printer {
             for range in node.children(key) {
                 let start = range.number("start").unwrap_or(0);
                 let end = range.number("end").unwrap_or(0).saturating_sub(overshoot);
-                let end = if start == end { String::new() } else { format!(" to {end}") };
+                let end = match end {
+                    _ if end == start => String::new(),
+                    FIELD_NUMBER_MAX.. if overshoot == 1 => " to max".to_owned(),
+                    _ => format!(" to {end}"),
+                };
                 self.line(&format!("{keyword} {start}{end}{};", bracketed(&range.options())));
             }
         }
@@ -288,7 +348,7 @@ fn type_name(field: Node<'_>) -> &str {
     }
 }
 
-fn default_json_name(name: &str) -> String {
+pub(super) fn default_json_name(name: &str) -> String {
     let mut json_name = String::new();
     for (index, word) in name.split('_').enumerate() {
         let mut letters = word.chars();

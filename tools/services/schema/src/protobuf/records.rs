@@ -6,12 +6,14 @@
 use std::io;
 
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use serde_json::Value;
 
 use super::Schema;
+use super::relaxation::without_mark;
 use crate::framing::{Framed, read_zigzag, write_zigzag};
 use crate::json::DEPTH_MAX;
-use crate::{Budget, Result, invalid};
+use crate::{Budget, JsonStyle, Result, invalid};
 
 impl Schema {
     pub(crate) fn encode(&self, json: &[u8], name: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
@@ -35,14 +37,21 @@ impl Schema {
             }
         }
 
-        let mut input = serde_json::Deserializer::from_slice(json);
-        let message = DynamicMessage::deserialize(kind, &mut input).map_err(invalid)?;
-        input.end().map_err(invalid)?;
+        let message = if self.has_marks {
+            let mut document = serde_json::from_slice(json).map_err(invalid)?;
+            mark_enum_values(&Kind::Message(kind.clone()), &mut document);
+            DynamicMessage::deserialize(kind, document).map_err(invalid)?
+        } else {
+            let mut input = serde_json::Deserializer::from_slice(json);
+            let message = DynamicMessage::deserialize(kind, &mut input).map_err(invalid)?;
+            input.end().map_err(invalid)?;
+            message
+        };
         out.extend(message.encode_to_vec());
         Ok(())
     }
 
-    pub(crate) fn decode(&self, framed: &Framed<'_>, budget: &mut Budget) -> Result<String> {
+    pub(crate) fn decode(&self, framed: &Framed<'_>, style: JsonStyle, budget: &mut Budget) -> Result<String> {
         let mut payload = framed.payload;
         let kind = match framed.header_indexes {
             Some(mut indexes) => self.read_indexes(&mut indexes),
@@ -54,8 +63,9 @@ impl Schema {
         };
 
         let mut out = Vec::new();
-        let mut serializer = serde_json::Serializer::with_formatter(&mut out, Bounded { depth: 0, budget });
-        let options = SerializeOptions::new().use_proto_field_name(true);
+        let formatter = Bounded { depth: 0, has_marks: self.has_marks, budget };
+        let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
+        let options = SerializeOptions::new().use_proto_field_name(style == JsonStyle::Plain);
         message.map_err(invalid)?.serialize_with_options(&mut serializer, &options).map_err(invalid)?;
         String::from_utf8(out).map_err(invalid)
     }
@@ -82,9 +92,33 @@ impl Schema {
     }
 }
 
-/// Limits the output. An `Any` is decoded while it is printed, so the decoder's limit on nesting does not cover it.
+/// Replaces the names of enum values in a document with those in the pool.
+fn mark_enum_values(kind: &Kind, document: &mut Value) {
+    match (kind, document) {
+        (_, Value::Array(items)) => items.iter_mut().for_each(|item| mark_enum_values(kind, item)),
+        (Kind::Enum(enumeration), Value::String(name)) if enumeration.get_value_by_name(name).is_none() => {
+            if let Some(value) = enumeration.values().find(|value| without_mark(value.name()) == name) {
+                value.name().clone_into(name);
+            }
+        }
+        (Kind::Message(entry), Value::Object(members)) if entry.is_map_entry() => {
+            members.values_mut().for_each(|value| mark_enum_values(&entry.map_entry_value_field().kind(), value));
+        }
+        (Kind::Message(message), Value::Object(members)) => {
+            for (name, value) in members {
+                if let Some(field) = message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name)) {
+                    mark_enum_values(&field.kind(), value);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Limits the output, and removes the marks of names. An `Any` is decoded while it is printed, so the decoder's limit on nesting does not cover it.
 struct Bounded<'a> {
     depth: usize,
+    has_marks: bool,
     budget: &'a mut Budget,
 }
 
@@ -104,6 +138,7 @@ impl serde_json::ser::Formatter for Bounded<'_> {
 
     fn write_string_fragment<W: io::Write + ?Sized>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
         self.budget.spend(fragment.len()).map_err(io::Error::other)?;
+        let fragment = if self.has_marks { without_mark(fragment) } else { fragment };
         writer.write_all(fragment.as_bytes())
     }
 }
