@@ -43,7 +43,8 @@ const LIMITS: Limits = Limits {
     header_bytes_max: 8 << 10,
     header_timeout: Duration::from_secs(5),
     exchange_timeout: Duration::from_secs(15),
-    keep_alive: false,
+    reading_grace: Duration::ZERO,
+    keep_alive_max: 0,
 };
 
 const INDEX: &str = "Corelog: /metrics, /healthz, /readyz, /in-sync, /safe-to-stop\n";
@@ -108,7 +109,7 @@ impl AdminServer {
                     response
                 })
             });
-            Ok(connections::accept_loop(listener, LIMITS, tls, handler))
+            Ok(connections::accept_loop(listener, LIMITS, tls, handler, connections::OpenConnections::default()))
         })?;
         Ok(Self { address, load, _thread: thread })
     }

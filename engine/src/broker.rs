@@ -329,7 +329,7 @@ impl HttpServers {
     fn start(options: &mut BrokerOptions, resources: &Resources, ports: &Ports) -> Result<Self, BrokerError> {
         let bound: Vec<_> = ports.clients.iter().map(Listener::address).collect();
         let select_access = || access::select(&options.config, &bound, &ports.advertised, &ports.tls);
-        let services = start_services(&options.services, &ports.tls, select_access)?;
+        let services = start_services(options, &ports.tls, select_access)?;
 
         let console = options.console.take().map(|create| create(select_access().0));
         let has_console = console.is_some();
@@ -338,6 +338,9 @@ impl HttpServers {
             let tls = ports.tls.clone();
             let sasl = ports.sasl.clone();
             collector.watch_credentials(move || CredentialStats { tls: tls.stats(), jwks: sasl.jwks_stats() });
+
+            let sources: Vec<_> = services.iter().map(ServiceServer::stats_source).collect();
+            collector.watch_services(move || sources.iter().map(|source| source()).collect());
         }
 
         let scheme = if ports.tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
@@ -352,6 +355,9 @@ impl HttpServers {
     fn enter(&self, phase: Phase) {
         if let Some(collector) = &self.collector {
             collector.enter(phase);
+        }
+        if phase == Phase::Serving {
+            self.services.iter().for_each(ServiceServer::begin_serving);
         }
     }
 }
@@ -652,12 +658,12 @@ fn start_metrics(
 
 /// Starts the servers of the REST services. They use the TLS of the admin listener, or else that of their Kafka listener.
 fn start_services(
-    services: &[(Endpoint, Arc<dyn Service>)],
+    options: &BrokerOptions,
     tls: &TlsService,
     select_access: impl Fn() -> (Access, Option<TlsListener>),
 ) -> Result<Vec<ServiceServer>, BrokerError> {
     let mut servers = Vec::new();
-    for (endpoint, service) in services {
+    for (endpoint, service) in &options.services {
         let failed = |reason: &dyn ToString| BrokerError::Service(service.info().name, reason.to_string());
         let (access, listener_tls) = select_access();
         if let Access::Refused(reason) = &access {
@@ -666,7 +672,8 @@ fn start_services(
 
         let tls = tls.find(|role| *role == TlsRole::Admin).cloned().or(listener_tls);
         let listener = Listener::bind(resolve(endpoint)?).map_err(|error| failed(&error))?;
-        let server = ServiceServer::start(listener, Arc::clone(service), access, tls);
+        let origins = options.config.services.allowed_origins.clone();
+        let server = ServiceServer::start(listener, Arc::clone(service), access, tls, origins);
         servers.push(server.map_err(|error| failed(&error))?);
     }
     Ok(servers)

@@ -2,7 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::metrics::Window;
+use corelog_base::metrics::{Histogram, Window};
+
+/// The state of a REST service.
+#[derive(Clone, Debug)]
+pub(crate) struct ServiceStats {
+    /// The value of the label `service`.
+    pub(crate) label: &'static str,
+    pub(crate) requests: HttpRequestStats,
+    pub(crate) connections: u64,
+    /// The metrics that only this service has.
+    pub(crate) own: Vec<corelog_http::Metric>,
+}
+
+/// The requests of a REST service since the start.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HttpRequestStats {
+    pub(crate) by_status: BTreeMap<u16, u64>,
+    /// The latency of GET requests, and of all others.
+    pub(crate) reads: Histogram,
+    pub(crate) writes: Histogram,
+}
 
 /// The state of a node's certificates and OAuth keys, by listener name.
 #[derive(Clone, Debug, Default)]

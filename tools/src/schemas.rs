@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use corelog_schema_client::{Client, Decoded, Decoder, Encoder, Error, Part, Remote, URL_KEY};
+use corelog_schema_client::{Client, Decoder, Encoder, Error, JsonStyle, Part, Remote, URL_KEY};
 use corelog_wire::record_batch::Record;
 
 use crate::connect::Connect;
@@ -155,7 +155,8 @@ impl DecodeOptions {
     /// Checks the registry's settings. Must precede [`Self::decode`].
     pub(crate) fn prepare(&mut self, connect: &Connect) -> Result<(), Failure> {
         if !self.decode.is_empty() {
-            self.decoder = Some(RefCell::new((Decoder::new(CACHED_SCHEMAS_MAX), self.url.remote(connect)?)));
+            self.decoder =
+                Some(RefCell::new((Decoder::new(CACHED_SCHEMAS_MAX, JsonStyle::Plain), self.url.remote(connect)?)));
         }
         Ok(())
     }
@@ -168,28 +169,13 @@ impl DecodeOptions {
 
         for (part, json) in [Part::Key, Part::Value].into_iter().zip(&mut decoded) {
             if self.decode.contains(&part) {
-                let result = decode_part(decoder, &mut Client(remote), record, part);
+                let result = decoder.decode(&mut Client(remote), record, part);
                 let result = result.map_err(|error| format!("cannot decode its {}: {}", part.name(), explain(&error)));
                 *json = result?.map(|it| it.json);
             }
         }
         Ok(decoded)
     }
-}
-
-fn decode_part(
-    decoder: &mut Decoder,
-    client: &mut Client<'_>,
-    record: &Record<'_>,
-    part: Part,
-) -> Result<Option<Decoded>, Error> {
-    let contents = match part {
-        Part::Key => record.key,
-        Part::Value => record.value,
-    };
-    let Some(contents) = contents else { return Ok(None) };
-    let header = record.headers.filter(|(name, _)| *name == part.header()).last().and_then(|(_, value)| value);
-    decoder.decode(client, contents, header)
 }
 
 #[cfg(test)]

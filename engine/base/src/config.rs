@@ -36,8 +36,9 @@ mod topic;
 pub use broker::{
     AuthorizerConfig, BROKER_KEYS, BalancerMode, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds,
     Endpoint, JAAS_FILE_KEY, JournalConfig, KerberosConfig, Listeners, NamedEndpoint, OAuthConfig, ReplicationConfig,
-    SaslConfig, SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig, TlsRole, TlsSettings,
-    TransactionsConfig, WriteBackPolicy, broker_list_default, is_ignored, is_tls_store_key, tolerates_unknown,
+    SaslConfig, SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ServicesConfig, ShareConfig,
+    TlsRole, TlsSettings, TransactionsConfig, WriteBackPolicy, broker_list_default, is_ignored, is_tls_store_key,
+    tolerates_unknown,
 };
 pub use broker::{
     CLUSTER_ID_KEY, ClusterIdError, INITIAL_USERS_KEY, InitialCredential, ListenerBounds, ScramPassword, SocketOptions,

@@ -3,6 +3,7 @@
 //! A login costs several round trips and a password hash, and each new producer leaves state in its partitions. Sessions
 //! are therefore kept between requests.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,11 @@ use corelog_client::client::ClientConfig;
 use corelog_client::driver::random_id;
 use corelog_client::producer::ProducerConfig;
 use corelog_wire::sasl::SecretBytes;
-use http::uri::Uri;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use crate::access::{Access, CHALLENGE, Denial, Gate, Session, Transport};
-use crate::service::{Service, ServiceInfo};
+use crate::origins::{METHODS, Origin};
+use crate::service::{Metric, Service, ServiceInfo};
 
 /// Requests that a service handles at the same time, and idle sessions that it keeps.
 pub const REQUESTS_MAX: usize = 32;
@@ -43,14 +44,16 @@ pub struct Dispatcher {
     service: Arc<dyn Service>,
     info: ServiceInfo,
     gate: Gate,
+    allowed_origins: Vec<String>,
+    is_serving: AtomicBool,
     /// The least recently used first.
     idle: Mutex<Vec<Idle>>,
 }
 
 impl Dispatcher {
     /// Creates the dispatcher of a service. `is_public` tells that it listens beyond loopback, where clients may use any
-    /// name for it.
-    pub fn new(service: Arc<dyn Service>, access: Access, is_public: bool) -> Self {
+    /// name for it. Web pages of the `allowed_origins` may use it.
+    pub fn new(service: Arc<dyn Service>, access: Access, is_public: bool, allowed_origins: Vec<String>) -> Self {
         let info = service.info();
         let producer = ProducerConfig {
             linger: Duration::ZERO,
@@ -67,7 +70,7 @@ impl Dispatcher {
         };
         let mut gate = Gate::new(access, config);
         gate.allows_any_host = is_public;
-        Self { service, info, gate, idle: Mutex::default() }
+        Self { service, info, gate, allowed_origins, is_serving: AtomicBool::new(false), idle: Mutex::default() }
     }
 
     /// Returns the properties of the service.
@@ -75,12 +78,63 @@ impl Dispatcher {
         self.info
     }
 
-    /// Authenticates a request and has the service handle it. Blocks for up to [`REQUEST_TIMEOUT`] after `received`, plus
-    /// the time of DNS lookups.
-    pub fn respond(&self, request: &Request<Bytes>, transport: Transport, received: Instant) -> Response<Vec<u8>> {
-        if is_cross_origin(request.headers()) {
-            return self.info.refuse(StatusCode::FORBIDDEN, "Requests from the pages of other sites are not accepted.");
+    /// Returns the service's own metrics.
+    pub fn metrics(&self) -> Vec<Metric> {
+        self.service.metrics()
+    }
+
+    /// Lets health checks succeed, once the node serves clients.
+    pub fn begin_serving(&self) {
+        self.is_serving.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the response to a request that needs no broker. Never blocks. Otherwise call [`Self::respond`].
+    pub fn respond_at_once(&self, request: &Request<Bytes>, transport: Transport) -> Option<Response<Vec<u8>>> {
+        if Origin::of(request.headers(), &self.allowed_origins) == Origin::Foreign {
+            let message = "Requests from the pages of other sites need an entry in corelog.http.allowed.origins.";
+            return Some(self.info.refuse(StatusCode::FORBIDDEN, message));
         }
+
+        // Load balancers have no credentials, and a browser sends none with OPTIONS.
+        let is_options = request.method() == Method::OPTIONS;
+        let is_root = request.uri().path() == "/" && matches!(*request.method(), Method::GET | Method::POST);
+        if !is_options && !is_root {
+            return self.respond_from_cache(request, transport);
+        }
+        if !self.is_serving.load(Ordering::Relaxed) {
+            return Some(self.info.refuse(StatusCode::SERVICE_UNAVAILABLE, "The broker is starting."));
+        }
+
+        let mut response = self.info.respond(StatusCode::OK, b"{}".to_vec());
+        if is_options {
+            response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(METHODS));
+        }
+        Some(response)
+    }
+
+    fn respond_from_cache(&self, request: &Request<Bytes>, transport: Transport) -> Option<Response<Vec<u8>>> {
+        self.gate.check(request.headers(), transport).ok()?;
+        let credentials = self.credentials(request.headers());
+        let now = Instant::now();
+
+        let is_current = |it: &&Idle| it.credentials == credentials && !self.must_verify(it, now);
+        let authorized_at = self.idle().iter().filter(is_current).filter_map(|it| it.session.authorized_at).max()?;
+        self.service.respond_from_cache(request, authorized_at)
+    }
+
+    /// Adds the headers of a response that depend on those of the `request`.
+    pub fn negotiate(&self, request: &HeaderMap, response: &mut HeaderMap) {
+        Origin::of(request, &self.allowed_origins).permit(response);
+
+        let has_default_type = response.get(header::CONTENT_TYPE).is_some_and(|it| it == self.info.content_type);
+        if has_default_type && let Some(accepted) = request.get(header::ACCEPT).filter(|it| *it == "application/json") {
+            response.insert(header::CONTENT_TYPE, accepted.clone());
+        }
+    }
+
+    /// Authenticates a request that [`Self::respond_at_once`] has left, and has the service handle it. Blocks for up to
+    /// [`REQUEST_TIMEOUT`] after `received`, plus the time of DNS lookups.
+    pub fn respond(&self, request: &Request<Bytes>, transport: Transport, received: Instant) -> Response<Vec<u8>> {
         let mut lease = match self.lease(request.headers(), transport, received + REQUEST_TIMEOUT) {
             Ok(lease) => lease,
             Err(denial) => return self.deny(&denial),
@@ -107,10 +161,19 @@ impl Dispatcher {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn credentials(&self, headers: &HeaderMap) -> SecretBytes {
+        let header = if self.gate.needs_login() { headers.get(header::AUTHORIZATION) } else { None };
+        SecretBytes::new(header.map_or(&[][..], HeaderValue::as_bytes))
+    }
+
+    /// An open Kafka connection outlives its user, so only a new one shows that the credentials are still valid.
+    fn must_verify(&self, idle: &Idle, now: Instant) -> bool {
+        self.gate.needs_login() && now >= idle.verified_at + LOGIN_VALIDITY
+    }
+
     fn lease(&self, headers: &HeaderMap, transport: Transport, deadline: Instant) -> Result<Idle, Denial> {
         let is_local = self.gate.check(headers, transport)?;
-        let header = if self.gate.needs_login() { headers.get(header::AUTHORIZATION) } else { None };
-        let credentials = SecretBytes::new(header.map_or(&[][..], HeaderValue::as_bytes));
+        let credentials = self.credentials(headers);
         let now = Instant::now();
 
         let pooled = {
@@ -123,8 +186,7 @@ impl Dispatcher {
             return Ok(Idle { credentials, session, created_at: now, verified_at: now, used_at: now });
         };
 
-        // An open Kafka connection outlives its user, so only a new one shows that the credentials are still valid.
-        if self.gate.needs_login() && now >= lease.verified_at + LOGIN_VALIDITY {
+        if self.must_verify(&lease, now) {
             self.gate.admit(headers, transport, deadline)?;
             lease.verified_at = now;
         }
@@ -146,35 +208,5 @@ impl Dispatcher {
 impl std::fmt::Debug for Dispatcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Dispatcher").field(&self.info.name).finish_non_exhaustive()
-    }
-}
-
-/// Returns whether a browser sent the request for a page of another site. Any page can send a POST request to loopback, with
-/// the credentials that the browser has stored.
-fn is_cross_origin(headers: &HeaderMap) -> bool {
-    let Some(origin) = headers.get(header::ORIGIN) else { return false };
-    let origin = Uri::try_from(origin.as_bytes()).ok().filter(|uri| uri.scheme().is_some());
-    match (origin.as_ref().and_then(Uri::authority), headers.get(header::HOST)) {
-        (Some(origin), Some(host)) => !origin.as_str().as_bytes().eq_ignore_ascii_case(host.as_bytes()),
-        (None, _) | (_, None) => true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_own_origin_is_accepted() {
-        let check = |origin: Option<&str>| {
-            let mut headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("localhost:8082"))]);
-            headers.extend(origin.map(|origin| (header::ORIGIN, origin.parse().unwrap())));
-            is_cross_origin(&headers)
-        };
-        assert!(!check(None));
-        assert!(!check(Some("http://localhost:8082")));
-        for origin in ["null", "", "http://localhost:3000", "https://a.example", "localhost:8082"] {
-            assert!(check(Some(origin)), "{origin}");
-        }
     }
 }

@@ -8,9 +8,10 @@
 mod access;
 mod console;
 mod dispatcher;
+mod origins;
 mod service;
 
 pub use access::{Access, CHALLENGE, Denial, Gate, Listener, Session, TlsSource, Transport};
 pub use console::{SAMPLE_INTERVAL, SAMPLES_MAX, WebConsole};
 pub use dispatcher::{Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX};
-pub use service::{Service, ServiceInfo};
+pub use service::{Metric, Service, ServiceInfo};

@@ -1,6 +1,7 @@
 //! The interface of a REST service.
 
 use std::fmt::{Debug, Display};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -18,6 +19,28 @@ pub trait Service: Debug + Send + Sync {
     /// The session's client serves later requests with the same credentials, so it must be left without pending calls,
     /// records and assignments, or be [discarded](Session::discard).
     fn respond(&self, request: &Request<Bytes>, session: &mut Session) -> Response<Vec<u8>>;
+
+    /// Returns the response if it is at hand, for a user with this [`Session::authorized_at`]. Runs on the thread of the
+    /// connections, and must not block.
+    fn respond_from_cache(&self, _request: &Request<Bytes>, _authorized_at: Instant) -> Option<Response<Vec<u8>>> {
+        None
+    }
+
+    /// Returns the metrics that only this service has.
+    fn metrics(&self) -> Vec<Metric>;
+}
+
+/// A counter or gauge without labels.
+#[derive(Clone, Copy, Debug)]
+pub struct Metric {
+    /// The name in Prometheus, without the `_total` of a counter.
+    pub name: &'static str,
+    /// One sentence.
+    pub help: &'static str,
+    /// Whether it only grows.
+    pub is_counter: bool,
+    /// The current value.
+    pub value: u64,
 }
 
 /// The fixed properties of a [`Service`].

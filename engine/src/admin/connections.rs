@@ -1,16 +1,18 @@
 //! Accept loop of the HTTP servers. Unlike `axum::serve`, it bounds connection count, header size and time.
 //!
-//! At the limit, a new connection evicts an idle or slow one, so that health checks and new clients still get through.
+//! At the limit, a new connection evicts an idle or slow one, so that health checks and new clients still get through. If
+//! there is none, it waits, and further ones stay in the listen backlog.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
-use axum::http::header::CACHE_CONTROL;
+use axum::http::header::{CACHE_CONTROL, CONNECTION};
 use axum::http::{HeaderValue, Request, Response};
 use corelog_http::Transport;
 use hyper::body::Incoming;
@@ -32,6 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a client that is reading its response cannot be evicted.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
+/// Interval at which a new connection looks for room.
+const FULL_BACKOFF: Duration = Duration::from_millis(1);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The limits of a server.
@@ -42,11 +46,13 @@ pub(super) struct Limits {
     pub(super) header_bytes_max: usize,
     /// Limit on the wait for the next request's head.
     pub(super) header_timeout: Duration,
-    /// Limit on a connection, from the handshake to the last response byte. With `keep_alive`, it is extended as long as
-    /// requests arrive or complete.
+    /// Limit on a connection, from the handshake to the last response byte. One that is kept alive gets more
+    /// time as long as requests arrive or complete.
     pub(super) exchange_timeout: Duration,
-    /// Whether a connection may carry several requests.
-    pub(super) keep_alive: bool,
+    /// Time for which a connection that waits for input cannot be evicted.
+    pub(super) reading_grace: Duration,
+    /// A response closes its connection if more than this many are open. That leaves room for clients that are waiting.
+    pub(super) keep_alive_max: usize,
 }
 
 /// The other end of a connection. Requests carry it as an extension.
@@ -80,7 +86,39 @@ enum State {
     Handling,
 }
 
-pub(super) async fn accept_loop(listener: TcpListener, limits: Limits, tls: Option<TlsListener>, handler: Handler) {
+/// Counts the open connections of a server.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OpenConnections(Arc<AtomicUsize>);
+
+impl OpenConnections {
+    pub(super) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// One of the [`OpenConnections`].
+struct Counted(OpenConnections);
+
+impl Counted {
+    fn new(open: &OpenConnections) -> Self {
+        open.0.fetch_add(1, Ordering::Relaxed);
+        Self(open.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+pub(super) async fn accept_loop(
+    listener: TcpListener,
+    limits: Limits,
+    tls: Option<TlsListener>,
+    handler: Handler,
+    open: OpenConnections,
+) {
     let mut connections: Vec<(JoinHandle<()>, watch::Receiver<State>)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
@@ -94,27 +132,34 @@ pub(super) async fn accept_loop(listener: TcpListener, limits: Limits, tls: Opti
                 continue;
             }
         };
-        let now = Instant::now();
-        connections.retain(|(task, _)| !task.is_finished());
-        if connections.len() == limits.connections_max {
-            let Some(index) = select_victim(connections.iter().map(|(_, state)| *state.borrow()), now) else {
-                continue;
-            };
-            connections.swap_remove(index).0.abort();
+
+        while connections.len() == limits.connections_max {
+            connections.retain(|(task, _)| !task.is_finished());
+            if connections.len() < limits.connections_max {
+                break;
+            }
+            let states = connections.iter().map(|(_, state)| *state.borrow());
+            match select_victim(states, Instant::now(), limits.reading_grace) {
+                Some(index) => connections.swap_remove(index).0.abort(),
+                None => sleep(FULL_BACKOFF).await,
+            }
         }
-        let (state_tx, state_rx) = watch::channel(State::Reading(now));
-        connections.push((tokio::spawn(serve(stream, limits, tls.clone(), handler.clone(), state_tx)), state_rx));
+
+        let (state_tx, state_rx) = watch::channel(State::Reading(Instant::now()));
+        let served = serve(stream, limits, tls.clone(), handler.clone(), state_tx, Counted::new(&open));
+        connections.push((tokio::spawn(served), state_rx));
     }
 }
 
 /// Returns the index of the connection to evict, if any is eligible.
-fn select_victim(states: impl IntoIterator<Item = State>, now: Instant) -> Option<usize> {
-    let (state, index) = states.into_iter().zip(0..).min()?;
-    match state {
-        State::Closing | State::Reading(_) => Some(index),
-        State::Responding(since) => (now >= since + EVICTION_GRACE).then_some(index),
-        State::Handling => None,
-    }
+fn select_victim(states: impl IntoIterator<Item = State>, now: Instant, reading_grace: Duration) -> Option<usize> {
+    let is_eligible = |(state, _): &(State, usize)| match *state {
+        State::Closing => true,
+        State::Reading(since) => now >= since + reading_grace,
+        State::Responding(since) => now >= since + EVICTION_GRACE,
+        State::Handling => false,
+    };
+    states.into_iter().zip(0..).filter(is_eligible).min().map(|(_, index)| index)
 }
 
 async fn serve(
@@ -123,6 +168,7 @@ async fn serve(
     tls: Option<TlsListener>,
     handler: Handler,
     state: watch::Sender<State>,
+    counted: Counted,
 ) {
     let Ok(address) = stream.peer_addr() else { return };
     let Ok(local) = stream.local_addr() else { return };
@@ -135,9 +181,9 @@ async fn serve(
     let _ = stream.set_nodelay(true);
 
     match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
-        None => exchange(&mut stream, client, limits, handler).await,
+        None => exchange(&mut stream, client, limits, handler, &counted.0).await,
         Some(acceptor) => match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(&mut stream)).await {
-            Ok(Ok(stream)) => exchange(stream, client, limits, handler).await,
+            Ok(Ok(stream)) => exchange(stream, client, limits, handler, &counted.0).await,
             Ok(Err(error)) => tracing::debug!("TLS handshake on an HTTP listener failed: {error}"),
             Err(_) => {}
         },
@@ -147,7 +193,13 @@ async fn serve(
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, limits: Limits, handler: Handler) {
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    client: Client,
+    limits: Limits,
+    handler: Handler,
+    open: &OpenConnections,
+) {
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
         let state = client.state.clone();
@@ -157,6 +209,9 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, l
             let mut response = response.await;
             state.send_replace(State::Responding(Instant::now()));
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            if open.count() > limits.keep_alive_max {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             Ok::<_, Infallible>(response)
         }
     });
@@ -165,7 +220,7 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, l
         .header_read_timeout(limits.header_timeout)
         .max_buf_size(limits.header_bytes_max)
         .max_headers(HEADERS_MAX)
-        .keep_alive(limits.keep_alive)
+        .keep_alive(limits.keep_alive_max > 0)
         .half_close(true)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), service);
@@ -173,7 +228,7 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, client: Client, l
     let mut exchange = pin!(exchange);
     let mut progress = client.state.subscribe();
     while timeout(limits.exchange_timeout, &mut exchange).await.is_err() {
-        if !limits.keep_alive || !progress.borrow_and_update().has_changed() {
+        if limits.keep_alive_max == 0 || !progress.borrow_and_update().has_changed() {
             break;
         }
     }
@@ -188,9 +243,10 @@ mod tests {
     fn evicts_idle_connections_then_slow_readers() {
         let start = Instant::now();
         let [early, late] = [start + EVICTION_GRACE / 2, start + EVICTION_GRACE * 2];
-        assert_eq!(select_victim([Responding(early), Responding(start)], early), None);
-        assert_eq!(select_victim([Responding(early), Responding(start)], late), Some(1));
-        assert_eq!(select_victim([Responding(start), Reading(late), Reading(early)], late), Some(2));
-        assert_eq!(select_victim([Handling], late), None);
+        assert_eq!(select_victim([Responding(early), Responding(start)], early, Duration::ZERO), None);
+        assert_eq!(select_victim([Responding(early), Responding(start)], late, Duration::ZERO), Some(1));
+        assert_eq!(select_victim([Responding(start), Reading(late), Reading(early)], late, Duration::ZERO), Some(2));
+        assert_eq!(select_victim([Reading(late), Responding(start)], late, EVICTION_GRACE), Some(1));
+        assert_eq!(select_victim([Handling], late, Duration::ZERO), None);
     }
 }

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -17,10 +17,11 @@ use corelog_http::{Access, Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX, Service};
 use hyper::body::{Body as _, Incoming};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::connections::{self, Client, Handler, Limits};
+use super::connections::{self, Client, Handler, Limits, OpenConnections};
 use super::thread::{STACK_BYTES, ServerThread};
 use crate::net::listener::Listener;
 use crate::runtime::limits::lower_thread_priority;
+use crate::stats::{HttpRequestStats, ServiceStats};
 use crate::tls::TlsListener;
 
 const LIMITS: Limits = Limits {
@@ -29,7 +30,9 @@ const LIMITS: Limits = Limits {
     header_bytes_max: 64 << 10,
     header_timeout: Duration::from_secs(60),
     exchange_timeout: Duration::from_secs(60),
-    keep_alive: true,
+    // Thousands of applications may connect at once, and take a moment to send their requests.
+    reading_grace: Duration::from_secs(2),
+    keep_alive_max: 384,
 };
 /// Limit on the bodies that are being received, handled or sent.
 const BODY_MEMORY_BYTES: usize = 64 << 20;
@@ -45,6 +48,7 @@ const BUSY: &str = "The server is busy. Try again shortly.";
 pub(crate) struct ServiceServer {
     pub(crate) name: &'static str,
     pub(crate) url: String,
+    responder: Arc<Responder>,
     _thread: ServerThread,
 }
 
@@ -55,6 +59,7 @@ impl ServiceServer {
         service: Arc<dyn Service>,
         access: Access,
         tls: Option<TlsListener>,
+        allowed_origins: Vec<String>,
     ) -> io::Result<Self> {
         let info = service.info();
         let address = listener.address();
@@ -64,13 +69,17 @@ impl ServiceServer {
             warn_about_exposure(info.name, address, &access, tls.is_some());
         }
 
+        let name = info.client_id.trim_start_matches("corelog-");
+        let open = OpenConnections::default();
         let responder = Arc::new(Responder {
-            dispatcher: Dispatcher::new(service, access, is_public),
+            label: name,
+            dispatcher: Dispatcher::new(service, access, is_public, allowed_origins),
+            open: open.clone(),
+            requests: Mutex::default(),
             memory: Arc::new(Semaphore::new(BODY_MEMORY_BYTES)),
             workers: Arc::new(Semaphore::new(REQUESTS_MAX)),
             writers: Arc::new(Semaphore::new(WRITERS_MAX)),
         });
-        let name = info.client_id.trim_start_matches("corelog-");
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name(name)
@@ -81,11 +90,28 @@ impl ServiceServer {
         // This runs on the server's thread, whose priority the workers inherit.
         runtime.spawn(async { lower_thread_priority() });
 
-        let handler: Handler = Arc::new(move |request| Box::pin(Arc::clone(&responder).handle(request)));
+        let shared = Arc::clone(&responder);
+        let handler: Handler = Arc::new(move |request| Box::pin(Arc::clone(&shared).handle(request)));
         let thread = ServerThread::spawn(name, runtime, listener, |listener| {
-            Ok(connections::accept_loop(listener, LIMITS, tls, handler))
+            Ok(connections::accept_loop(listener, LIMITS, tls, handler, open))
         })?;
-        Ok(Self { name: info.name, url, _thread: thread })
+        Ok(Self { name: info.name, url, responder, _thread: thread })
+    }
+
+    /// Lets health checks succeed.
+    pub(crate) fn begin_serving(&self) {
+        self.responder.dispatcher.begin_serving();
+    }
+
+    /// Returns a function that takes a snapshot of the metrics.
+    pub(crate) fn stats_source(&self) -> impl Fn() -> ServiceStats + Send + Sync + use<> {
+        let responder = Arc::clone(&self.responder);
+        move || ServiceStats {
+            label: responder.label,
+            requests: responder.requests.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            connections: responder.open.count() as u64,
+            own: responder.dispatcher.metrics(),
+        }
     }
 }
 
@@ -127,8 +153,13 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
+#[derive(Debug)]
 struct Responder {
+    /// The name of the service in metrics.
+    label: &'static str,
     dispatcher: Dispatcher,
+    open: OpenConnections,
+    requests: Mutex<HttpRequestStats>,
     /// One permit per byte.
     memory: Arc<Semaphore>,
     /// One permit per worker thread. A request that waits here, unlike one in Tokio's queue, ends with its connection.
@@ -137,33 +168,39 @@ struct Responder {
 }
 
 impl Responder {
-    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let info = self.dispatcher.info();
+    async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Response<Body> {
+        let started = Instant::now();
+        // The connection omits the body of the response.
+        if request.method() == Method::HEAD {
+            *request.method_mut() = Method::GET;
+        }
+        let is_read_only = request.method() == Method::GET;
+
         let response = self.respond(request).await;
-        response.unwrap_or_else(|(status, message)| info.refuse(status, message).map(Body::from))
+        let info = self.dispatcher.info();
+        let response = response.unwrap_or_else(|(status, message)| info.refuse(status, message).map(Body::from));
+
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        *requests.by_status.entry(response.status().as_u16()).or_default() += 1;
+        let latency = if is_read_only { &mut requests.reads } else { &mut requests.writes };
+        latency.record(started.elapsed().as_micros() as u64);
+        response
     }
 
-    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, (StatusCode, String)> {
+    async fn respond(self: &Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, (StatusCode, String)> {
         let (mut head, body) = request.into_parts();
         let client: Client = head.extensions.remove().expect("the connection adds it");
-        let body = client.while_reading(self.read_body(body)).await?;
+        let body = if body.is_end_stream() { Bytes::new() } else { client.while_reading(self.read_body(body)).await? };
         let request = Request::from_parts(head, body);
         let is_read_only = request.method() == Method::GET;
-        let received = Instant::now();
 
-        let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, self.acquire_worker(is_read_only)).await;
-        let Ok(Some(worker)) = worker else { return Err(busy()) };
-        let responder = Arc::clone(&self);
-        let response = tokio::task::spawn_blocking(move || {
-            let response = responder.dispatcher.respond(&request, client.transport, received);
-            // The audit log has the address of the node instead.
-            if response.status() == StatusCode::UNAUTHORIZED && request.headers().contains_key(header::AUTHORIZATION) {
-                tracing::debug!("{} login from {} failed", responder.dispatcher.info().name, client.address);
+        let response = match self.dispatcher.respond_at_once(&request, client.transport) {
+            Some(mut response) => {
+                self.dispatcher.negotiate(request.headers(), response.headers_mut());
+                response
             }
-            drop(worker);
-            response
-        });
-        let response = response.await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+            None => self.respond_on_worker(request, client).await?,
+        };
 
         let (head, bytes) = response.into_parts();
         let memory = if bytes.len() > SMALL_RESPONSE_BYTES { self.reserve(bytes.len()) } else { None };
@@ -174,6 +211,30 @@ impl Responder {
             None => Bytes::from(bytes),
         };
         Ok(Response::from_parts(head, Body::from(body)))
+    }
+
+    async fn respond_on_worker(
+        self: &Arc<Self>,
+        request: Request<Bytes>,
+        client: Client,
+    ) -> Result<Response<Vec<u8>>, (StatusCode, String)> {
+        let received = Instant::now();
+        let is_read_only = request.method() == Method::GET;
+        let worker = tokio::time::timeout(REQUEST_TIMEOUT / 3, self.acquire_worker(is_read_only)).await;
+        let Ok(Some(worker)) = worker else { return Err(busy()) };
+        let responder = Arc::clone(self);
+        let response = tokio::task::spawn_blocking(move || {
+            let mut response = responder.dispatcher.respond(&request, client.transport, received);
+            responder.dispatcher.negotiate(request.headers(), response.headers_mut());
+
+            // The audit log has the address of the node instead.
+            if response.status() == StatusCode::UNAUTHORIZED && request.headers().contains_key(header::AUTHORIZATION) {
+                tracing::debug!("{} login from {} failed", responder.dispatcher.info().name, client.address);
+            }
+            drop(worker);
+            response
+        });
+        response.await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
     }
 
     async fn acquire_worker(&self, is_read_only: bool) -> Option<[OwnedSemaphorePermit; 2]> {

@@ -11,7 +11,7 @@ use corelog_wire::api_key::ApiKey;
 
 use super::collector::{Phase, ReactorSnapshot};
 use super::process::ProcessStats;
-use crate::stats::CredentialStats;
+use crate::stats::{CredentialStats, ServiceStats};
 
 /// Limit on topics with their own time series.
 pub(super) const TOPICS_MAX: usize = 2_000;
@@ -96,6 +96,7 @@ impl Aggregator {
             topics,
             topics_omitted,
             credentials: CredentialStats::default(),
+            services: Vec::new(),
         }
     }
 
@@ -186,6 +187,7 @@ pub(super) struct Page {
     pub(super) topics: BTreeMap<String, TopicTotals>,
     pub(super) topics_omitted: u64,
     pub(super) credentials: CredentialStats,
+    pub(super) services: Vec<ServiceStats>,
 }
 
 impl Page {

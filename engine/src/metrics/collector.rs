@@ -14,7 +14,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
-use crate::stats::{CredentialStats, ListenerStats, ReactorStats};
+use crate::stats::{CredentialStats, ListenerStats, ReactorStats, ServiceStats};
 
 /// Node-wide limit on led partitions with their own time series, and again on other replicas. The rest only contribute
 /// to topic totals.
@@ -77,6 +77,7 @@ struct Shared {
     /// Signalled when a snapshot is published.
     published: EventFd,
     credentials: OnceLock<Box<dyn Fn() -> CredentialStats + Send + Sync>>,
+    services: OnceLock<Box<dyn Fn() -> Vec<ServiceStats> + Send + Sync>>,
 }
 
 /// Cloneable handle that connects the reactors to the scraper and holds the node's [`Phase`].
@@ -104,6 +105,7 @@ impl MetricsCollector {
             phase: AtomicU8::new(Phase::Recovering as u8),
             published: event()?,
             credentials: OnceLock::new(),
+            services: OnceLock::new(),
         })))
     }
 
@@ -141,6 +143,16 @@ impl MetricsCollector {
     /// Returns the current state of the certificates and OAuth keys. Takes locks, so it is not for reactors.
     pub(super) fn credentials(&self) -> CredentialStats {
         self.0.credentials.get().map(|source| source()).unwrap_or_default()
+    }
+
+    /// Sets the source of [`Self::services`].
+    pub(crate) fn watch_services(&self, source: impl Fn() -> Vec<ServiceStats> + Send + Sync + 'static) {
+        assert!(self.0.services.set(Box::new(source)).is_ok(), "the source is set once");
+    }
+
+    /// Returns the current state of the REST services. Takes locks, so it is not for reactors.
+    pub(super) fn services(&self) -> Vec<ServiceStats> {
+        self.0.services.get().map(|source| source()).unwrap_or_default()
     }
 
     /// Requests a snapshot from every reactor.

@@ -8,9 +8,11 @@ mod exporter;
 mod groups;
 mod kafka;
 mod schedules;
+mod services;
 mod shards;
 mod share;
 
+use std::collections::HashMap;
 use std::fmt::Error;
 
 use corelog_base::metrics::{ClusterStats, Histogram, PartitionStats};
@@ -41,6 +43,7 @@ impl Collector for Page {
         groups::encode(self, &mut out)?;
         share::encode(self, &mut out)?;
         schedules::encode(self, &mut out)?;
+        services::encode(&self.services, &mut out)?;
         shards::encode(self, &mut out)
     }
 }
@@ -96,6 +99,19 @@ impl Page {
         self.snapshots().flat_map(|(_, reactor)| {
             reactor.shard.partitions.iter().map(|partition| (&*reactor.shard.topics[partition.topic].name, partition))
         })
+    }
+
+    /// Returns the high watermarks for the lag of groups, by topic and partition. Each is that of an in-sync replica on this
+    /// node, or else the one that the leader returned just before the scrape.
+    fn high_watermarks(&self) -> HashMap<(&str, i32), i64> {
+        let mut ends = HashMap::new();
+        for (topic, index, end) in self.snapshots().flat_map(|(_, reactor)| &reactor.shard.other_high_watermarks) {
+            ends.insert((&**topic, *index), end.0);
+        }
+        for (topic, partition) in self.replicas().filter(|(_, partition)| partition.is_in_sync) {
+            ends.insert((topic, partition.index), partition.high_watermark.0);
+        }
+        ends
     }
 
     /// Returns the cluster-wide values if this node is the active controller.

@@ -93,7 +93,12 @@ impl Scraper {
     pub(crate) fn encode(&mut self) -> Bytes {
         let encode = || {
             let page = self.aggregator.page(self.collector.phase(), clock::monotonic_us());
-            families::encode(Page { credentials: self.collector.credentials(), ..page }).into()
+            families::encode(Page {
+                credentials: self.collector.credentials(),
+                services: self.collector.services(),
+                ..page
+            })
+            .into()
         };
         self.encoded.get_or_insert_with(encode).clone()
     }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use corelog_console::{DecodedField, RecordDecoder, SchemaError, SchemaSource, SchemaVersion};
 use corelog_engine::config::read_properties;
 use corelog_http::{Service, Session};
-use corelog_schema_client::{Client, Decoder, Error, Format, Part, Remote, Transport, URL_KEY};
+use corelog_schema_client::{Client, Decoder, Error, Format, JsonStyle, Local, Part, Remote, Transport, URL_KEY};
 use corelog_wire::record_batch::Record;
-use http::{Method, Request, StatusCode};
+use http::{Method, StatusCode};
 
 /// The schemas that a page keeps in memory.
 const CACHED_SCHEMAS_MAX: usize = 8;
@@ -43,13 +43,10 @@ impl Transport for Connection<'_> {
         let timeout = self.session.time_left().min(REQUEST_TIMEOUT);
         match self.registry {
             Registry::Own(service) => {
-                let request = Request::get(path).body(Default::default());
-                let request = request.map_err(|error| Error::Unreachable(error.to_string()))?;
-
                 let page_deadline = std::mem::replace(&mut self.session.deadline, Instant::now() + timeout);
-                let response = service.respond(&request, self.session);
+                let response = Local { registry: &**service, session: self.session }.send(method, path, body);
                 self.session.deadline = page_deadline;
-                Ok((response.status().as_u16(), response.into_body()))
+                response
             }
             Registry::External(remote) => {
                 let mut remote = remote.clone();
@@ -99,7 +96,7 @@ impl SchemaSource for Registry {
     }
 
     fn decoder(&self) -> Box<dyn RecordDecoder + '_> {
-        Box::new(PageDecoder { registry: self, decoder: Decoder::new(CACHED_SCHEMAS_MAX) })
+        Box::new(PageDecoder { registry: self, decoder: Decoder::new(CACHED_SCHEMAS_MAX, JsonStyle::Plain) })
     }
 }
 
@@ -117,7 +114,7 @@ impl RecordDecoder for PageDecoder<'_> {
     ) -> Result<Option<DecodedField>, SchemaError> {
         let mut connection = Connection { registry: self.registry, session };
         let part = if is_key { Part::Key } else { Part::Value };
-        let decoded = super::decode_part(&mut self.decoder, &mut Client(&mut connection), record, part);
+        let decoded = self.decoder.decode(&mut Client(&mut connection), record, part);
         let Some(decoded) = decoded.map_err(convert)? else { return Ok(None) };
 
         let schema = format!("{} schema {}", decoded.format.name(), decoded.id);

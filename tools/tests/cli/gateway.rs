@@ -143,6 +143,129 @@ fn records_and_metadata() {
     assert_eq!((placed.lines().count(), std::collections::BTreeSet::from_iter(placed.lines()).len()), (40, 20));
 }
 
+/// The stored bytes and the error codes are those of Confluent REST Proxy 8.3.1.
+#[test]
+fn records_with_schemas() {
+    let broker = Nodes::small()
+        .set("corelog.http.gateway.listener", "127.0.0.1:0")
+        .set("corelog.schema.registry.listener", "127.0.0.1:0")
+        .start();
+    let gateway = Gateway::of(&broker);
+    let media_type = |format: &str| format!("application/vnd.kafka.{format}.v2+json");
+    let post = |format: &str, topic: &str, body: Value| {
+        let headers = format!("Content-Type: {}\r\n", media_type(format));
+        exchange(gateway.0, &format!("POST /topics/{topic}"), &headers, &body.to_string())
+    };
+
+    let avro =
+        r#"{"type":"record","name":"U","fields":[{"name":"n","type":"string"},{"name":"o","type":["null","int"]}]}"#;
+    let protobuf = "syntax = 'proto3'; message A { string first_name = 1; int64 n = 2; }";
+    let cases: [(_, _, _, &[u8]); 3] = [
+        ("avro", avro, json!({"n": "a", "o": {"int": 1}}), b"\x02a\x02\x02"),
+        ("protobuf", protobuf, json!({"firstName": "a", "n": "3"}), b"\0\x0a\x01a\x10\x03"),
+        ("jsonschema", r#"{"required":["a"]}"#, json!({"a": 1}), br#"{"a":1}"#),
+    ];
+    for ((format, schema, value, stored), id) in cases.into_iter().zip(1..) {
+        // Records that do not match register nothing, and so use no id.
+        let mismatch = json!({"key_schema": schema, "records": [{"key": value}, {"key": {"other": 1}}]});
+        assert_eq!(error(&post(format, format, mismatch)), (400, 400));
+
+        let response = ok(&post(format, format, json!({"value_schema": schema, "records": [{"value": value}]})));
+        assert_eq!([&response["key_schema_id"], &response["value_schema_id"]], [&Value::Null, &json!(id)]);
+        ok(&post(format, format, json!({"value_schema_id": id, "records": [{"value": value}, {}]})));
+
+        let path = format!("/topics/{format}/partitions/0/records");
+        let binary = BASE64_STANDARD.encode([&[0, 0, 0, 0, id], stored].concat());
+        assert_eq!(column(&ok(&gateway.get_as(BINARY, &path)), "value"), json!([binary, binary, null]));
+        assert_eq!(column(&ok(&gateway.get_as(&media_type(format), &path)), "value"), json!([value, value, null]));
+    }
+
+    for (members, code) in [
+        (json!({"records": [{"key": 1}]}), 42201),
+        (json!({"records": [{"value": 1}]}), 42202),
+        (json!({"value_schema": "nonsense", "records": [{"value": 1}]}), 42205),
+        (json!({"value_schema": "\"int\"", "records": [{"value": 1}]}), 42207),
+        (json!({"value_schema_id": 99, "records": [{"value": 1}]}), 42207),
+        (json!({"key_schema_id": 1, "records": [{"key": 1}]}), 42207),
+    ] {
+        assert_eq!(error(&post("avro", "avro", members.clone())), (422, code), "{members}");
+    }
+    assert_eq!(error(&gateway.get_as(&media_type("avro"), "/topics/protobuf/partitions/0/records")), (406, 40601));
+}
+
+#[test]
+fn load_balancers_pages_and_prometheus_are_served() {
+    let base =
+        options().argument("--schema-registry=127.0.0.1:0").set("corelog.http.allowed.origins", "http://ui.example");
+    let broker = base.clone().metrics().start();
+    let registry = url_of(&broker, "schema registry").strip_prefix("http://").unwrap().parse().unwrap();
+    let gateway = Gateway::of(&broker);
+
+    for (address, list) in [(registry, "/subjects"), (gateway.0, "/topics")] {
+        for line in ["HEAD /", "GET /", "POST /", "OPTIONS /"] {
+            assert_eq!(
+                exchange(address, line, "Host: balancer.example\r\nConnection: close\r\n", "").status,
+                200,
+                "{line}"
+            );
+        }
+        let head = exchange(address, &format!("HEAD {list}"), "Connection: close\r\n", "");
+        assert_eq!((head.status, &*head.body), (200, ""));
+
+        for method in ["OPTIONS", "GET"] {
+            let headers = "Origin: http://ui.example\r\nAccept: application/json\r\n";
+            let page = exchange(address, &format!("{method} {list}"), headers, "");
+            assert!(page.head.contains("access-control-allow-origin: http://ui.example"), "{page:?}");
+            assert!(page.head.contains("content-type: application/json"), "{page:?}");
+        }
+        assert_eq!(exchange(address, &format!("GET {list}"), "Origin: http://other.example\r\n", "").status, 403);
+    }
+    let scope = ok(&exchange(registry, "GET /v1/metadata/id", "", ""));
+    assert!(broker.stdout().contains(scope["scope"]["clusters"]["kafka-cluster"].as_str().unwrap()));
+
+    gateway.produce("/topics/t", json!([{"value": 1}, {"value": 2}]));
+    let page = corelog_harness::broker::http_get(broker.metrics(), "/metrics").unwrap();
+    for series in [
+        "corelog_http_responses_total{service=\"registry\",status=\"403\"} 1",
+        "corelog_http_request_seconds_count{service=\"gateway\",kind=\"write\"} 4",
+        "corelog_gateway_written_records_total 2",
+        "corelog_registry_schemas 0",
+    ] {
+        assert!(page.contains(series), "{series}");
+    }
+
+    // A health check has no credentials.
+    let secured = base
+        .set("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0")
+        .set("sasl.enabled.mechanisms", "SCRAM-SHA-256")
+        .start();
+    let status = |line| exchange(Gateway::of(&secured).0, line, "", "").status;
+    assert_eq!([status("GET /"), status("GET /topics")], [200, 401]);
+}
+
+#[test]
+fn more_clients_than_connections_are_all_served() {
+    let broker = options().start();
+    let connect = |_| {
+        let stream = TcpStream::connect(Gateway::of(&broker).0).unwrap();
+        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
+        write!(&stream, "GET /brokers HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        stream
+    };
+
+    // Only those that are kept alive stay open, and the others close when they are told to.
+    let mut kept = Vec::new();
+    for stream in (0..800).map(connect).collect::<Vec<_>>() {
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        assert_eq!(head[0], "HTTP/1.1 200 OK");
+        if !head.iter().any(|line| line == "Connection: close") {
+            kept.push(stream);
+        }
+    }
+    assert!((1..=384).contains(&kept.len()), "{}", kept.len());
+}
+
 #[test]
 fn reads_wait_for_records_and_leave_threads_for_writes() {
     let broker = options().start();

@@ -15,6 +15,7 @@ mod per_listener;
 mod remote;
 mod roles;
 mod sasl;
+mod services;
 mod share;
 mod sockets;
 mod timeouts;
@@ -58,6 +59,8 @@ pub use remote::{RemoteConfig, RemoteQuota};
 pub use roles::ControllerDefaults;
 use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, KerberosConfig, OAuthConfig, SaslConfig, SaslListener};
+use services::SERVICE_KEYS;
+pub use services::ServicesConfig;
 use share::SHARE_KEYS;
 pub use share::ShareConfig;
 use sockets::SOCKET_KEYS;
@@ -383,6 +386,8 @@ pub struct BrokerConfig {
     pub transactions: TransactionsConfig,
     /// Share coordinator settings.
     pub share: ShareConfig,
+    /// The schema registry and the HTTP gateway.
+    pub services: ServicesConfig,
     /// Tiered storage.
     pub remote: RemoteConfig,
     /// `corelog.memory.bytes`, divided by purpose.
@@ -460,6 +465,7 @@ impl Default for BrokerConfig {
             initial_user_records: Vec::new(),
             transactions: TransactionsConfig::default(),
             share: ShareConfig::default(),
+            services: ServicesConfig::default(),
             remote: RemoteConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
@@ -819,6 +825,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(TLS_KEYS)
         .chain(SASL_KEYS)
         .chain(SHARE_KEYS)
+        .chain(SERVICE_KEYS)
         .chain(REMOTE_KEYS)
         .chain(SOCKET_KEYS)
         .chain(CLUSTER_ID_KEYS)

@@ -98,8 +98,9 @@ pub struct MetricsSnapshot {
     pub group_count: u64,
     /// Per-group values, except for groups with very long ids.
     pub groups: Vec<GroupSnapshot>,
-    /// Topic, partition and high watermark of those partitions of [`Self::groups`] that have no in-sync replica on this node.
-    pub remote_high_watermarks: Vec<(String, i32, Offset)>,
+    /// Topic, partition and high watermark of in-sync replicas that are not listed, and of the partitions of this shard's groups
+    /// that have no in-sync replica on this node.
+    pub other_high_watermarks: Vec<(String, i32, Offset)>,
     /// Log compaction.
     pub cleaner: CleanerStats,
     /// Totals over all share groups.
@@ -112,6 +113,8 @@ pub struct MetricsSnapshot {
     pub share_sessions: u64,
     /// The loaded share partitions, up to the cardinality limit.
     pub share_partitions: Vec<SharePartitionStats>,
+    /// All share partitions whose state this shard coordinates, whether or not they are loaded.
+    pub share_progress: Vec<ShareProgress>,
 }
 
 /// Numbers of offsets that the share partitions of a shard have processed.
@@ -152,6 +155,22 @@ impl ShareRequestCounts {
         self.acknowledgements += other.acknowledgements;
         self.failed_acknowledgements += other.failed_acknowledgements;
     }
+}
+
+/// Groups with longer ids have only totals, because the id would be repeated as a label of every partition.
+pub const GROUP_LABEL_BYTES_MAX: usize = 256;
+
+/// The stored progress of a share group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareProgress {
+    /// The group id.
+    pub group: String,
+    /// The topic name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The start offset plus the finished records after it. The lag is the rest up to the high watermark.
+    pub finished: Offset,
 }
 
 /// The progress of a share group in one partition.

@@ -7,23 +7,21 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use corelog_base::metrics::{
-    GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
+    GROUP_LABEL_BYTES_MAX, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats,
+    ShareProgress, TopicStats,
 };
 use corelog_base::metrics::{LoadSource, ReplicationStats};
 use corelog_base::types::Now;
-use corelog_metadata::ids::PartitionIndex;
+use corelog_metadata::ids::{PartitionIndex, TopicId};
 use corelog_partition::{ReplicaHandle, high_watermark, last_stable_offset};
 use corelog_storage::log::partition_log::PartitionLog;
 
-use super::{GroupStats, Shard};
+use super::Shard;
 
 const PARTITIONS_PER_CALL: usize = 1_024;
 const SHARE_PARTITIONS_MAX: usize = 5_000;
-const SCHEDULE_PARTITIONS_MAX: usize = 5_000;
 /// Time beyond `transaction.max.timeout.ms` after which a transaction is late, as in KIP-664.
 const LATE_TRANSACTION_MARGIN_MS: i64 = 300_000;
-/// Groups with longer ids are omitted, because the id is repeated as a label on every offset.
-const GROUP_NAME_BYTES_MAX: usize = 256;
 
 impl Shard {
     /// Sets the source of the load samples that DescribeCluster returns.
@@ -42,13 +40,20 @@ impl Shard {
         let image = self.metadata.image();
         let mut remote = BTreeSet::new();
         let mut topic = image.topics().next();
-        for committed in self.listed_groups().flat_map(|group| group.offsets()) {
+        for committed in self.groups().flat_map(|group| group.offsets()) {
             // Consecutive offsets mostly belong to the same topic.
             topic = topic.filter(|it| it.name() == committed.topic).or_else(|| image.topic_by_name(committed.topic));
             if let Some(topic) = topic
                 && topic.partition(PartitionIndex(committed.partition)).is_some_and(|it| !it.isr.contains(&self.node))
             {
                 remote.insert((topic.id(), committed.partition));
+            }
+        }
+        for (key, _) in self.services.share_coordinator.progress() {
+            let state =
+                image.topic_by_id(TopicId(key.topic_id)).and_then(|it| it.partition(PartitionIndex(key.partition)));
+            if state.is_some_and(|it| !it.isr.contains(&self.node)) {
+                remote.insert((TopicId(key.topic_id), key.partition));
             }
         }
         self.services.high_watermarks.request(now.monotonic, remote);
@@ -100,14 +105,24 @@ impl Shard {
         }
 
         let shares = self.services.shares.stats(|id| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
-        let listed = shares.filter(|share| share.group.len() <= GROUP_NAME_BYTES_MAX);
+        let listed = shares.filter(|share| share.group.len() <= GROUP_LABEL_BYTES_MAX);
         metrics.share_partitions = listed.take(SHARE_PARTITIONS_MAX).collect();
+
+        for (key, finished) in self.services.share_coordinator.progress() {
+            let Some(topic) = self.metadata.image().topic_by_id(TopicId(key.topic_id)) else { continue };
+            let group = key.group.clone();
+            metrics.share_progress.push(ShareProgress {
+                group,
+                topic: topic.name().into(),
+                partition: key.partition,
+                finished,
+            });
+        }
     }
 
     fn collect_schedule_stats(&self, metrics: &mut MetricsSnapshot) {
         let replica = |id| self.logs.exists(id).then(|| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
         metrics.schedules = self.services.schedules.stats(self.scraped_at_ms, replica);
-        metrics.schedules.partitions.truncate(SCHEDULE_PARTITIONS_MAX);
     }
 
     fn collect_node_stats(&self, metrics: &mut MetricsSnapshot) {
@@ -136,14 +151,10 @@ impl Shard {
         self.server.stats()
     }
 
-    /// Iterates over the groups that have series. Their number is not limited, since any may be the one that falls behind.
-    fn listed_groups(&self) -> impl Iterator<Item = GroupStats<'_>> {
-        self.groups().filter(|group| group.group().len() <= GROUP_NAME_BYTES_MAX)
-    }
-
+    /// The number of groups is not limited, since any may be the one that falls behind.
     fn collect_group_stats(&self, metrics: &mut MetricsSnapshot) {
         metrics.group_count = self.groups().count() as u64;
-        metrics.groups.extend(self.listed_groups().map(|stats| GroupSnapshot {
+        metrics.groups.extend(self.groups().map(|stats| GroupSnapshot {
             group: stats.group().into(),
             group_type: stats.group_type(),
             state: stats.state(),
@@ -154,7 +165,7 @@ impl Shard {
 
         for (&(topic, index), &offset) in &self.services.high_watermarks.results {
             if let Some(topic) = self.metadata.image().topic_by_id(topic) {
-                metrics.remote_high_watermarks.push((topic.name().into(), index, offset));
+                metrics.other_high_watermarks.push((topic.name().into(), index, offset));
             }
         }
     }
@@ -214,6 +225,9 @@ impl Shard {
         let listed_followers = metrics.partitions.len() - metrics.listed_leaders;
         let listed = if is_leader { metrics.listed_leaders } else { listed_followers };
         if listed >= listed_max {
+            if state.isr.contains(&self.node) {
+                metrics.other_high_watermarks.push((log.topic().into(), log.index(), high_watermark(log)));
+            }
             return;
         }
         metrics.listed_leaders += usize::from(is_leader);

@@ -1,12 +1,10 @@
 //! Consumer group metrics, named as in kafka_exporter.
 //!
-//! A group's coordinator reports it. The high watermark for the lag is that of an in-sync replica on this node, or else the
-//! one that the leader returned just before the scrape.
+//! A group's coordinator reports it.
 
-use std::collections::HashMap;
 use std::fmt::Error;
 
-use corelog_base::metrics::GroupSnapshot;
+use corelog_base::metrics::{GROUP_LABEL_BYTES_MAX, GroupSnapshot};
 
 use super::Families;
 use crate::metrics::aggregator::Page;
@@ -39,11 +37,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     }
     let name = "kafka_consumergroup_current_offset";
     encode_offsets(out, name, "Committed offset", &listed, |_, _, offset| Some(offset))?;
-    let remote = page.snapshots().flat_map(|(_, reactor)| &reactor.shard.remote_high_watermarks);
-    let local = page.replicas().filter(|(_, partition)| partition.is_in_sync);
-    let ends: HashMap<(&str, i32), i64> = (remote.map(|(topic, index, end)| ((&**topic, *index), end.0)))
-        .chain(local.map(|(topic, partition)| ((topic, partition.index), partition.high_watermark.0)))
-        .collect();
+    let ends = page.high_watermarks();
     // Clients can commit arbitrary offsets.
     let lag = |topic: &str, index, offset| Some(ends.get(&(topic, index))?.saturating_sub(offset).max(0));
     encode_offsets(out, "kafka_consumergroup_lag", "High watermark minus committed offset", &listed, lag)
@@ -56,7 +50,7 @@ fn choose_details(mut groups: Vec<&GroupSnapshot>) -> Vec<(&GroupSnapshot, bool)
     let mut remaining = COMMITTED_MAX;
     let mut chosen = Vec::new();
     for group in groups {
-        let fits = group.committed.len() <= remaining;
+        let fits = group.committed.len() <= remaining && group.group.len() <= GROUP_LABEL_BYTES_MAX;
         if fits {
             remaining -= group.committed.len();
         }

@@ -1,5 +1,6 @@
-//! Share group metrics (KIP-932), reported by the leaders of the partitions.
+//! Share group metrics (KIP-932), reported by the leaders of the partitions, and the total lag by the share coordinators.
 
+use std::collections::BTreeMap;
 use std::fmt::Error;
 
 use corelog_base::metrics::{ShareCounts, SharePartitionStats};
@@ -36,6 +37,8 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         family.sample(&[("event", event)], count)?;
     }
 
+    encode_total_lag(page, out)?;
+
     let partitions = || shards().flat_map(|shard| &shard.share_partitions);
     if partitions().next().is_none() {
         return Ok(());
@@ -48,4 +51,24 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// A leader forgets a group that has stopped fetching, which is when an alert or an autoscaler needs its lag.
+fn encode_total_lag(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+    let mut progress = page.snapshots().flat_map(|(_, reactor)| &reactor.shard.share_progress).peekable();
+    if progress.peek().is_none() {
+        return Ok(());
+    }
+
+    let ends = page.high_watermarks();
+    let mut sums = BTreeMap::<_, i64>::new();
+    for it in progress {
+        let Some(end) = ends.get(&(&*it.topic, it.partition)) else { continue };
+        let sum = sums.entry((&*it.group, &*it.topic)).or_default();
+        *sum = sum.saturating_add(end.saturating_sub(it.finished.0).max(0));
+    }
+
+    let mut family =
+        out.gauge("corelog_share_lag_sum", "Lag of a share group in the partitions that this node coordinates.")?;
+    sums.into_iter().try_for_each(|((group, topic), sum)| family.sample_i64(&[("group", group), ("topic", topic)], sum))
 }

@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 
 use corelog_base::metrics::{
-    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, ShareRequestCounts,
-    TopicStats, WindowStats,
+    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, ShareProgress,
+    ShareRequestCounts, TopicStats, WindowStats,
 };
 use corelog_base::types::Offset;
 use corelog_wire::ids::TopicId;
@@ -204,6 +204,27 @@ fn every_group_has_its_total_lag_and_active_ones_have_details() {
     assert!(page.contains("kafka_consumergroup_lag{consumergroup=\"g\""));
     assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"old-8999\""));
     assert!(page.contains("corelog_groups_omitted 668\n"));
+}
+
+#[test]
+fn lag_needs_neither_a_short_group_id_nor_a_loaded_share_partition() {
+    let [mut first, second] = snapshots();
+    let long = "g".repeat(300);
+    first.shard.groups[0].group.clone_from(&long);
+    for (partition, finished) in [(0, 3), (1, 4)] {
+        first.shard.other_high_watermarks.push(("jobs".to_owned(), partition, Offset(10)));
+        let group = "workers".to_owned();
+        let topic = "jobs".to_owned();
+        first.shard.share_progress.push(ShareProgress { group, topic, partition, finished: Offset(finished) });
+    }
+
+    let mut aggregator = Aggregator::new(2);
+    aggregator.record(0, first);
+    aggregator.record(1, second);
+    let page = page(&mut aggregator);
+    assert!(page.contains(&format!("kafka_consumergroup_lag_sum{{consumergroup=\"{long}\"")));
+    assert!(!page.contains(&format!("kafka_consumergroup_lag{{consumergroup=\"{long}\"")));
+    assert!(page.contains("corelog_share_lag_sum{group=\"workers\",topic=\"jobs\"} 13\n"));
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! The body of a produce request: `{"records":[{"key":…,"value":…,"partition":…},…]}`.
+//! The body of a produce request: `{"records":[{"key":…,"value":…,"partition":…},…]}`, and the schemas of its keys and values.
 //!
 //! This module reads the three outer levels, and serde_json finds the end of each value within them. Values thus keep
 //! their text, and need neither memory nor recursion.
 
 use std::borrow::Cow;
 
+use corelog_schema_client::Part;
 use http::StatusCode;
 use serde::de::IgnoredAny;
 
@@ -21,8 +22,48 @@ pub(crate) struct Record<'a> {
     pub(crate) partition: Option<i32>,
 }
 
-/// Returns the records of a body. There is at least one.
-pub(crate) fn parse(body: &[u8], format: Format) -> Result<Vec<Record<'_>>, Error> {
+/// The way in which a request names a schema.
+#[derive(Debug)]
+pub(crate) enum SchemaSource {
+    Text(String),
+    Id(i32),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Body<'a> {
+    /// At least one.
+    pub(crate) records: Vec<Record<'a>>,
+    /// Of the keys and of the values. They are read only for a format with schemas.
+    pub(crate) schemas: [Option<SchemaSource>; 2],
+}
+
+impl<'a> Body<'a> {
+    /// Iterates over the keys or the values that are not null, each with the index of its record.
+    pub(crate) fn contents(&mut self, part: Part) -> impl Iterator<Item = (usize, &mut Cow<'a, [u8]>)> {
+        self.records.iter_mut().enumerate().filter_map(move |(index, record)| match part {
+            Part::Key => Some((index, record.key.as_mut()?)),
+            Part::Value => Some((index, record.value.as_mut()?)),
+        })
+    }
+
+    /// Handles a member of the body other than the records.
+    fn add_member(&mut self, name: &str, json: &str) -> Result<(), Error> {
+        let (part, source) = match name.split_once('_') {
+            _ if json == "null" => return Ok(()),
+            Some((part @ ("key" | "value"), "schema")) => (part, serde_json::from_str(json).map(SchemaSource::Text)),
+            Some((part @ ("key" | "value"), "schema_id")) => (part, serde_json::from_str(json).map(SchemaSource::Id)),
+            _ => return Ok(()),
+        };
+
+        let source = source.map_err(|error| Error::plain(StatusCode::BAD_REQUEST, format!("{name}: {error}.")))?;
+        if self.schemas[usize::from(part == "value")].replace(source).is_some() {
+            return Err(Error::invalid(format!("A request has either {part}_schema or {part}_schema_id.")));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn parse(body: &[u8], format: Format) -> Result<Body<'_>, Error> {
     let malformed = |error: &dyn std::fmt::Display| {
         Error::plain(StatusCode::BAD_REQUEST, format!("The body is not valid JSON: {error}."))
     };
@@ -35,13 +76,16 @@ pub(crate) fn parse(body: &[u8], format: Format) -> Result<Vec<Record<'_>>, Erro
     })
 }
 
-fn parse_request(text: &str, format: Format) -> Result<Vec<Record<'_>>, Error> {
-    let mut records = Vec::new();
+fn parse_request(text: &str, format: Format) -> Result<Body<'_>, Error> {
+    let mut body = Body::default();
     let mut reader = Reader { rest: text };
     reader.object(|reader, name| {
         if name != "records" {
-            return reader.value().map(drop);
+            let json = reader.value()?;
+            return if matches!(format, Format::Schema(_)) { body.add_member(name, json) } else { Ok(()) };
         }
+
+        let records = &mut body.records;
         reader.sequence('[', ']', |reader| {
             if records.len() == RECORDS_MAX {
                 let message = format!("A request may have at most {RECORDS_MAX} records.");
@@ -52,21 +96,21 @@ fn parse_request(text: &str, format: Format) -> Result<Vec<Record<'_>>, Error> {
         })
     })?;
 
-    if records.is_empty() || !reader.skip_space().is_empty() {
+    if body.records.is_empty() || !reader.skip_space().is_empty() {
         return Err(wrong_structure());
     }
-    Ok(records)
+    Ok(body)
 }
 
 fn parse_record<'a>(reader: &mut Reader<'a>, format: Format, index: usize) -> Result<Record<'a>, Error> {
     let mut record = Record::default();
     reader.object(|reader, name| {
         let invalid = |problem| Error::invalid(format!("records[{index}].{name} {problem}."));
-        let decode = |json| format.decode(json).ok_or_else(|| invalid("is not a base64 string"));
+        let decode = |json, part| format.decode(json, part).ok_or_else(|| invalid("is not a base64 string"));
         match (name, reader.value()?) {
             (_, "null") => {}
-            ("key", json) => record.key = Some(decode(json)?),
-            ("value", json) => record.value = Some(decode(json)?),
+            ("key", json) => record.key = Some(decode(json, Part::Key)?),
+            ("value", json) => record.value = Some(decode(json, Part::Value)?),
             ("partition", json) => record.partition = Some(json.parse().map_err(|_| invalid("is not an integer"))?),
             // Ignoring it would lose data.
             _ => return Err(invalid("is not supported; a record has a key, a value and a partition")),
@@ -160,7 +204,7 @@ mod tests {
         };
         let expected =
             [record(Some("\"é\""), r#"{"a":[1,true]}"#, Some(3)), record(None, "-0.5", None), Record::default()];
-        assert_eq!(parse(BODY.as_bytes(), Format::Json).unwrap(), expected);
+        assert_eq!(parse(BODY.as_bytes(), Format::Json).unwrap().records, expected);
     }
 
     #[test]
@@ -179,7 +223,7 @@ mod tests {
     fn nesting_needs_no_stack() {
         let value = ["[", "]"].map(|bracket| bracket.repeat(1 << 20)).concat();
         let body = format!(r#"{{"records":[{{"value":{value}}}]}}"#);
-        assert_eq!(parse(body.as_bytes(), Format::Json).unwrap()[0].value.as_deref(), Some(value.as_bytes()));
+        assert_eq!(parse(body.as_bytes(), Format::Json).unwrap().records[0].value.as_deref(), Some(value.as_bytes()));
     }
 
     #[test]
@@ -194,7 +238,7 @@ mod tests {
                 body.splice(at..at + random.usize(..2), inserted.copied());
             }
 
-            let Ok(records) = parse(&body, Format::Json) else { continue };
+            let Ok(Body { records, .. }) = parse(&body, Format::Json) else { continue };
             let expected: Value = serde_json::from_slice(&body).unwrap();
             let expected = expected["records"].as_array().unwrap();
             assert_eq!(records.len(), expected.len());

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corelog_schema::Format as Language;
+use corelog_schema_client::Part;
 use http::{HeaderMap, StatusCode, header};
 use serde::de::IgnoredAny;
 
@@ -10,6 +12,8 @@ use crate::error::Error;
 
 const JSON: &str = "application/vnd.kafka.json.v2+json";
 const BINARY: &str = "application/vnd.kafka.binary.v2+json";
+/// For messages.
+const ANY: &str = "application/vnd.kafka.FORMAT.v2+json, where FORMAT is json, binary, avro, protobuf or jsonschema";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -17,6 +21,8 @@ pub(crate) enum Format {
     Json,
     /// A key or value appears as a base64 string.
     Binary,
+    /// A key or value has a schema id and the encoding of this language, and appears as JSON.
+    Schema(Language),
 }
 
 impl Format {
@@ -24,13 +30,16 @@ impl Format {
         match self {
             Self::Json => JSON,
             Self::Binary => BINARY,
+            Self::Schema(Language::Avro) => "application/vnd.kafka.avro.v2+json",
+            Self::Schema(Language::Protobuf) => "application/vnd.kafka.protobuf.v2+json",
+            Self::Schema(Language::Json) => "application/vnd.kafka.jsonschema.v2+json",
         }
     }
 
-    /// Returns the format of a request's body. There is no default, because some strings are valid in both.
+    /// Returns the format of a request's body. There is no default, because some strings are valid in several.
     pub(crate) fn of_body(headers: &HeaderMap) -> Result<Self, Error> {
         let format = media_types(headers, header::CONTENT_TYPE).next().and_then(Self::parse);
-        let message = || format!("The Content-Type must be {JSON} or {BINARY}.");
+        let message = || format!("The Content-Type must be {ANY}.");
         format.ok_or_else(|| Error::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, message()))
     }
 
@@ -44,17 +53,20 @@ impl Format {
         if accepted.peek().is_none() || accepted.any(|it| general.iter().any(|other| it.eq_ignore_ascii_case(other))) {
             return Ok(Self::Binary);
         }
-        Err(Error::new(StatusCode::NOT_ACCEPTABLE, 40601, format!("The Accept header must allow {JSON} or {BINARY}.")))
+        Err(Error::new(StatusCode::NOT_ACCEPTABLE, 40601, format!("The Accept header must allow {ANY}.")))
     }
 
     fn parse(media_type: &str) -> Option<Self> {
-        [Self::Json, Self::Binary].into_iter().find(|format| media_type.eq_ignore_ascii_case(format.media_type()))
+        let mut formats = [Self::Json, Self::Binary].into_iter().chain(Language::ALL.map(Self::Schema));
+        formats.find(|format| media_type.eq_ignore_ascii_case(format.media_type()))
     }
 
-    /// Returns the bytes that a valid JSON value other than `null` stands for, or `None` if it is not of this format.
-    pub(crate) fn decode(self, json: &str) -> Option<Cow<'_, [u8]>> {
+    /// Returns the bytes that a valid JSON value other than `null` stands for, or `None` if it is not of this format. With a
+    /// schema, they are still JSON.
+    pub(crate) fn decode(self, json: &str, part: Part) -> Option<Cow<'_, [u8]>> {
         match self {
-            Self::Json => Some(compact(json)),
+            Self::Json | Self::Schema(Language::Json) => Some(compact(json, part)),
+            Self::Schema(Language::Avro | Language::Protobuf) => Some(json.as_bytes().into()),
             Self::Binary => {
                 let text = json.strip_prefix('"')?.strip_suffix('"')?;
                 // Some JSON libraries escape `/` or `=`.
@@ -63,29 +75,33 @@ impl Format {
             }
         }
     }
-
-    /// Appends a key or value as JSON. Fails, without appending, if the format is JSON and the bytes are not.
-    pub(crate) fn encode(self, bytes: Option<&[u8]>, output: &mut Vec<u8>) -> Result<(), NotJson> {
-        match (bytes, self) {
-            (None, _) => output.extend(b"null"),
-            (Some(bytes), Self::Json) => {
-                let text = str::from_utf8(bytes).map_err(|_| NotJson)?;
-                serde_json::from_str::<IgnoredAny>(text).map_err(|_| NotJson)?;
-                output.extend(bytes);
-            }
-            (Some(bytes), Self::Binary) => {
-                output.push(b'"');
-                output.extend(BASE64_STANDARD.encode(bytes).as_bytes());
-                output.push(b'"');
-            }
-        }
-        Ok(())
-    }
 }
 
-/// A key or value is not JSON text.
+/// The reason why a record cannot be added to a response.
 #[derive(Debug)]
-pub(crate) struct NotJson;
+pub(crate) enum Unreadable {
+    /// It is not of the format. The text continues "The record ...".
+    Mismatch(String),
+    Failed(Error),
+}
+
+/// Appends a key or value that is JSON text.
+pub(crate) fn write_json(bytes: Option<&[u8]>, output: &mut Vec<u8>) -> Result<(), Unreadable> {
+    let bytes = bytes.unwrap_or(b"null");
+    if !str::from_utf8(bytes).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok()) {
+        return Err(Unreadable::Mismatch("is not JSON".to_owned()));
+    }
+    output.extend(bytes);
+    Ok(())
+}
+
+/// Appends a key or value as a base64 string.
+pub(crate) fn write_binary(bytes: Option<&[u8]>, output: &mut Vec<u8>) {
+    let Some(bytes) = bytes else { return output.extend(b"null") };
+    output.push(b'"');
+    output.extend(BASE64_STANDARD.encode(bytes).as_bytes());
+    output.push(b'"');
+}
 
 /// Returns the media types in a header, without their parameters.
 fn media_types(headers: &HeaderMap, name: header::HeaderName) -> impl Iterator<Item = &str> {
@@ -94,29 +110,65 @@ fn media_types(headers: &HeaderMap, name: header::HeaderName) -> impl Iterator<I
 }
 
 /// Removes the white space between the tokens of valid JSON, and the needless escapes in its strings. Otherwise the library that has
-/// written a key would affect its partition.
-fn compact(json: &str) -> Cow<'_, [u8]> {
+/// written a key would affect its partition. A key is also spelled as by REST Proxy, so that it keeps its partition after a migration.
+fn compact(json: &str, part: Part) -> Cow<'_, [u8]> {
     let has_layout = json.starts_with(['{', '[']) && json.bytes().any(|byte| byte.is_ascii_whitespace());
-    if !has_layout && !json.contains('\\') {
+    let is_plain_key = || json.starts_with('"') && json.is_ascii();
+    if !has_layout && !json.contains('\\') && (part == Part::Value || is_plain_key()) {
         return Cow::Borrowed(json.as_bytes());
     }
 
-    let mut compact = Vec::with_capacity(json.len());
+    let mut compact = String::with_capacity(json.len());
     let mut rest = json;
-    loop {
-        let (between, from_quote) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
-        compact.extend(between.bytes().filter(|byte| !byte.is_ascii_whitespace()));
-        if from_quote.is_empty() {
-            return Cow::Owned(compact);
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            '"' => string_len(rest),
+            '-' | '0'..='9' => rest.find([',', ']', '}', ' ', '\t', '\r', '\n']).unwrap_or(rest.len()),
+            _ => first.len_utf8(),
+        };
+        let (token, after) = rest.split_at(length);
+        rest = after;
+
+        match first {
+            '"' => write_string(token, part, &mut compact),
+            '-' | '0'..='9' if part == Part::Key => write_key_number(token, &mut compact),
+            _ if first.is_ascii_whitespace() => {}
+            _ => compact.push_str(token),
         }
-
-        let string = &from_quote[..string_len(from_quote)];
-        rest = &from_quote[string.len()..];
-
-        // A string with half of a surrogate pair has no other form.
-        let printed = serde_json::from_str::<String>(string).and_then(|text| serde_json::to_string(&text));
-        compact.extend(printed.as_deref().unwrap_or(string).as_bytes());
     }
+    Cow::Owned(compact.into_bytes())
+}
+
+fn write_string(token: &str, part: Part, out: &mut String) {
+    // A string with half of a surrogate pair has no other form.
+    let Ok(text) = serde_json::from_str::<String>(token) else { return out.push_str(token) };
+
+    out.push('"');
+    for char in text.chars() {
+        if let Some(index) = "\"\\\u{8}\u{c}\n\r\t".find(char) {
+            out.push('\\');
+            out.push_str(&"\"\\bfnrt"[index..=index]);
+        } else if char < ' ' || (part == Part::Key && char.len_utf16() == 2) {
+            char.encode_utf16(&mut [0; 2]).iter().for_each(|unit| out.push_str(&format!("\\u{unit:04X}")));
+        } else {
+            out.push(char);
+        }
+    }
+    out.push('"');
+}
+
+/// Spells a number with a fraction or an exponent as Java's `Double.toString` does.
+fn write_key_number(token: &str, out: &mut String) {
+    let number = match token.parse::<f64>() {
+        Ok(number) if number.is_finite() && token.contains(['.', 'e', 'E']) => number,
+        Ok(_) | Err(_) => return out.push_str(token),
+    };
+
+    if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
+        return out.push_str(&format!("{number:?}"));
+    }
+    let text = format!("{number:E}");
+    out.push_str(&if text.contains('.') { text } else { text.replace('E', ".0E") });
 }
 
 /// Returns the length of the string with which `json` begins, with both quotes.
@@ -139,7 +191,7 @@ mod tests {
     fn json_keeps_its_strings_numbers_and_order() {
         let json = "{ \"b\\\\\" : [1.10, 123456789012345678901234567890],\n \"a\": \"x \\\" y\" }";
         let expected = r#"{"b\\":[1.10,123456789012345678901234567890],"a":"x \" y"}"#;
-        assert_eq!(Format::Json.decode(json).unwrap(), expected.as_bytes());
+        assert_eq!(Format::Json.decode(json, Part::Value).unwrap(), expected.as_bytes());
     }
 
     /// Python's `json` escapes all but ASCII, and JavaScript's does not. Confluent REST Proxy 8.3.1 stores both keys alike.
@@ -150,24 +202,36 @@ mod tests {
             (r#"{"\u0061\/":["\u0022", "\u000a"]}"#, r#"{"a/":["\"","\n"]}"#),
             (r#""\ud800""#, r#""\ud800""#),
         ] {
-            assert_eq!(Format::Json.decode(json).unwrap(), expected.as_bytes());
+            assert_eq!(Format::Json.decode(json, Part::Value).unwrap(), expected.as_bytes());
+        }
+    }
+
+    /// The stored bytes are those of Confluent REST Proxy 8.3.1.
+    #[test]
+    fn keys_are_spelled_as_by_rest_proxy() {
+        for (json, expected) in [
+            ("[1.50, 1e2, -0.0, 100000000000000000000.0, 1.5e-7]", "[1.5,100.0,-0.0,1.0E20,1.5E-7]"),
+            ("123456789012345678901234567890", "123456789012345678901234567890"),
+            ("\"\\u001f\u{1f600}\\u007fü\"", "\"\\u001F\\uD83D\\uDE00\u{7f}ü\""),
+        ] {
+            assert_eq!(Format::Json.decode(json, Part::Key).unwrap(), expected.as_bytes());
         }
     }
 
     #[test]
     fn binary_is_base64_in_a_string() {
         for json in [r#""//8=""#, r#""\/\/8\u003d""#] {
-            assert_eq!(Format::Binary.decode(json).unwrap(), &[0xff, 0xff][..]);
+            assert_eq!(Format::Binary.decode(json, Part::Value).unwrap(), &[0xff, 0xff][..]);
         }
         for json in ["1", "{}", r#""a""#, r#""!!!!""#] {
-            assert_eq!(Format::Binary.decode(json), None, "{json}");
+            assert_eq!(Format::Binary.decode(json, Part::Value), None, "{json}");
         }
     }
 
     #[test]
     fn a_record_cannot_add_to_the_response() {
         for bytes in [&b""[..], b"1,\"offset\":0", b"\"\xff\"", b"{"] {
-            assert!(Format::Json.encode(Some(bytes), &mut Vec::new()).is_err());
+            assert!(write_json(Some(bytes), &mut Vec::new()).is_err());
         }
     }
 }

@@ -11,14 +11,17 @@ mod format;
 mod metadata;
 mod produce;
 mod read;
+mod schemas;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
-use corelog_http::{Service, ServiceInfo, Session};
+use corelog_http::{Metric, Service, ServiceInfo, Session};
 use http::{Method, Request, Response, StatusCode};
 
 use error::Error;
+use produce::{Producer, RecordCounts};
 
 const INFO: ServiceInfo = ServiceInfo {
     name: "HTTP gateway",
@@ -28,28 +31,36 @@ const INFO: ServiceInfo = ServiceInfo {
 };
 
 /// The HTTP gateway of one node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Gateway {
+    registry: Option<Arc<dyn Service>>,
+    produced: RecordCounts,
     /// Reads that may be waiting for records.
     waiting_reads: AtomicUsize,
 }
 
 impl Gateway {
+    /// Creates a gateway. The formats with schemas need the node's schema `registry`.
+    pub fn new(registry: Option<Arc<dyn Service>>) -> Self {
+        Self { registry, produced: RecordCounts::default(), waiting_reads: AtomicUsize::new(0) }
+    }
+
     fn route(&self, request: &Request<Bytes>, session: &mut Session) -> Result<Response<Vec<u8>>, Error> {
         // No character of a valid topic name needs to be escaped.
         let path: Vec<_> = request.uri().path().split('/').filter(|segment| !segment.is_empty()).collect();
         let index = |text: &str| text.parse().ok().filter(|it| *it >= 0).ok_or_else(|| Error::unknown_partition(text));
 
+        let registry = self.registry.as_deref();
+        let producer = Producer { registry, counts: &self.produced };
         let json = match (request.method(), &path[..]) {
-            (&Method::POST, ["topics", topic]) => return produce::produce(session, request, topic, None),
+            (&Method::POST, ["topics", topic]) => return producer.produce(session, request, topic, None),
             (&Method::POST, ["topics", topic, "partitions", partition]) => {
-                return produce::produce(session, request, topic, Some(index(partition)?));
+                return producer.produce(session, request, topic, Some(index(partition)?));
             }
             (&Method::GET, ["topics", topic, "partitions", partition, "records"]) => {
-                return read::read(session, request, topic, index(partition)?, &self.waiting_reads);
+                return read::read(session, request, topic, index(partition)?, registry, &self.waiting_reads);
             }
 
-            (&Method::GET, []) => serde_json::json!({}),
             (&Method::GET, ["brokers"]) => metadata::brokers(session)?,
             (&Method::GET, ["topics"]) => metadata::topics(session)?,
             (&Method::GET, ["topics", topic]) => metadata::topic(session, topic)?,
@@ -87,5 +98,9 @@ impl Service for Gateway {
 
     fn respond(&self, request: &Request<Bytes>, session: &mut Session) -> Response<Vec<u8>> {
         self.route(request, session).unwrap_or_else(|error| INFO.error(error.status, error.code, error.message))
+    }
+
+    fn metrics(&self) -> Vec<Metric> {
+        self.produced.metrics()
     }
 }

@@ -1,6 +1,7 @@
 //! `POST /topics/TOPIC` and `POST /topics/TOPIC/partitions/N`.
 
 use std::io::Write;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -8,7 +9,8 @@ use bytes::Bytes;
 use corelog_client::client::Client;
 use corelog_client::limits::RETRY_BACKOFF;
 use corelog_client::producer::{Delivery, DeliveryError, EnqueueError};
-use corelog_http::Session;
+use corelog_http::{Metric, Service, Session};
+use corelog_schema_client::Local;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::NewRecord;
 use http::{Request, Response, StatusCode};
@@ -19,6 +21,7 @@ use crate::body::{self, Record};
 use crate::error::Error;
 use crate::format::Format;
 use crate::metadata;
+use crate::schemas::{self, SchemaIds};
 
 /// Limit on the wait for the metadata of a topic, which may have to be created.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(8);
@@ -80,7 +83,7 @@ impl Outcomes {
         self.fail(indexes, error);
     }
 
-    fn into_response(self) -> Response<Vec<u8>> {
+    fn into_response(self, schema_ids: SchemaIds) -> Response<Vec<u8>> {
         let failure =
             |it: &Error| json!({"partition": null, "offset": null, "error_code": it.code, "error": it.message});
         let failures: Vec<_> = self.errors.iter().map(|error| failure(error).to_string()).collect();
@@ -99,7 +102,8 @@ impl Outcomes {
             body.push(b',');
         }
         body.pop();
-        body.extend(br#"],"key_schema_id":null,"value_schema_id":null}"#);
+        let [key, value] = schema_ids.map(|id| json!(id));
+        write!(body, r#"],"key_schema_id":{key},"value_schema_id":{value}}}"#).expect("writing to memory cannot fail");
 
         // As in REST Proxy, only a denial changes the status.
         let is_denied = self.errors.iter().any(|error| error.status == StatusCode::FORBIDDEN);
@@ -107,33 +111,88 @@ impl Outcomes {
     }
 }
 
-/// Writes the records of a request. `partition` takes precedence over those of the records.
-pub(crate) fn produce(
-    session: &mut Session,
-    request: &Request<Bytes>,
-    topic: &str,
-    partition: Option<i32>,
-) -> Result<Response<Vec<u8>>, Error> {
-    let mut records = body::parse(request.body(), Format::of_body(request.headers())?)?;
-    for record in &mut records {
-        record.partition = partition.or(record.partition);
+/// The results of all records since the start. The status of a response does not show whether its records have failed.
+#[derive(Debug, Default)]
+pub(crate) struct RecordCounts {
+    written: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl RecordCounts {
+    fn add(&self, outcomes: &Outcomes) {
+        let failed = outcomes.records.iter().filter(|it| matches!(it, Outcome::Failed(_))).count();
+        self.written.fetch_add((outcomes.records.len() - failed) as u64, Ordering::Relaxed);
+        self.failed.fetch_add(failed as u64, Ordering::Relaxed);
     }
 
-    let partitions = || records.iter().filter_map(|record| record.partition);
-    if let Some(negative) = partitions().find(|partition| *partition < 0) {
-        return Err(Error::unknown_partition(negative));
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
+        let counter = |name, help, count: &AtomicU64| Metric {
+            name,
+            help,
+            is_counter: true,
+            value: count.load(Ordering::Relaxed),
+        };
+        vec![
+            counter(
+                "corelog_gateway_written_records",
+                "Records that the HTTP gateway has acknowledged.",
+                &self.written,
+            ),
+            counter(
+                "corelog_gateway_failed_records",
+                "Records with an error in a response of the HTTP gateway.",
+                &self.failed,
+            ),
+        ]
     }
-    await_metadata(session, topic, partitions().max().unwrap_or(0))?;
+}
 
-    let mut outcomes = Outcomes { records: vec![Outcome::Pending; records.len()], errors: Vec::new() };
-    enqueue(session, topic, &records, &mut outcomes);
-    if let Err(error) = await_deliveries(session, topic, &mut outcomes) {
-        // The producer would go on trying.
-        session.discard();
-        let pending = (0..records.len()).filter(|index| matches!(outcomes.records[*index], Outcome::Pending));
-        outcomes.fail(pending.collect::<Vec<_>>(), error);
+/// Handles produce requests.
+pub(crate) struct Producer<'a> {
+    pub(crate) registry: Option<&'a dyn Service>,
+    pub(crate) counts: &'a RecordCounts,
+}
+
+impl Producer<'_> {
+    /// Writes the records of a request. `partition` takes precedence over those of the records.
+    pub(crate) fn produce(
+        &self,
+        session: &mut Session,
+        request: &Request<Bytes>,
+        topic: &str,
+        partition: Option<i32>,
+    ) -> Result<Response<Vec<u8>>, Error> {
+        let format = Format::of_body(request.headers())?;
+        let mut body = body::parse(request.body(), format)?;
+        for record in &mut body.records {
+            record.partition = partition.or(record.partition);
+        }
+
+        let partitions = || body.records.iter().filter_map(|record| record.partition);
+        if let Some(negative) = partitions().find(|partition| *partition < 0) {
+            return Err(Error::unknown_partition(negative));
+        }
+        await_metadata(session, topic, partitions().max().unwrap_or(0))?;
+
+        let mut schema_ids = SchemaIds::default();
+        if let Format::Schema(format) = format {
+            let registry = Local { registry: schemas::require(self.registry)?, session };
+            schema_ids = schemas::encode(registry, format, topic, &mut body)?;
+        }
+
+        let records = body.records;
+        let mut outcomes = Outcomes { records: vec![Outcome::Pending; records.len()], errors: Vec::new() };
+        enqueue(session, topic, &records, &mut outcomes);
+        if let Err(error) = await_deliveries(session, topic, &mut outcomes) {
+            // The producer would go on trying.
+            session.discard();
+            let pending = (0..records.len()).filter(|index| matches!(outcomes.records[*index], Outcome::Pending));
+            outcomes.fail(pending.collect::<Vec<_>>(), error);
+        }
+
+        self.counts.add(&outcomes);
+        Ok(outcomes.into_response(schema_ids))
     }
-    Ok(outcomes.into_response())
 }
 
 fn topic_error(client: &Client, topic: &str) -> Option<ErrorCode> {

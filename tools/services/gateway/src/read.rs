@@ -11,14 +11,15 @@ use corelog_client::call::{Call, Target};
 use corelog_client::consumer::{Fetched, Position};
 use corelog_client::fetch::PartitionFetch;
 use corelog_client::limits::RETRY_BACKOFF;
-use corelog_http::{REQUESTS_MAX, Session};
+use corelog_http::{REQUESTS_MAX, Service, Session};
+use corelog_schema_client::Part;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::Record;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
 use crate::error::Error;
-use crate::format::{Format, NotJson};
-use crate::{INFO, metadata};
+use crate::format::{self, Format, Unreadable};
+use crate::{INFO, metadata, schemas};
 
 /// The response header with the offset at which to continue.
 const NEXT_OFFSET: &str = "corelog-next-offset";
@@ -60,6 +61,8 @@ struct Page<'a> {
     topic: &'a str,
     partition: i32,
     format: Format,
+    /// Present for a format with schemas.
+    schemas: Option<schemas::Reader<'a>>,
     bytes_max: usize,
     /// The elements of the JSON array, each after a separator.
     json: Vec<u8>,
@@ -69,13 +72,14 @@ struct Page<'a> {
 
 impl Page<'_> {
     /// Adds as many records as fit, but at least one. An unreadable record is an error only if it would be the first.
-    fn add_all(&mut self, fetched: &Fetched) -> Result<(), Error> {
+    fn add_all(&mut self, session: &mut Session, fetched: &Fetched) -> Result<(), Error> {
         let visited = fetched.records(|record| {
             let length = self.json.len();
-            let added = self.add(record);
-            if added.is_err() || (length > 0 && self.json.len() >= self.bytes_max) {
+            let added = self.add(session, record);
+            let is_full = self.json.len() >= self.bytes_max || session.time_left().is_zero();
+            if added.is_err() || (length > 0 && is_full) {
                 self.json.truncate(length);
-                return ControlFlow::Break(record.offset);
+                return ControlFlow::Break((record.offset, added));
             }
             self.next = record.offset + 1;
             ControlFlow::Continue(())
@@ -84,9 +88,11 @@ impl Page<'_> {
         match visited {
             Ok(ControlFlow::Continue(())) => self.next = fetched.next,
             _ if !self.json.is_empty() => {}
-            Ok(ControlFlow::Break(offset)) => {
+            Ok(ControlFlow::Break((_, Ok(())))) => unreachable!("the first record always fits"),
+            Ok(ControlFlow::Break((_, Err(Unreadable::Failed(error))))) => return Err(error),
+            Ok(ControlFlow::Break((offset, Err(Unreadable::Mismatch(reason))))) => {
                 let binary = Format::Binary.media_type();
-                let message = format!("The record at offset {offset} is not JSON. Read it with Accept: {binary}.");
+                let message = format!("The record at offset {offset} {reason}. Read it with Accept: {binary}.");
                 return Err(Error::new(StatusCode::NOT_ACCEPTABLE, 40601, message));
             }
             Err(error) => return Err(Error::permanent(error)),
@@ -94,18 +100,21 @@ impl Page<'_> {
         Ok(())
     }
 
-    fn add(&mut self, record: &Record<'_>) -> Result<(), NotJson> {
-        let Self { topic, partition, format, json, .. } = self;
+    fn add(&mut self, session: &mut Session, record: &Record<'_>) -> Result<(), Unreadable> {
+        let Self { topic, partition, format, schemas, json, .. } = self;
         let Record { offset, timestamp, .. } = record;
         // The name of an existing topic needs no escaping.
-        write!(
-            json,
-            r#",{{"topic":"{topic}","partition":{partition},"offset":{offset},"timestamp":{timestamp},"key":"#
-        )
-        .expect("writing to memory cannot fail");
-        format.encode(record.key, json)?;
-        json.extend(br#","value":"#);
-        format.encode(record.value, json)?;
+        write!(json, r#",{{"topic":"{topic}","partition":{partition},"offset":{offset},"timestamp":{timestamp}"#)
+            .expect("writing to memory cannot fail");
+
+        for part in [Part::Key, Part::Value] {
+            write!(json, r#","{}":"#, part.name()).expect("writing to memory cannot fail");
+            match schemas {
+                Some(schemas) => schemas.write(session, record, part, json)?,
+                None if *format == Format::Binary => format::write_binary(part.of(record), json),
+                None => format::write_json(part.of(record), json)?,
+            }
+        }
         json.push(b'}');
         Ok(())
     }
@@ -130,16 +139,21 @@ pub(crate) fn read(
     request: &Request<Bytes>,
     topic: &str,
     partition: i32,
+    registry: Option<&dyn Service>,
     waiting_reads: &AtomicUsize,
 ) -> Result<Response<Vec<u8>>, Error> {
     let format = Format::accepted(request.headers())?;
+    let schemas = match format {
+        Format::Schema(language) => Some(schemas::Reader::new(schemas::require(registry)?, language)),
+        Format::Json | Format::Binary => None,
+    };
     let Parameters { offset, wait, bytes_max } = Parameters::parse(request.uri().query().unwrap_or_default())?;
     let leader = metadata::describe_partition(session, topic, partition)?.leader;
     let next = match offset {
         Some(offset) => offset,
         None => metadata::offset(session, topic, partition, Position::Beginning)?,
     };
-    let mut page = Page { topic, partition, format, bytes_max, json: Vec::new(), next };
+    let mut page = Page { topic, partition, format, schemas, bytes_max, json: Vec::new(), next };
 
     let counted = usize::from(!wait.is_zero());
     let may_wait = waiting_reads.fetch_add(counted, Ordering::Relaxed) < WAITING_READS_MAX;
@@ -158,7 +172,7 @@ fn fill(session: &mut Session, page: &mut Page<'_>, mut leader: Option<i32>, wai
         match result {
             Ok(fetched) => {
                 // A fetch may consist of transaction markers and aborted records.
-                page.add_all(&fetched)?;
+                page.add_all(session, &fetched)?;
                 if !page.json.is_empty() || is_late || (fetched.is_at_end() && Instant::now() >= wait_until) {
                     return Ok(());
                 }

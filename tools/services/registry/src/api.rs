@@ -17,7 +17,9 @@ use serde_json::{Value, json};
 use crate::error::Result;
 use crate::record::Record;
 use crate::request::{Request, Route};
-use crate::store::Store;
+use crate::store::{Store, Stored};
+
+const AT_HAND_BYTES_MAX: usize = 64 << 10;
 
 /// The result of a request.
 #[derive(Clone, Debug)]
@@ -43,7 +45,7 @@ impl Plan {
 
 /// Returns whether the response is the same for every store and every user.
 pub(crate) fn is_constant(route: &Route) -> bool {
-    matches!(route, Route::Root | Route::Associations | Route::Types)
+    matches!(route, Route::Root | Route::ServerVersion | Route::Deployment | Route::Associations | Route::Types)
 }
 
 /// Returns whether planning parses a schema, and does not cache the result.
@@ -57,19 +59,27 @@ pub(crate) fn is_delete(route: &Route) -> bool {
     matches!(route, Route::DeleteSubject(_) | Route::DeleteVersion(..) | Route::DeleteConfig(_) | Route::DeleteMode(_))
 }
 
-/// Returns whether the request is a look-up whose response only a permanent delete can change.
-pub(crate) fn is_settled(store: &Store, Request { route, query }: &Request) -> bool {
+/// Returns the schema of a look-up whose response only a permanent delete can change.
+pub(crate) fn settled<'a>(store: &'a Store, Request { route, query }: &Request) -> Option<&'a Stored> {
     match route {
-        Route::ById(id) | Route::TextById(id) => schemas::exact(store, &query.subject(), *id).is_some(),
-        Route::ByGuid(guid) => store.by_guid(*guid).next().is_some(),
-        _ => false,
+        Route::ById(id) | Route::TextById(id) => schemas::exact(store, &query.subject(), *id).map(|uses| &*uses.schema),
+        Route::ByGuid(guid) => store.by_guid(*guid).next().map(|(_, schema)| schema),
+        _ => None,
     }
+}
+
+/// Returns whether the response to a look-up of `schema` takes only a few microseconds.
+pub(crate) fn is_at_hand(schema: &Stored, Request { query, .. }: &Request) -> bool {
+    let needs_descriptor = query.get("format") == Some("serialized") && schema.definition.format == Format::Protobuf;
+    schema.definition.text.len() <= AT_HAND_BYTES_MAX && (!needs_descriptor || schema.descriptor.get().is_some())
 }
 
 pub(crate) fn plan(store: &Store, Request { route, query }: &Request) -> Result<Plan> {
     let target = |subject| settings::resolve_alias(store, subject);
     match route {
         Route::Root => Ok(Plan::read(&json!({}))),
+        Route::ServerVersion => Ok(Plan::read(&json!({"version": env!("CARGO_PKG_VERSION"), "commitId": "corelog"}))),
+        Route::Deployment => Ok(Plan::read(&json!({"attributes": []}))),
         // Serializers then derive the subject from the topic.
         Route::Associations => Ok(Plan::read(&json!([]))),
         Route::Types => Ok(Plan::read(&json!(Format::ALL.map(Format::name)))),

@@ -3,6 +3,7 @@
 use corelog_schema::Format;
 use corelog_schema::framing::Guid;
 use md5::{Digest, Md5};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -90,9 +91,18 @@ pub(crate) struct Document {
     references: Option<Vec<Reference>>,
     metadata: Option<Object>,
     rule_set: Option<Object>,
+    schema_tags_to_add: Option<Vec<IgnoredAny>>,
+    schema_tags_to_remove: Option<Vec<IgnoredAny>>,
+    propagate_schema_tags: Option<bool>,
 }
 
 impl Document {
+    /// Returns whether the registry is asked to edit the tags in the schema.
+    pub(crate) fn changes_tags(&self) -> bool {
+        let mut edits = self.schema_tags_to_add.iter().chain(&self.schema_tags_to_remove).flatten();
+        edits.next().is_some() || self.propagate_schema_tags == Some(true)
+    }
+
     pub(crate) fn definition(&self) -> Result<Definition> {
         let format = match self.schema_type.as_deref() {
             None | Some("") => Format::Avro,

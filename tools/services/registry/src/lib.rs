@@ -22,10 +22,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use corelog_http::{REQUESTS_MAX, Service, ServiceInfo, Session};
+use corelog_http::{Metric, REQUESTS_MAX, Service, ServiceInfo, Session};
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
-use http::StatusCode;
+use http::{Method, StatusCode};
+use serde_json::json;
 
 pub use operation::{Operation, Page, Position, RELOAD_AFTER, Replica, Response, Step};
 pub use record::Record;
@@ -73,12 +74,47 @@ impl Service for Registry {
     }
 
     fn respond(&self, request: &http::Request<Bytes>, session: &mut Session) -> http::Response<Vec<u8>> {
-        let Response { status, body } = match Operation::new(request) {
+        if request.method() == Method::GET && request.uri().path() == "/v1/metadata/id" {
+            return to_http(identify(session));
+        }
+        to_http(match Operation::new(request) {
             Ok(mut operation) => self.complete(&mut operation, session),
             Err(response) => response,
-        };
-        INFO.respond(StatusCode::from_u16(status).expect("every error code starts with a status"), body.into_bytes())
+        })
     }
+
+    fn respond_from_cache(
+        &self,
+        request: &http::Request<Bytes>,
+        authorized_at: Instant,
+    ) -> Option<http::Response<Vec<u8>>> {
+        if request.method() != Method::GET || authorized_at.elapsed() >= CACHED_FOR {
+            return None;
+        }
+        Operation::new(request).ok()?.poll_at_hand(&self.replica).map(to_http)
+    }
+
+    fn metrics(&self) -> Vec<Metric> {
+        let (schemas, bytes) = self.replica.size();
+        let gauge = |name, help, value: usize| Metric { name, help, is_counter: false, value: value as u64 };
+        vec![
+            gauge("corelog_registry_schemas", "Schema ids that this node had loaded at its last request.", schemas),
+            gauge("corelog_registry_memory_bytes", "Estimated memory of those schemas and their subjects.", bytes),
+        ]
+    }
+}
+
+fn to_http(Response { status, body }: Response) -> http::Response<Vec<u8>> {
+    INFO.respond(StatusCode::from_u16(status).expect("every error code starts with a status"), body.into_bytes())
+}
+
+/// Responds with the id of the Kafka cluster, by which UIs tell registries apart.
+fn identify(session: &mut Session) -> Response {
+    let Some(cluster) = Topic::new(&mut session.driver, session.deadline).cluster_id() else {
+        return Code::Unavailable.with("The cluster id is unavailable.").into();
+    };
+    let clusters = json!({"kafka-cluster": cluster, "schema-registry-cluster": "schema-registry"});
+    Response { status: 200, body: json!({"scope": {"path": [], "clusters": clusters}}).to_string() }
 }
 
 impl Registry {

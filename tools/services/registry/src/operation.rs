@@ -13,7 +13,7 @@
 //! - After an append fails, the request is planned again only once other records are committed at that offset. A delayed
 //!   copy can then no longer succeed, so a request takes effect at most once.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::api::{self, Plan};
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
 use crate::request::Request;
-use crate::store::Store;
+use crate::store::{Store, Stored};
 
 /// A replica that has not been at the end of the topic for this long is loaded anew, because compaction may have removed
 /// tombstones that it has not read. A quarter of the default `delete.retention.ms`.
@@ -113,6 +113,8 @@ pub struct Replica {
     current_at: AtomicU64,
     /// Held while a request's schema is parsed and compared, so that this work takes at most one core.
     parsing: Mutex<()>,
+    schemas: AtomicUsize,
+    bytes: AtomicUsize,
 }
 
 impl Replica {
@@ -122,6 +124,17 @@ impl Replica {
 
     fn write(&self) -> RwLockWriteGuard<'_, Loaded> {
         self.loaded.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the number of schemas and the estimate of their memory in bytes, as of the last request.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        (self.schemas.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+
+    /// Copies the size of the store, so that a scrape never waits for a request.
+    fn publish_size(&self, store: &Store) {
+        self.schemas.store(store.contexts().values().map(|context| context.by_id.len()).sum(), Ordering::Relaxed);
+        self.bytes.store(store.bytes(), Ordering::Relaxed);
     }
 
     /// Returns whether records at or after `position` are applied.
@@ -156,11 +169,13 @@ impl Replica {
             tracing::warn!("skipped {} records of _schemas, the first at offset {offset}: {reason}", skipped.len());
         }
         loaded.position = Some(Position { offset: page.next, ..from });
+        self.publish_size(&loaded.store);
     }
 
     fn clear(&self) {
         if self.read().position.is_some() {
             *self.write() = Loaded::default();
+            self.publish_size(&Store::default());
         }
     }
 }
@@ -214,8 +229,19 @@ impl Operation {
     /// Returns the response to a look-up by id or GUID that the replica already has. It may predate a permanent delete.
     pub fn poll_cached(&self, replica: &Replica) -> Option<Response> {
         let loaded = replica.read();
-        let is_known = loaded.position?.offset >= loaded.first_end && api::is_settled(&loaded.store, &self.request);
-        (is_known && !api::is_expensive(&self.request)).then(|| api::plan(&loaded.store, &self.request).into())
+        self.cached(&loaded)?;
+        Some(api::plan(&loaded.store, &self.request).into())
+    }
+
+    /// Like [`Self::poll_cached`], but neither waits for a lock nor converts a schema.
+    pub(crate) fn poll_at_hand(&self, replica: &Replica) -> Option<Response> {
+        let loaded = replica.loaded.try_read().ok()?;
+        api::is_at_hand(self.cached(&loaded)?, &self.request).then(|| api::plan(&loaded.store, &self.request).into())
+    }
+
+    fn cached<'a>(&self, loaded: &'a Loaded) -> Option<&'a Stored> {
+        let is_loaded = loaded.position?.offset >= loaded.first_end;
+        if is_loaded && !api::is_expensive(&self.request) { api::settled(&loaded.store, &self.request) } else { None }
     }
 
     /// Returns whether an append was tried, and may have succeeded.

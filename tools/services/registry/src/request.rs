@@ -37,6 +37,8 @@ impl Selector {
 #[derive(Debug)]
 pub(crate) enum Route {
     Root,
+    ServerVersion,
+    Deployment,
     Associations,
     Types,
     Contexts,
@@ -160,6 +162,8 @@ fn route<B: AsRef<[u8]>>(
 
     Ok(Some(match (method, path) {
         ("GET", []) => Route::Root,
+        ("GET", ["v1", "metadata", "version"]) => Route::ServerVersion,
+        ("GET", ["v1", "metadata", "deployment"]) => Route::Deployment,
         ("GET", ["associations", "resources" | "subjects", ..]) => Route::Associations,
         ("GET", ["contexts"]) => Route::Contexts,
 

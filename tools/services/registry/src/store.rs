@@ -31,8 +31,8 @@ pub(crate) struct Stored {
     pub(crate) definition: Arc<Definition>,
     /// A cache of the Protobuf descriptor in base64.
     pub(crate) descriptor: OnceLock<Result<String>>,
-    /// A cache of the hash of the printed form, without and with normalization.
-    pub(crate) printed_hashes: [OnceLock<u64>; 2],
+    /// A cache of the hash of its identity, without and with normalization.
+    pub(crate) identity_hashes: [OnceLock<u64>; 2],
 }
 
 /// A version of a subject.
@@ -273,7 +273,7 @@ impl Store {
             guid,
             definition: Arc::new(definition),
             descriptor: OnceLock::new(),
-            printed_hashes: Default::default(),
+            identity_hashes: Default::default(),
         });
         let uses = context.by_id.entry(id).or_insert_with(|| {
             context.by_definition.insert(schema.definition.clone(), id);

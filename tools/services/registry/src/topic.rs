@@ -212,6 +212,11 @@ impl<'a> Topic<'a> {
         Ok(topic.error_code.is_none() && topic.topic_authorized_operations & (1 << AclOperation::Read.code()) != 0)
     }
 
+    pub(crate) fn cluster_id(&mut self) -> Option<String> {
+        let response = self.call(admin::describe_cluster()).ok()?;
+        Some(admin::decode_describe_cluster(&response).ok()?.ok()?.id)
+    }
+
     pub(crate) fn create(&mut self) -> Result<()> {
         // Fenced brokers count, so that an outage does not lower the replication factor for good.
         let response = self.call(admin::describe_cluster_with_fenced())?;

@@ -151,6 +151,11 @@ impl Client<'_> {
         self.definition(SchemaId::Id(id))
     }
 
+    /// Returns the subjects that have the schema with this number in a version that is not deleted.
+    pub fn subjects_of(&mut self, id: i32) -> Result<Vec<String>> {
+        list(&self.get(&format!("/schemas/ids/{id}/subjects"))?, text)
+    }
+
     pub(crate) fn definition(&mut self, id: SchemaId) -> Result<Definition> {
         Definition::parse(&match id {
             SchemaId::Id(id) => self.get(&format!("/schemas/ids/{id}"))?,
@@ -194,7 +199,7 @@ impl Client<'_> {
     }
 
     /// Loads the references of a schema and parses it. `subject` gives their context, and may be empty.
-    pub(crate) fn compile(&mut self, subject: &str, definition: &Definition) -> Result<Schema> {
+    pub fn compile(&mut self, subject: &str, definition: &Definition) -> Result<Schema> {
         let mut loaded = Loaded::default();
         self.load_references(subject, definition, 0, &mut loaded)?;
 

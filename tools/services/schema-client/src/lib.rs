@@ -5,11 +5,13 @@
 //! - Credentials go only to the configured URLs, and appear in no message.
 
 mod api;
+mod local;
 mod records;
 mod remote;
 
 pub use api::{Client, Definition, Reference, Transport, Version};
-pub use corelog_schema::Format;
+pub use corelog_schema::{Format, JsonStyle};
+pub use local::Local;
 pub use records::{Decoded, Decoder, Encoder, Part};
 pub use remote::{Remote, URL_KEY};
 

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use corelog_schema::framing::{self, Framed, KEY_HEADER, SchemaId, VALUE_HEADER};
-use corelog_schema::{Format, Schema};
+use corelog_schema::{Format, JsonStyle, Schema};
+use corelog_wire::record_batch::Record;
 
 use crate::{Client, Error, Result};
 
@@ -25,8 +26,16 @@ impl Part {
         }
     }
 
+    /// Returns this part of a record.
+    pub fn of<'a>(self, record: &Record<'a>) -> Option<&'a [u8]> {
+        match self {
+            Self::Key => record.key,
+            Self::Value => record.value,
+        }
+    }
+
     /// Returns the name of the header that may hold this part's schema id.
-    pub fn header(self) -> &'static [u8] {
+    fn header(self) -> &'static [u8] {
         match self {
             Self::Key => KEY_HEADER,
             Self::Value => VALUE_HEADER,
@@ -58,7 +67,7 @@ impl Encoder {
     /// If the JSON does not match the schema.
     pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>> {
         let mut encoded = framing::prefix(self.id);
-        self.schema.encode(json, self.message.as_deref(), &mut encoded)?;
+        self.schema.encode(json, JsonStyle::Plain, self.message.as_deref(), &mut encoded)?;
         Ok(encoded)
     }
 }
@@ -80,24 +89,22 @@ pub struct Decoder {
     /// Includes the schemas that are unknown or unusable.
     schemas: HashMap<SchemaId, Result<Schema>>,
     schemas_max: usize,
+    style: JsonStyle,
 }
 
 impl Decoder {
     /// Creates a decoder that remembers up to `schemas_max` schemas.
-    pub fn new(schemas_max: usize) -> Self {
-        Self { schemas: HashMap::new(), schemas_max }
+    pub fn new(schemas_max: usize, style: JsonStyle) -> Self {
+        Self { schemas: HashMap::new(), schemas_max, style }
     }
 
-    /// Decodes `contents`. `header` is the record's last [`Part::header`]. Returns `None` if neither has a schema id.
+    /// Decodes a part of a record. Returns `None` if it is null, or if neither it nor its header has a schema id.
     ///
     /// # Errors
     /// If the schema cannot be loaded, or the contents do not match it.
-    pub fn decode(
-        &mut self,
-        client: &mut Client<'_>,
-        contents: &[u8],
-        header: Option<&[u8]>,
-    ) -> Result<Option<Decoded>> {
+    pub fn decode(&mut self, client: &mut Client<'_>, record: &Record<'_>, part: Part) -> Result<Option<Decoded>> {
+        let Some(contents) = part.of(record) else { return Ok(None) };
+        let header = record.headers.filter(|(name, _)| *name == part.header()).last().and_then(|(_, value)| value);
         let Some(framed) = Framed::parse(contents, header) else { return Ok(None) };
 
         if !self.schemas.contains_key(&framed.id) {
@@ -116,6 +123,6 @@ impl Decoder {
             SchemaId::Id(id) => id.to_string(),
             SchemaId::Guid(guid) => guid.to_string(),
         };
-        Ok(Some(Decoded { json: schema.decode(&framed)?, format: schema.format(), id }))
+        Ok(Some(Decoded { json: schema.decode(&framed, self.style)?, format: schema.format(), id }))
     }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use clap::Args;
-use corelog_base::config::Endpoint;
+use corelog_base::config::{Endpoint, ServicesConfig};
 use corelog_console::SchemaSource;
 use corelog_http::Service;
 
+use super::Failure;
 #[cfg(feature = "registry")]
 use crate::schemas::console::Registry;
 
@@ -35,12 +36,32 @@ pub(super) struct Services {
 }
 
 impl ServiceOptions {
-    pub(super) fn create(&self) -> Services {
+    /// Returns the broker settings that the options stand for.
+    pub(super) fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let addresses: [(_, &Option<Endpoint>); _] = [
+            #[cfg(feature = "registry")]
+            (ServicesConfig::REGISTRY_KEY, &self.schema_registry),
+            #[cfg(feature = "gateway")]
+            (ServicesConfig::GATEWAY_KEY, &self.http_gateway),
+        ];
+        addresses.into_iter().filter_map(|(key, address)| Some((key, address.as_ref()?.to_string())))
+    }
+
+    pub(super) fn create(&self, config: &ServicesConfig) -> Result<Services, Failure> {
+        for (key, is_set, is_built) in [
+            (ServicesConfig::REGISTRY_KEY, config.registry.is_some(), cfg!(feature = "registry")),
+            (ServicesConfig::GATEWAY_KEY, config.gateway.is_some(), cfg!(feature = "gateway")),
+        ] {
+            if is_set && !is_built {
+                return Err(Failure::new(format!("{key}: this build does not have the service")));
+            }
+        }
+
         #[allow(unused_mut, reason = "a build may have no service")]
         let mut services = Services::default();
 
         #[cfg(feature = "registry")]
-        if let Some(address) = &self.schema_registry {
+        if let Some(address) = &config.registry {
             let registry: Arc<dyn Service> = Arc::new(corelog_registry::Registry::default());
             services.console_schemas = Some(Arc::new(Registry::Own(Arc::clone(&registry))));
             services.servers.push((address.clone(), registry));
@@ -51,9 +72,10 @@ impl ServiceOptions {
         }
 
         #[cfg(feature = "gateway")]
-        if let Some(address) = &self.http_gateway {
-            services.servers.push((address.clone(), Arc::new(corelog_gateway::Gateway::default())));
+        if let Some(address) = &config.gateway {
+            let registry = services.servers.first().map(|(_, registry)| Arc::clone(registry));
+            services.servers.push((address.clone(), Arc::new(corelog_gateway::Gateway::new(registry))));
         }
-        services
+        Ok(services)
     }
 }

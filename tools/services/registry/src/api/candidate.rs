@@ -36,6 +36,10 @@ impl Candidate {
         validation: Validation,
         budget: &mut Budget,
     ) -> Result<Self> {
+        if document.changes_tags() {
+            return Err(Code::InvalidSchema.with("Changes of tags are not supported. Put them into the schema."));
+        }
+
         let mut definition = document.definition()?;
         if definition.text.trim().is_empty() {
             // A request without a schema changes the metadata or rules of the latest version.
@@ -55,8 +59,7 @@ impl Candidate {
         }
 
         let schema = parse(store, &subject.context, &definition, validation, budget)?;
-        let is_normalized =
-            query.flag("normalize") || settings::effective(store, subject, "normalize") == Some(&json!(true));
+        let is_normalized = query.flag("normalize") || settings::flag(store, subject, "normalize") == Some(true);
         definition.text = schema.print(is_normalized)?;
 
         // The order of Avro's references matters if one uses another's types without referring to it.
@@ -101,25 +104,37 @@ impl Candidate {
 
         // Another registry printed the schema in its own way, or it was stored without normalization.
         let budget = &mut Budget::default();
-        let hash = hash_of(&self.definition.text);
+        let identity = self.identity()?;
         let mut versions = store.versions(subject, with_deleted).rev().take(COMPARED_MAX);
-        versions.find(|version| self.is_same(store, subject, &version.schema, hash, budget))
+        versions.find(|version| self.is_same(store, subject, &version.schema, &identity, budget))
     }
 
-    /// Returns whether a stored schema prints the same, and has the same references.
+    /// Returns whether a stored schema has the same identity, and has the same references.
     pub(super) fn is_same_as(&self, store: &Store, subject: &Subject, stored: &Stored) -> bool {
-        self.is_same(store, subject, stored, hash_of(&self.definition.text), &mut Budget::default())
+        self.identity().is_some_and(|identity| self.is_same(store, subject, stored, &identity, &mut Budget::default()))
     }
 
-    fn is_same(&self, store: &Store, subject: &Subject, stored: &Stored, hash: u64, budget: &mut Budget) -> bool {
+    fn identity(&self) -> Option<Identity> {
+        let text = self.schema.identity(self.is_normalized).ok()?;
+        Some(Identity { hash: hash_of(&text), text })
+    }
+
+    fn is_same(
+        &self,
+        store: &Store,
+        subject: &Subject,
+        stored: &Stored,
+        identity: &Identity,
+        budget: &mut Budget,
+    ) -> bool {
         let ours = &self.definition;
         let theirs = &*stored.definition;
-        let cached = &stored.printed_hashes[usize::from(self.is_normalized)];
+        let cached = &stored.identity_hashes[usize::from(self.is_normalized)];
         let targets = |references: &[Reference]| -> HashSet<_> {
             references.iter().map(|it| (it.name.clone(), it.target(&subject.context))).collect()
         };
         let may_be_same = ours.format == theirs.format
-            && cached.get().is_none_or(|cached| *cached == hash)
+            && cached.get().is_none_or(|cached| *cached == identity.hash)
             && (ours.metadata.is_none() || ours.metadata == theirs.metadata)
             && (ours.rule_set.is_none() || ours.rule_set == theirs.rule_set)
             && budget.spend(64 * (ours.references.len() + theirs.references.len())).is_ok()
@@ -129,10 +144,16 @@ impl Candidate {
         }
 
         let Ok(schema) = parse(store, &subject.context, theirs, Validation::Lenient, budget) else { return false };
-        let Ok(printed) = schema.print(self.is_normalized) else { return false };
-        cached.get_or_init(|| hash_of(&printed));
-        printed == ours.text
+        let Ok(text) = schema.identity(self.is_normalized) else { return false };
+        cached.get_or_init(|| hash_of(&text));
+        text == identity.text
     }
+}
+
+/// The result of [`Schema::identity`].
+struct Identity {
+    text: String,
+    hash: u64,
 }
 
 fn hash_of(text: &str) -> u64 {

@@ -1,16 +1,22 @@
 //! Checks of compatibility, and `/compatibility`.
 
+use std::collections::BTreeSet;
+
 use corelog_schema::{Budget, Validation};
 use serde_json::{Value, json};
 
 use super::candidate::Candidate;
 use super::parse::parse;
 use super::{Plan, settings, subjects};
-use crate::definition::Document;
+use crate::definition::{Definition, Document};
 use crate::error::{Code, Result};
 use crate::request::{Query, Selector};
 use crate::store::{Store, Version};
 use crate::subject::Subject;
+
+/// The property of the metadata that lists reserved field names.
+const RESERVED: &str = "confluent:reserved";
+const RESERVED_MAX: usize = 1000;
 
 /// Returns the reasons why `candidate` cannot be the next version of `subject`.
 pub(super) fn check(
@@ -19,6 +25,11 @@ pub(super) fn check(
     candidate: &Candidate,
     budget: &mut Budget,
 ) -> Result<Vec<String>> {
+    let reasons = check_reserved_fields(store, subject, candidate);
+    if !reasons.is_empty() {
+        return Ok(reasons);
+    }
+
     // Versions count only if they agree with the candidate in this property of their metadata.
     let group = settings::effective(store, subject, "compatibilityGroup").and_then(Value::as_str);
     let is_in_group = |version: &&Version| {
@@ -33,6 +44,34 @@ pub(super) fn check(
         }
     }
     Ok(Vec::new())
+}
+
+/// With `validateFields`, the names in [`RESERVED`] stay reserved, and no top-level field may have one.
+fn check_reserved_fields(store: &Store, subject: &Subject, candidate: &Candidate) -> Vec<String> {
+    if settings::flag(store, subject, "validateFields") != Some(true) {
+        return Vec::new();
+    }
+
+    let reserved = reserved_fields(&candidate.definition);
+    let latest = store.versions(subject, false).next_back();
+    let earlier = latest.map(|version| reserved_fields(&version.schema.definition)).unwrap_or_default();
+
+    let mut reasons = Vec::new();
+    for name in earlier.difference(&reserved) {
+        reasons.push(format!("the field {name} is no longer in {RESERVED}"));
+    }
+    for name in reserved.iter().take(RESERVED_MAX).filter(|name| candidate.schema.has_top_level_field(name)) {
+        reasons.push(format!("the field {name} is in {RESERVED}"));
+    }
+    if reserved.len() > RESERVED_MAX {
+        reasons.push(format!("{RESERVED} may have {RESERVED_MAX} names"));
+    }
+    reasons
+}
+
+fn reserved_fields(definition: &Definition) -> BTreeSet<&str> {
+    let names = definition.property(RESERVED).unwrap_or_default().split(',');
+    names.map(str::trim).filter(|name| !name.is_empty()).collect()
 }
 
 fn compare(
@@ -51,14 +90,15 @@ fn compare(
     let old = parse(store, &subject.context, &version.schema.definition, Validation::Lenient, budget)
         .map_err(|error| error.code.with(format_args!("Cannot compare with version {number}. {}", error.message)))?;
 
+    let policy = settings::policy(store, subject);
     let mut reasons = Vec::new();
     if level.is_backward() {
-        for reason in candidate.schema.incompatibilities(&old, budget)? {
+        for reason in candidate.schema.incompatibilities(&old, policy, budget)? {
             reasons.push(format!("the new schema (reader) cannot read version {number} (writer): {reason}"));
         }
     }
     if level.is_forward() {
-        for reason in old.incompatibilities(&candidate.schema, budget)? {
+        for reason in old.incompatibilities(&candidate.schema, policy, budget)? {
             reasons.push(format!("version {number} (reader) cannot read the new schema (writer): {reason}"));
         }
     }
@@ -84,7 +124,7 @@ pub(super) fn test(
     };
 
     let budget = &mut Budget::default();
-    let mut candidate = Candidate::new(store, query, subject, document, Validation::Strict, budget)?;
+    let mut candidate = Candidate::new(store, query, subject, document, settings::validation(store, subject), budget)?;
     candidate.inherit(store, subject)?;
     let reasons = match version {
         Some(version) => compare(store, subject, &candidate, version, budget)?,

@@ -36,9 +36,9 @@ pub(super) fn subject(store: &Store, query: &Query, subject: &Subject) -> Result
     if is_permanent {
         records = remove(store, subject, &versions);
         records.extend(store.tombstones(&key));
+        records.extend(remove_settings(store, subject));
     } else {
         records = vec![key.with(&json!({"subject": subject, "version": latest.number}))];
-        records.extend(remove_settings(store, subject));
     }
     Ok(Plan::write(records, &versions.iter().map(|version| version.number).collect()))
 }
@@ -58,17 +58,17 @@ pub(super) fn version(store: &Store, query: &Query, subject: &Subject, selector:
     }
     check_unreferenced(store, subject, version, is_permanent, |_| true)?;
     if is_permanent {
-        return Ok(Plan::write(remove(store, subject, &[version]), &json!(number)));
+        let mut records = remove(store, subject, &[version]);
+        if store.versions(subject, true).all(|other| other.number == number) {
+            records.extend(remove_settings(store, subject));
+        }
+        return Ok(Plan::write(records, &json!(number)));
     }
 
     let schema = &version.schema;
     let definition = Definition::clone(&schema.definition);
     let value = SchemaValue { id: schema.id, guid: schema.guid, definition, is_deleted: true };
-    let mut records = vec![value.encode(subject, number)];
-    if store.versions(subject, false).all(|other| other.number == number) {
-        records.extend(remove_settings(store, subject));
-    }
-    Ok(Plan::write(records, &json!(number)))
+    Ok(Plan::write(vec![value.encode(subject, number)], &json!(number)))
 }
 
 /// A soft-deleted referrer prevents a permanent delete, because its id must stay usable.
@@ -102,7 +102,7 @@ fn remove(store: &Store, subject: &Subject, versions: &[&Version]) -> Vec<Record
     records
 }
 
-/// A subject loses its config and mode with its last live version.
+/// A subject loses its config and mode when its last version is permanently deleted.
 fn remove_settings(store: &Store, subject: &Subject) -> Vec<Record> {
     [Key::Config(subject.clone()), Key::Mode(subject.clone())].iter().flat_map(|key| store.tombstones(key)).collect()
 }

@@ -24,7 +24,7 @@ pub(super) fn text(store: &Store, query: &Query, context: &str, schema: &Stored)
     if definition.format == Format::Avro {
         return Ok(parse()?.print_resolved()?);
     }
-    schema.descriptor.get_or_init(|| Ok(parse()?.descriptor().unwrap_or_default())).clone()
+    schema.descriptor.get_or_init(|| Ok(parse()?.descriptor()?)).clone()
 }
 
 /// Adds a schema to the members of `object`.

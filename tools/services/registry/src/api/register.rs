@@ -89,7 +89,7 @@ fn admit(store: &Store, subject: &Subject, candidate: Candidate, budget: &mut Bu
     }
 
     // This also proves that the stored text can be parsed.
-    parse(store, context, &candidate.definition, Validation::Strict, budget)?;
+    parse(store, context, &candidate.definition, settings::validation(store, subject), budget)?;
 
     let reasons = compatibility::check(store, subject, &candidate, budget)?;
     if !reasons.is_empty() {

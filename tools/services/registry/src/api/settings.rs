@@ -1,5 +1,6 @@
 //! `/config` and `/mode`. A subject inherits both from its context, and that from the context `.__GLOBAL`.
 
+use corelog_schema::{Policy, Validation};
 use serde_json::{Value, json};
 
 use super::level::Level;
@@ -13,15 +14,20 @@ use crate::subject::{DEFAULT_CONTEXT, Subject};
 
 /// The name of the level in records and in the responses to GET. PUT calls it `compatibility`.
 const LEVEL: &str = "compatibilityLevel";
+const POLICY: &str = "compatibilityPolicy";
 
 type TypeTest = fn(&Value) -> bool;
 
 /// The other members of a config, each with the test for its type.
-const MEMBERS: [(&str, TypeTest); 8] = [
+const MEMBERS: [(&str, TypeTest); 12] = [
     ("alias", Value::is_string),
+    ("aliasForDeks", Value::is_string),
     ("normalize", Value::is_boolean),
+    ("validateFields", Value::is_boolean),
+    ("validateNewSchemas", Value::is_boolean),
+    ("validateRules", Value::is_boolean),
     ("compatibilityGroup", Value::is_string),
-    ("compatibilityPolicy", |value| value == "STRICT"),
+    (POLICY, |value| value == "STRICT" || value == "LENIENT"),
     ("defaultMetadata", Value::is_object),
     ("overrideMetadata", Value::is_object),
     ("defaultRuleSet", Value::is_object),
@@ -41,6 +47,20 @@ pub(super) fn effective<'a>(store: &'a Store, subject: &Subject, member: &str) -
 
 pub(super) fn level(store: &Store, subject: &Subject) -> Level {
     effective(store, subject, LEVEL).and_then(Value::as_str).and_then(Level::parse).unwrap_or(Level::DEFAULT)
+}
+
+pub(super) fn policy(store: &Store, subject: &Subject) -> Policy {
+    if effective(store, subject, POLICY).is_some_and(|it| it == "LENIENT") { Policy::Lenient } else { Policy::Strict }
+}
+
+/// Returns the boolean `member` of the config that applies to `subject`.
+pub(super) fn flag(store: &Store, subject: &Subject, member: &str) -> Option<bool> {
+    effective(store, subject, member)?.as_bool()
+}
+
+/// Returns how strictly a new schema of `subject` is checked.
+pub(super) fn validation(store: &Store, subject: &Subject) -> Validation {
+    if flag(store, subject, "validateNewSchemas") == Some(false) { Validation::Lenient } else { Validation::Strict }
 }
 
 /// Returns the subject for which `subject` is an alias, or else itself.
@@ -89,39 +109,71 @@ pub(super) fn config(store: &Store, query: &Query, scope: &Subject) -> Result<Pl
     if inherits(query, scope) {
         return Ok(Plan::read(&effective_config(store, scope)));
     }
-    Ok(Plan::read(&json!(own_config(store, scope)?)))
+
+    // Clients expect a level in every response.
+    let mut config = own_config(store, scope)?.clone();
+    config.entry(LEVEL).or_insert_with(|| json!(level(store, scope).name));
+    Ok(Plan::read(&json!(config)))
 }
 
-/// Changes the members that the request has, and keeps the others.
+/// Changes the members that the request has, and keeps the others. Null removes one. Responds with the result.
 pub(super) fn set_config(store: &Store, scope: &Subject, changes: &Object) -> Result<Plan> {
     scope.check()?;
     check_writable(store, scope)?;
-    let mut config = store.config(scope).cloned().unwrap_or_default();
-    let mut response = Object::new();
 
-    if let Some(name) = changes.get("compatibility").filter(|value| !value.is_null()) {
-        let Some(level) = name.as_str().and_then(Level::parse) else {
+    let previous = store.config(scope).cloned().unwrap_or_default();
+    let mut config = previous.clone();
+    for (name, value) in changes {
+        let stored_name = match name.as_str() {
+            "compatibility" => LEVEL,
+            // A UI may send back what it has read.
+            LEVEL if changes.contains_key("compatibility") => continue,
+            LEVEL if !value.is_null() => return Err(Code::InvalidConfig.with("The level is named \"compatibility\".")),
+            LEVEL => continue,
+            name => name,
+        };
+        if value.is_null() {
+            config.remove(stored_name);
+        } else {
+            config.insert(stored_name.to_owned(), parse_member(scope, stored_name, value)?);
+        }
+    }
+
+    let key = Key::Config(scope.clone());
+    let records = match &config {
+        config if *config == previous => Vec::new(),
+        config if config.is_empty() => store.tombstones(&key),
+        config => vec![key.with(&with_subject(json!(config), scope))],
+    };
+    if let Some(level) = config.remove(LEVEL) {
+        config.insert("compatibility".to_owned(), level);
+    }
+    Ok(Plan::write(records, &json!(config)))
+}
+
+/// Returns the value under which a member is stored.
+fn parse_member(scope: &Subject, name: &str, value: &Value) -> Result<Value> {
+    if name == LEVEL {
+        let Some(level) = value.as_str().and_then(Level::parse) else {
             let names = Level::ALL.map(|level| level.name).join(", ");
             return Err(Code::InvalidConfig.with(format_args!("The compatibility level must be one of {names}.")));
         };
-        config.insert(LEVEL.to_owned(), json!(level.name));
-        response.insert("compatibility".to_owned(), json!(level.name));
-    }
-    for (name, is_valid) in MEMBERS {
-        let Some(value) = changes.get(name).filter(|value| !value.is_null()) else { continue };
-        if !is_valid(value) || (name == "alias" && scope.is_context()) {
-            return Err(Code::InvalidConfig.with(format_args!("{value} is not supported for {name}.")));
-        }
-        config.insert(name.to_owned(), value.clone());
-        response.insert(name.to_owned(), value.clone());
-    }
-    if response.is_empty() {
-        return Err(Code::InvalidConfig.with("The request sets nothing. The level is named \"compatibility\"."));
+        return Ok(json!(level.name));
     }
 
-    let is_changed = store.config(scope) != Some(&config);
-    let record = is_changed.then(|| Key::Config(scope.clone()).with(&with_subject(json!(config), scope)));
-    Ok(Plan::write(Vec::from_iter(record), &json!(response)))
+    // A setting that is accepted and dropped would go unnoticed.
+    let Some((_, is_valid)) = MEMBERS.iter().find(|(member, _)| *member == name) else {
+        return Err(Code::InvalidConfig.with(format_args!("The setting {name} is not supported.")));
+    };
+    let value = match value.as_str() {
+        Some(policy) if name == POLICY => json!(policy.to_ascii_uppercase()),
+        Some(flag @ ("true" | "false")) if !is_valid(value) => json!(flag == "true"),
+        Some(_) | None => value.clone(),
+    };
+    if !is_valid(&value) || (name == "alias" && scope.is_context()) {
+        return Err(Code::InvalidConfig.with(format_args!("{value} is not supported for {name}.")));
+    }
+    Ok(value)
 }
 
 /// Responds with the deleted config.

@@ -77,7 +77,8 @@ pub(super) fn describe(store: &Store, query: &Query, subject: &Subject, version:
 pub(super) fn contexts(store: &Store, query: &Query) -> Plan {
     let in_use = store.contexts().iter().filter(|(_, context)| !context.by_id.is_empty());
     let names: BTreeSet<&str> = in_use.map(|(name, _)| &**name).chain([DEFAULT_CONTEXT]).collect();
-    Plan::read(&query.page(names.into_iter()).collect())
+    let prefix = query.get("contextPrefix").unwrap_or_default();
+    Plan::read(&query.page(names.into_iter().filter(|name| name.starts_with(prefix))).collect())
 }
 
 /// Applies the parameters `deleted` and `deletedOnly`.
@@ -97,7 +98,9 @@ pub(super) fn versions(store: &Store, query: &Query, subject: &Subject) -> Resul
         return Err(not_found(subject));
     }
     let versions = store.versions(subject, true).filter(|version| listed[usize::from(version.is_deleted)]);
-    Ok(Plan::read(&query.page(versions).map(|version| version.number).collect()))
+    let deleted_sign = if query.flag("deletedAsNegative") { -1 } else { 1 };
+    let number = |version: &Version| i64::from(version.number) * if version.is_deleted { deleted_sign } else { 1 };
+    Ok(Plan::read(&query.page(versions).map(number).collect()))
 }
 
 /// Clients pass `deleted=true` to follow references. `latest` still means the latest live version, if there is one.

@@ -67,8 +67,11 @@ fn common_imports_need_no_reference() {
     let id = node.register("t", &protobuf(annotated));
     assert!(node.ok(&format!("GET /schemas/ids/{id}"))["schema"].as_str().unwrap().contains("connect.type"));
 
-    let unknown = protobuf("import 'google/type/unknown.proto';");
-    assert!(node.refuse("POST /subjects/u/versions", &unknown, 42201).contains("has no reference"));
+    // Confluent 8.3.1 does not ask for the reference of an import either, unless one of its types is used.
+    node.register("u", &protobuf("import 'google/type/unknown.proto';"));
+    let unknown =
+        protobuf("syntax='proto3'; import 'google/type/unknown.proto'; message M { google.type.Unknown u = 1; }");
+    assert!(node.refuse("POST /subjects/v/versions", &unknown, 42201).contains("not defined"));
 }
 
 /// With ids in headers, Python fails unless the registration returns a GUID. Confluent's is the MD5 of the printed schema,
@@ -125,5 +128,24 @@ fn a_json_property_can_be_added_only_to_a_closed_object() {
         });
         node.register("s", &old);
         assert_eq!(node.send("POST /compatibility/subjects/s/versions/latest", &new)["is_compatible"], !is_open);
+    }
+}
+
+/// The first text of each pair is the one that Confluent 8.3.1 stores for the second.
+#[test]
+fn a_schema_is_found_by_the_text_that_confluent_has_printed_differently() {
+    let pairs = [
+        ("message M { map<int32, N> m = 1; message N {} }", "message M { message N {} map<int32, N> m = 1; }"),
+        (
+            "message M { optional int32 n = 2; optional group G = 1 {} }",
+            "message M { optional group G = 1 {} optional int32 n = 2; }",
+        ),
+        ("option (o) = { a: 'xy', b: 1 };", "option (o) = { a: 'x' 'y' b: 1; };"),
+    ];
+    for (stored, original) in pairs {
+        let mut node = Node::default();
+        let id = node.register("s", &protobuf(stored));
+        assert_eq!(node.send("POST /subjects/s", &protobuf(original))["id"], id, "{original}");
+        node.refuse("POST /subjects/s", &protobuf(&original.replace('1', "3")), 40403);
     }
 }

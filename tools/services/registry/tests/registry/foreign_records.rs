@@ -83,11 +83,11 @@ fn redpandas_records_count_only_at_their_offset_and_are_deleted_for_good() {
 }
 
 #[test]
-fn a_cycle_of_stored_references_is_an_error() {
+fn a_schema_in_a_cycle_of_stored_references_is_served() {
     let mut node = node_with(
         r#"{"keytype":"SCHEMA","subject":"a","version":1} {"id":1,"schemaType":"PROTOBUF","schema":"import 'b';","references":[{"name":"b","subject":"b","version":1}]}
         {"keytype":"SCHEMA","subject":"b","version":1} {"id":2,"schemaType":"PROTOBUF","schema":"import 'a';","references":[{"name":"a","subject":"a","version":1}]}"#,
     );
     node.ok("GET /schemas/ids/1");
-    node.fails("GET /schemas/ids/1?format=serialized", 42201);
+    node.ok("GET /schemas/ids/1?format=serialized");
 }

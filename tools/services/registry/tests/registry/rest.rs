@@ -83,7 +83,9 @@ fn errors_have_confluents_codes() {
         ("GET /subjects/s/versions/2147483648", &none, 42202),
         ("PUT /config", &json!({"compatibility": "SIDEWAYS"}), 42203),
         ("PUT /config", &json!({"compatibilityLevel": "FULL"}), 42203),
-        ("PUT /config", &json!({"compatibilityPolicy": "LENIENT"}), 42203),
+        ("PUT /config", &json!({"compatibilityPolicy": "LOOSE"}), 42203),
+        ("PUT /config", &json!({"compatibility": "FULL", "unknownSetting": true}), 42203),
+        ("POST /subjects/s/versions", &with(field("long"), json!({"schemaTagsToAdd": [{"tags": ["PII"]}]})), 42201),
         ("PUT /mode", &json!({"mode": "OFF"}), 42204),
         ("POST /subjects/s/versions", &with(field("long"), json!({"id": 7})), 42205),
         ("POST /subjects/a%0Ab/versions", &field("int"), 42208),
@@ -176,13 +178,15 @@ fn soft_and_permanent_deletes() {
     assert_eq!(node.ok("DELETE /subjects/s"), json!([1, 2]));
     node.compact_and_restart();
     node.fails("DELETE /subjects/s", 40404);
-    node.fails("GET /config/s", 40408);
+    assert_eq!(node.ok("GET /config/s"), json!({"compatibilityLevel": "FULL"}));
+    assert_eq!(node.ok("GET /subjects/s/versions?deleted=true&deletedAsNegative=true"), json!([-1, -2, -3]));
     assert_eq!([node.ok("GET /subjects"), node.ok("GET /subjects?deleted=true")], [json!([]), json!(["s"])]);
 
     assert_eq!(node.ok("DELETE /subjects/s/versions/2?permanent=true"), 2);
     node.fails("GET /schemas/ids/2", 40403);
     assert_eq!(node.ok("DELETE /subjects/s?permanent=true"), json!([1, 3]));
     assert_eq!(node.ok("GET /subjects?deleted=true"), json!([]));
+    node.fails("GET /config/s", 40408);
 
     // Old records may still carry the ids 1 to 3.
     node.compact_and_restart();
@@ -275,6 +279,68 @@ fn configs_are_inherited_merged_and_deleted() {
     node.register("s", &documented(1));
     node.send("PUT /config/nickname", &json!({"alias": "s"}));
     assert_eq!(node.ok("GET /subjects/nickname/versions/1")["subject"], "s");
+}
+
+/// The responses are those of Confluent 8.3.1.
+#[test]
+fn a_change_of_a_config_returns_all_of_it_and_null_removes_a_setting() {
+    let mut node = Node::default();
+    node.send("PUT /config/s", &json!({"validateRules": false}));
+    assert_eq!(node.ok("GET /config/s"), json!({"validateRules": false, "compatibilityLevel": "BACKWARD"}));
+
+    let changes = json!({"compatibility": "FULL", "normalize": "true", "compatibilityPolicy": "strict"});
+    let expected =
+        json!({"compatibility": "FULL", "normalize": true, "compatibilityPolicy": "STRICT", "validateRules": false});
+    assert_eq!(node.send("PUT /config/s", &changes), expected);
+
+    let changes = json!({"compatibility": null, "normalize": null, "compatibilityPolicy": null});
+    assert_eq!(node.send("PUT /config/s", &changes), json!({"validateRules": false}));
+}
+
+#[test]
+fn a_subject_keeps_its_settings_until_its_last_version_is_gone() {
+    let mut node = Node::default();
+    node.register("s", &field("int"));
+    node.send("PUT /config/s", &json!({"compatibility": "FULL"}));
+    node.send("PUT /mode/s", &json!({"mode": "READWRITE"}));
+
+    node.ok("DELETE /subjects/s/versions/1");
+    assert_eq!(node.ok("GET /config/s")["compatibilityLevel"], "FULL");
+    node.ok("GET /mode/s");
+
+    node.ok("DELETE /subjects/s/versions/1?permanent=true");
+    node.fails("GET /config/s", 40408);
+    node.fails("GET /mode/s", 40409);
+}
+
+#[test]
+fn validation_settings_take_effect() {
+    let mut node = Node::default();
+    let reserving =
+        |names: &str| with(field("int"), json!({"metadata": {"properties": {"confluent:reserved": names}}}));
+    node.register("unchecked", &reserving("f"));
+    node.send("PUT /config/s", &json!({"validateFields": true}));
+    node.register("s", &reserving("a, b"));
+    assert!(node.refuse("POST /subjects/s/versions", &reserving("a,b,f"), 40901).contains("field f is in"));
+    assert!(node.refuse("POST /subjects/s/versions", &reserving("a"), 40901).contains("field b is no longer"));
+
+    let invalid = avro(&json!([{"name": "f", "type": "int", "default": "x"}]));
+    node.refuse("POST /subjects/t/versions", &invalid, 42201);
+    node.send("PUT /config/t", &json!({"validateNewSchemas": false}));
+    node.register("t", &invalid);
+}
+
+#[test]
+fn the_lenient_policy_admits_new_properties_of_an_open_object() {
+    let object = |properties: Value| json!({"schemaType": "JSON", "schema": json!({"type": "object", "properties": properties}).to_string()});
+    let mut node = Node::default();
+    node.register("s", &object(json!({"a": {"type": "string"}})));
+    let extended = object(json!({"a": {"type": "string"}, "b": {"type": "string"}}));
+    node.refuse("POST /subjects/s/versions", &extended, 40901);
+
+    node.send("PUT /config/s", &json!({"compatibilityPolicy": "LENIENT"}));
+    node.register("s", &extended);
+    node.refuse("POST /subjects/s/versions", &object(json!({"a": {"type": "null"}})), 40901);
 }
 
 #[test]
