@@ -38,8 +38,8 @@ pub const PEER_SECRET_VARIABLE: &str = "CORELOG_PEER_SECRET";
 const DEFAULT_MEMORY_MAX: u64 = 4 << 30;
 const DEFAULT_MEMORY_MIN: u64 = 256 << 20;
 
-/// Memory needed on top of the budget, for process and kernel overhead, in bytes.
-pub const MEMORY_OVERHEAD: u64 = 128 << 20;
+/// Memory that does not depend on the budget, in bytes: the process, its sockets, and the state of about 4,000 busy partitions.
+const MEMORY_OVERHEAD: u64 = 192 << 20;
 
 /// Upper bound on the size of a configuration or secret file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -115,7 +115,7 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
 /// Loads `file` and the `KAFKA_*` variables, skipping the keys in `replaced`, and applies `settings` on top. Also returns
 /// the names of the unknown settings that were skipped, with suggestions.
 ///
-/// The memory budget defaults to a quarter of [`machine_memory`], at most 4 GiB, and leaves [`MEMORY_OVERHEAD`] free.
+/// The memory budget defaults to a quarter of [`machine_memory`], at most 4 GiB, and at most [`budget_max`].
 ///
 /// # Errors
 /// Fails if a file is unreadable or a value is invalid, and for an unknown key that is in `settings`, starts with
@@ -161,8 +161,7 @@ pub fn load_with_environment(
     if config.explicit(MEMORY_KEY).is_none()
         && let Some(machine) = machine_memory()
     {
-        let available = machine.saturating_sub(MEMORY_OVERHEAD).max(MEMORY_BYTES_MIN);
-        let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(available);
+        let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(budget_max(machine));
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
     config.apply_metadata_log_dir(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
@@ -268,20 +267,33 @@ fn decode(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
 }
 
+/// Returns the largest memory budget with which the process stays within `limit` bytes.
+///
+/// With thousands of busy partitions, the allocator holds up to half as much again as the buffers that the budget counts.
+pub fn budget_max(limit: u64) -> u64 {
+    (limit.saturating_sub(MEMORY_OVERHEAD) / 3 * 2).max(MEMORY_BYTES_MIN)
+}
+
 /// Returns the machine's memory in bytes, capped by the limits of this process's cgroup and its ancestors.
 pub fn machine_memory() -> Option<u64> {
-    let total = Meminfo::current().ok()?.mem_total;
+    let mut memory = Meminfo::current().ok()?.mem_total;
     let groups = procfs::process::Process::myself().and_then(|process| process.cgroups());
-    let unified = groups.iter().flatten().find(|group| group.hierarchy == 0);
-    let group = unified.map_or("", |group| group.pathname.trim_start_matches('/'));
-    let limits = Path::new(group).ancestors().filter_map(|dir| {
-        let limit = std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(dir).join("memory.max")).ok()?;
-        limit.trim().parse::<u64>().ok()
-    });
-    // cgroup v1. Inside a container, the root is the container's own group.
-    let v1_limit = std::fs::read_to_string("/sys/fs/cgroup/memory/memory.limit_in_bytes").ok();
-    let v1_limit = v1_limit.and_then(|limit| limit.trim().parse().ok());
-    Some(limits.chain(v1_limit).fold(total, u64::min))
+    for group in groups.iter().flatten() {
+        let (root, file) = match group.hierarchy {
+            0 => ("/sys/fs/cgroup", "memory.max"),
+            _ if group.controllers.iter().any(|it| it == "memory") => {
+                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            }
+            _ => continue,
+        };
+
+        // Inside a container, the root may be the container's own group.
+        for dir in Path::new(group.pathname.trim_start_matches('/')).ancestors() {
+            let limit = std::fs::read_to_string(Path::new(root).join(dir).join(file)).unwrap_or_default();
+            memory = memory.min(limit.trim().parse().unwrap_or(u64::MAX));
+        }
+    }
+    Some(memory)
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use clap::{Args, FromArgMatches};
 use corelog_base::config::{
-    BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, NamedEndpoint, SecurityProtocol,
+    BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, MEMORY_BYTES_MIN, NamedEndpoint,
+    SecurityProtocol,
 };
 use corelog_console::Console;
 use corelog_engine::admin::METRICS_ADDRESS;
@@ -32,6 +33,8 @@ use crate::{log, size};
 
 /// Upper bound on the size of `--peer-secret-file`.
 const SECRET_FILE_BYTES_MAX: u64 = 4096;
+/// Below this memory limit, transparent huge pages are turned off. Partly used ones take about 50 MiB.
+const HUGE_PAGES_LIMIT_MIN: u64 = 1 << 30;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -347,17 +350,23 @@ fn warn_about_development_build() {
     }
 }
 
-fn warn_about_memory_budget(config: &BrokerConfig) {
-    let Some(machine) = config::machine_memory() else { return };
-    if config.memory.total + config::MEMORY_OVERHEAD > machine {
-        tracing::warn!(
-            "the memory budget of {} is too close to the system limit of {}; leave {} of headroom, or \
-             the broker may be OOM-killed",
-            size::show(config.memory.total),
-            size::show(machine),
-            size::show(config::MEMORY_OVERHEAD)
-        );
+/// Lowers a memory budget with which the kernel would kill the process, as far as `cores` and the other settings allow.
+fn fit_memory_budget(config: &mut BrokerConfig, cores: Option<u32>, limit: u64) {
+    let requested = config.memory.total;
+    let safe = config::budget_max(limit);
+    if requested <= safe {
+        return;
     }
+
+    let mut lowered = config.clone();
+    let budget = safe.max(u64::from(cores.unwrap_or(1)) * MEMORY_BYTES_MIN).min(requested);
+    if lowered.set(MEMORY_KEY, &budget.to_string()).is_ok() && lowered.validate().is_ok() {
+        *config = lowered;
+    }
+
+    let [requested, limit, used] = [requested, limit, config.memory.total].map(size::show);
+    let risk = if config.memory.total > safe { ", and the broker may be OOM-killed" } else { "" };
+    tracing::warn!("a memory budget of {requested} does not fit into the system limit of {limit}; using {used}{risk}");
 }
 
 fn warn_about_ineffective_settings(config: &BrokerConfig) {
@@ -394,13 +403,19 @@ impl Start {
         }
         let mut config = self.configuration()?;
         config.loggers = loggers;
+        if let Some(limit) = config::machine_memory() {
+            fit_memory_budget(&mut config, self.cores, limit);
+            if limit < HUGE_PAGES_LIMIT_MIN {
+                // This fails only on kernels without them.
+                let _ = nix::sys::prctl::set_thp_disable(true);
+            }
+        }
         check::require(&config, self.cores, self.io_backend)?;
 
         warn_about_development_build();
         warn_about_unreachable_listeners(&config);
         warn_about_exposed_listeners(&config);
         warn_about_open_internal_listeners(&config);
-        warn_about_memory_budget(&config);
 
         // Must run before any thread is spawned: threads inherit the signal mask.
         let stop =
@@ -418,7 +433,7 @@ impl Start {
             Some(Metrics::Off) => None,
             Some(Metrics::At(endpoint)) => Some(endpoint),
         };
-        let services = self.services.create();
+        let services = self.services.create(&config.services)?;
         let node_id = config.node_id;
         let console: broker::NewConsole =
             Box::new(move |access| Arc::new(Console::new(node_id, access, services.console_schemas)));
@@ -469,7 +484,7 @@ impl Start {
         if let Some(format) = &self.log_format {
             option(LOG_FORMAT_KEY, format.clone());
         }
-        for (key, value) in self.cluster.settings().chain(self.format.settings()) {
+        for (key, value) in self.cluster.settings().chain(self.format.settings()).chain(self.services.settings()) {
             option(key, value);
         }
         settings
@@ -572,6 +587,18 @@ mod tests {
         assert_eq!(config.memory.total, 512 << 20);
         assert_eq!(config.data_dir, "/tmp/a,b");
         assert_eq!(config.num_partitions, 4);
+    }
+
+    #[test]
+    fn memory_budget_is_lowered_to_fit_the_limit() {
+        let fitted = |memory: &str, cores, limit_mib: u64| {
+            let mut config = configuration(&[memory]).unwrap();
+            fit_memory_budget(&mut config, cores, limit_mib << 20);
+            config.memory.total >> 20
+        };
+        assert_eq!(fitted("--memory=2GiB", Some(2), 4096), 2048);
+        assert_eq!(fitted("--memory=256MiB", None, 384), 128);
+        assert_eq!(fitted("--memory=256MiB", Some(3), 384), 192);
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl Replay {
             }
             EntryKind::Replaced => {
                 let number = header.last_offset.0.unsigned_abs();
-                self.replacements.entry(key).or_default().insert(number, payload);
+                self.replacements.entry(key).or_default().insert(number, Bytes::copy_from_slice(&payload));
             }
             EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
                 self.records.remove(&key);
@@ -157,12 +157,15 @@ impl Replay {
     }
 
     /// Adds a batch, which replaces an earlier copy of itself.
-    fn add_batch(&mut self, entry: ReplayEntry) {
+    fn add_batch(&mut self, mut entry: ReplayEntry) {
         // Skip flushed batches: the journal may be larger than memory.
         let header = entry.header;
         if self.checkpointed(&header).is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
             return;
         }
+
+        // A slice would keep its whole read buffer, with the flushed batches, until the last partition is restored.
+        entry.payload = Bytes::copy_from_slice(&entry.payload);
         self.records.entry((TopicId(header.topic_id), header.partition)).or_default().insert(header.base_offset, entry);
     }
 
