@@ -1165,8 +1165,12 @@ impl LogStore {
         }
 
         if self.spacing.is_due(now) && !self.scheduler.commits.is_clock_coarse() {
-            let totals =
-                Totals { at: now, commits: self.journal.submitted_sequence(), stalled: self.scheduler.stalled() };
+            let totals = Totals {
+                at: now,
+                commits: self.journal.submitted_sequence(),
+                bytes: self.journal.submitted_bytes(),
+                stalled: self.scheduler.stalled(),
+            };
             self.journal.set_commit_interval(self.spacing.update(totals));
         }
 

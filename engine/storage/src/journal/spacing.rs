@@ -17,6 +17,8 @@ const STALLED_DIVISOR: u64 = 25;
 const STALLED_WINDOWS_MIN: u32 = 3;
 /// Below this many commits per second on the device, a stall is due to bytes, and the interval would only add latency.
 const COMMIT_RATE_MIN: u64 = 700;
+/// So is a stall of commits that are larger than this on average. Network volumes count them as several operations.
+const COMMIT_BYTES_MAX: u64 = 256 << 10;
 /// The most commits per second that a basic cloud volume's 3,000 operations allow.
 const BASIC_COMMIT_RATE: u64 = 1_500;
 /// The interval on a faster device, as a percentage of the mean time between commits in a stalled window.
@@ -34,6 +36,7 @@ const PROBATION: Micros = Micros::from_secs(2);
 pub(crate) struct Totals {
     pub(crate) at: Instant,
     pub(crate) commits: u64,
+    pub(crate) bytes: u64,
     pub(crate) stalled: Micros,
 }
 
@@ -76,7 +79,8 @@ impl CommitSpacing {
         let commits = totals.commits - start.commits;
         let rate = commits * u64::from(self.shards) * 1_000_000 / elapsed;
 
-        let is_stalled = totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR && rate >= COMMIT_RATE_MIN;
+        let may_lack_operations = rate >= COMMIT_RATE_MIN && totals.bytes - start.bytes <= commits * COMMIT_BYTES_MAX;
+        let is_stalled = may_lack_operations && totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR;
         self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
         let keeps_stalling = self.stalled_windows >= STALLED_WINDOWS_MIN;
         let interval = if rate > BASIC_COMMIT_RATE {
@@ -136,6 +140,16 @@ mod tests {
     #[test]
     fn stalls_of_few_commits_cause_no_spacing() {
         assert_eq!(run_at(100, 100, |_, _| true).1, Micros::ZERO);
+    }
+
+    #[test]
+    fn stalls_of_large_commits_cause_no_spacing() {
+        let mut spacing = CommitSpacing::new(1);
+        for window in 1..10 {
+            let at = Instant(window * WINDOW.0);
+            let totals = Totals { at, commits: window * 200, bytes: (window * 200) << 20, stalled: Micros(at.0 / 2) };
+            assert_eq!(spacing.update(totals), Micros::ZERO);
+        }
     }
 
     #[test]
