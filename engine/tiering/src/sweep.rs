@@ -34,6 +34,9 @@ use crate::{manifest, restore};
 /// Task intervals between the sweeps of an unchanged partition.
 const INTERVALS_PER_SWEEP: u64 = 20;
 
+/// Time for which the store may be ahead without an error. A node that was paused, or is slow, learns of other leaders meanwhile.
+const CATCH_UP_TIME: Micros = Micros::from_secs(3);
+
 const NEWER_HISTORY: &str = "the store has newer history than this node's metadata. If this cluster is a backup or has a \
     forced quorum, stop its other copies and run `corelog restore`; see docs/disaster-recovery.md";
 const PURGED: &str = "its objects are gone: a newer copy of this cluster has deleted them, or the store was lost. To \
@@ -330,6 +333,9 @@ impl Sweeper {
             }
         };
 
+        if is_complete {
+            self.directory.conflict = None;
+        }
         if is_complete && sweep.basis.goal == Goal::Release {
             self.directory.access = Access::Released;
         }
@@ -349,12 +355,20 @@ impl Sweeper {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Conflict {
+    since: Instant,
+    is_reported: bool,
+}
+
 /// The known state of a partition's directory in one leader epoch, and the steps of a sweep.
 #[derive(Debug)]
 struct Directory {
     key: Key,
     leader_epoch: Option<LeaderEpoch>,
     access: Access,
+    /// Present while the sweeps of this leader epoch end in a fence.
+    conflict: Option<Conflict>,
     /// The last manifest that was confirmed.
     saved: Option<Saved>,
     collector: Collector,
@@ -365,7 +379,7 @@ struct Directory {
 impl Directory {
     fn new(key: Key, leader_epoch: Option<LeaderEpoch>) -> Self {
         let collector = Collector::default();
-        Self { key, leader_epoch, access: Access::Unknown, saved: None, collector, last_written: None }
+        Self { key, leader_epoch, access: Access::Unknown, conflict: None, saved: None, collector, last_written: None }
     }
 
     fn is_current(&self, cx: &Context<'_>) -> bool {
@@ -373,7 +387,9 @@ impl Directory {
     }
 
     fn reset(&mut self, cx: &Context<'_>) {
-        *self = Self { last_written: self.last_written.take(), ..Self::new(self.key, cx.leader_epoch(self.key)) };
+        let conflict = if self.is_current(cx) { self.conflict } else { None };
+        *self =
+            Self { conflict, last_written: self.last_written.take(), ..Self::new(self.key, cx.leader_epoch(self.key)) };
     }
 
     /// Returns the basis for purging a topic once more that this process has written to, and has then seen deleted.
@@ -389,9 +405,12 @@ impl Directory {
     fn fence(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, key: &str, reason: &str, store_end: Offset) {
         let topic = cx.image.topic_by_id(self.key.0).expect("only a purge has no topic").name();
         let error = format!("{topic}-{} uploads and deletes nothing, because {reason}", self.key.1.0);
-        if matches!(self.access, Access::Fenced { .. }) {
-            shared.requests.report_error(cx.now.monotonic, key, &error, cx.actions);
-        } else {
+        let now = cx.now.monotonic;
+        let conflict = self.conflict.get_or_insert(Conflict { since: now, is_reported: false });
+        if conflict.is_reported {
+            shared.requests.report_error(now, key, &error, cx.actions);
+        } else if now >= conflict.since + CATCH_UP_TIME {
+            conflict.is_reported = true;
             cx.log_store(LogLevel::Error, key, &error);
         }
 
