@@ -146,6 +146,30 @@ fn static_voter_that_never_ran_replaces_the_founder_in_the_majority() {
     ClusterClient::new(&cluster.node(3).bootstrap()).wait_for_brokers(&[1, 3]);
 }
 
+#[test]
+#[ignore = "full tier"]
+fn cluster_with_seeds_forms_although_its_founder_dies() {
+    let mut cluster = Cluster::new(3, Cluster::small());
+    for id in 1..=3 {
+        cluster.spawn(id, cluster.options(id));
+    }
+
+    // The founder stores the cluster as soon as another node has joined, and before any election.
+    let founding = cluster.node(1).data_dir().join("founding.id");
+    wait_until("node 1 founds the cluster", || founding.exists());
+    cluster.node_mut(1).kill();
+
+    cluster.node_mut(2).wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(2).bootstrap());
+    client.wait_for_brokers(&[2, 3]);
+    client.create_topic_with_min_isr("t", 1, 2, 1);
+    client.produce("t", 0, &values("v", 10));
+
+    cluster.restart(1);
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+}
+
 /// Returns the values of a per-shard metric.
 fn per_shard(page: &str, name: &str) -> Vec<u64> {
     let samples = page.lines().filter(|line| line.starts_with(&format!("{name}{{")));

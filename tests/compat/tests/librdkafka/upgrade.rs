@@ -5,6 +5,7 @@
 
 mod features;
 mod queue;
+mod scheduled;
 mod tiered;
 mod transactions;
 mod workload;
@@ -66,6 +67,7 @@ impl Upgrade {
         let workload = Workload::start(&cluster.bootstrap(), 3);
         workload.wait_for_progress();
         tiered::create(&cluster.bootstrap(), 3);
+        scheduled::create(&cluster.bootstrap(), 3);
         Self { workload, cluster, _store: store, rounds: 0, started: Instant::now() }
     }
 
@@ -182,6 +184,7 @@ impl Upgrade {
     fn exercise(&mut self) {
         self.check_commits();
         tiered::append_and_check(&self.cluster.bootstrap(), self.rounds);
+        scheduled::consume_and_produce(&self.cluster.bootstrap(), self.rounds);
         self.rounds += 1;
 
         let topic = format!("round-{}", self.rounds);
@@ -220,6 +223,7 @@ impl Upgrade {
     fn verify(&mut self) {
         self.workload.verify();
         self.check_commits();
+        scheduled::finish(&self.cluster.bootstrap(), self.rounds);
 
         let mut client = self.client();
         for round in 1..=self.rounds {
@@ -300,6 +304,8 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     workload.wait_for_progress();
     tiered::create(&broker.bootstrap(), 1);
     tiered::append_and_check(&broker.bootstrap(), 0);
+    scheduled::create(&broker.bootstrap(), 1);
+    scheduled::consume_and_produce(&broker.bootstrap(), 0);
 
     stop(&mut broker);
     broker.change_options(|options| options.binary(&binary()));
@@ -307,6 +313,7 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     workload.wait_for_progress();
     features::check_working(&broker.bootstrap(), &[1]);
     tiered::append_and_check(&broker.bootstrap(), 1);
+    scheduled::finish(&broker.bootstrap(), 1);
     workload.verify();
     drop(workload);
     assert!(broker.stop().success());

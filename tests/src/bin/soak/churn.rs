@@ -4,7 +4,6 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use corelog_client::admin;
 use corelog_client::consumer::ReadEvent;
 use corelog_client::group_member::GroupConfig;
 use corelog_tests::harness::client::Client;
@@ -14,7 +13,7 @@ use corelog_wire::record_batch::NewRecord;
 use crate::REQUEST_TIMEOUT;
 use crate::reader::{for_each_record, leave};
 use crate::run_control::RunControl;
-use crate::topic::{connect, create, now_ms};
+use crate::topic::{connect, create, delete, now_ms};
 
 /// The time between two topics.
 const TOPIC_PAUSE: Duration = Duration::from_secs(5);
@@ -74,9 +73,7 @@ fn cycle_topic(address: &str, name: &str) -> Result<(), String> {
         }
     }
     leave(&mut driver);
-    let response = driver.call(admin::delete_topics(vec![name.to_owned()])).map_err(|error| error.to_string())?;
-    let deleted = admin::decode_delete_topics(&response).map_err(|error| error.to_string())?;
-    deleted.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| rejected.to_string()))
+    delete(&mut driver, name)
 }
 
 /// Repeatedly opens a connection and closes it unused, after a response, mid-frame or during a delayed fetch. Returns

@@ -1,7 +1,7 @@
-//! Soak test: runs a broker under a fixed-rate mixed load to detect leaks and data loss.
+//! Soak test: runs three nodes under a fixed-rate mixed load and faults, to detect leaks and data loss.
 //!
-//! Small memory and segment limits make the broker reach a steady state within minutes. The test passes if resource
-//! usage is flat over the second half of the run and no reader misses an acknowledged record.
+//! Small memory and segment limits make the nodes reach a steady state within minutes. The test passes if resource
+//! usage and latency are flat over the second half of the run and no reader misses an acknowledged record.
 
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
@@ -9,14 +9,19 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_work_dir, shard_metrics};
+use corelog_tests::harness::broker::Options;
+use corelog_tests::harness::cluster::Cluster;
 use corelog_wire::compression::Compression;
+use faults::SAMPLED_NODE;
+use latency::Latencies;
 use run_control::RunControl;
 use samples::{METRICS, Metric, Sample, Sampler};
 use topic::{Progress, Topic, connect, create};
 use trend::Trend;
 
 mod churn;
+mod faults;
+mod latency;
 mod reader;
 mod run_control;
 mod samples;
@@ -35,6 +40,9 @@ const QUIET_TOPIC: &str = "quiet";
 /// Number of consumer group members.
 const MEMBERS: u64 = 3;
 
+/// The lines of each node's log that a failure shows.
+const LOG_LINES: usize = 40;
+
 /// Totals for the final report.
 #[derive(Default)]
 struct Counts {
@@ -42,9 +50,10 @@ struct Counts {
     retention_resets: u64,
     topics: u64,
     connections: u64,
+    faults: u64,
 }
 
-/// Run a broker under sustained load and check for leaks and data loss
+/// Run a cluster under sustained load and faults, and check for leaks and data loss
 #[derive(Parser)]
 #[command(name = "soak")]
 struct Arguments {
@@ -77,34 +86,45 @@ fn soak(length: Duration) -> Result<bool, String> {
         .set("group.initial.rebalance.delay.ms", "200")
         .set("offsets.topic.num.partitions", "4")
         .set("offsets.topic.segment.bytes", "1048576")
-        .set("offsets.retention.minutes", "1");
-    let mut broker = options
-        .try_start(new_work_dir(), ANY_PORT)
-        .map_err(|failure| format!("broker failed to start: {failure:?}"))?;
+        .set("offsets.retention.minutes", "1")
+        .set("default.replication.factor", "3")
+        .set("min.insync.replicas", "2")
+        .set("leader.imbalance.check.interval.seconds", "5");
+    let mut cluster = Cluster::start_with(3, options);
     let topics = topics();
-    let mut driver = connect(&broker.bootstrap(), |_| {})?;
+    let mut driver = connect(&cluster.node(SAMPLED_NODE).bootstrap(), |_| {})?;
     for topic in &topics {
         create(&mut driver, topic.name, topic.partitions, topic.configs)?;
     }
     create(&mut driver, QUIET_TOPIC, 1, &[])?;
+    let short_lived = [("retention.ms", "60000"), ("segment.ms", "15000")];
+    create(&mut driver, latency::TOPIC, latency::PARTITIONS, &short_lived)?;
     drop(driver);
 
     let control = RunControl::new(length);
     let counts = Mutex::new(Counts::default());
-    let samples = load(&control, &broker, &topics, &counts);
-    if let Some(failure) = control.into_failure() {
-        let metrics_text = shard_metrics(broker.metrics()).unwrap_or_else(|error| format!("unavailable: {error}"));
-        return Err(format!("{failure}\nbroker metrics:\n{metrics_text}\nbroker stderr:\n{}", broker.stderr()));
+    let samples = load(&control, &mut cluster, &topics, &counts);
+    if let Some(mut failure) = control.into_failure() {
+        for id in cluster.ids() {
+            let log = cluster.node(id).stderr();
+            let lines: Vec<_> = log.lines().collect();
+            failure += &format!("\nnode {id}:\n{}", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
+        }
+        return Err(failure);
     }
-    let status = broker.stop();
-    if !status.success() {
-        return Err(format!("broker exited with {status}:\n{}", broker.stderr()));
+
+    for id in cluster.ids() {
+        let status = cluster.node_mut(id).stop();
+        if !status.success() {
+            return Err(format!("node {id} exited with {status}:\n{}", cluster.node(id).stderr()));
+        }
     }
-    let Counts { records, retention_resets, topics, connections } =
+
+    let Counts { records, retention_resets, topics, connections, faults } =
         counts.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "{records} records read, none lost ({retention_resets} offset resets due to retention); churned {topics} \
-         topics and groups and {connections} connections"
+        "{records} records read, none lost ({retention_resets} offset resets due to retention); {faults} faults; churned \
+         {topics} topics and groups and {connections} connections"
     );
     Ok(report(&samples))
 }
@@ -120,27 +140,34 @@ fn topics() -> [Topic; 4] {
         ("min.cleanable.dirty.ratio", "0.3"),
     ];
     [
-        Topic::new("plain", by_size, &[(false, None)], 0),
-        Topic::new("idempotent", by_size, &[(true, None), (true, Lz4)], 0),
-        Topic::new("compressed", by_time, &[(true, Zstd), (true, Gzip), (true, Snappy), (true, Lz4)], 0),
-        Topic::new("compacted", compacted, &[(true, None), (true, Zstd)], 2_000),
+        Topic::new("plain", by_size, &[None], 0),
+        Topic::new("grouped", by_size, &[None, Lz4], 0),
+        Topic::new("compressed", by_time, &[Zstd, Gzip, Snappy, Lz4], 0),
+        Topic::new("compacted", compacted, &[None, Zstd], 2_000),
     ]
 }
 
 /// Runs all workloads to completion and returns the resource samples.
-fn load(control: &RunControl, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Counts>) -> Vec<(f64, Sample)> {
-    let address = broker.address();
-    let bootstrap = broker.bootstrap();
+fn load(
+    control: &RunControl,
+    cluster: &mut Cluster,
+    topics: &[Topic; 4],
+    counts: &Mutex<Counts>,
+) -> Vec<(f64, Sample)> {
+    let latencies = &Latencies::default();
+    let sampler = Sampler::new(cluster.node(SAMPLED_NODE), latencies);
+    let address = cluster.node(SAMPLED_NODE).address();
+    let bootstrap = cluster.node(SAMPLED_NODE).bootstrap();
     let bootstrap = bootstrap.as_str();
-    let [plain, idempotent, compressed, compacted] = topics;
-    let group = &Mutex::new(Progress::from_first(idempotent, true));
+    let [plain, grouped, compressed, compacted] = topics;
+    let group = &Mutex::new(Progress::from_first(grouped, true));
     let count = |add: &dyn Fn(&mut Counts)| add(&mut counts.lock().unwrap_or_else(PoisonError::into_inner));
     let count = &count;
     thread::scope(|scope| {
         for topic in topics {
             spawn_worker(scope, control, move || writer::write(control, bootstrap, topic));
         }
-        for topic in [plain, idempotent, compressed] {
+        for topic in [plain, grouped, compressed] {
             spawn_worker(scope, control, move || {
                 let progress = reader::follow(control, bootstrap, topic)?;
                 count(&|counts| {
@@ -154,9 +181,7 @@ fn load(control: &RunControl, broker: &Broker, topics: &[Topic; 4], counts: &Mut
             reader::reread_periodically(control, bootstrap, &[plain, compressed, compacted])
         });
         for member in 0..MEMBERS {
-            spawn_worker(scope, control, move || {
-                reader::run_group_member(control, bootstrap, idempotent, group, member)
-            });
+            spawn_worker(scope, control, move || reader::run_group_member(control, bootstrap, grouped, group, member));
         }
         spawn_worker(scope, control, move || {
             let total = churn::churn_topics(control, bootstrap)?;
@@ -168,7 +193,13 @@ fn load(control: &RunControl, broker: &Broker, topics: &[Topic; 4], counts: &Mut
             count(&|counts| counts.connections = total);
             Ok(())
         });
-        collect_samples(control, &Sampler::new(broker))
+        spawn_worker(scope, control, move || latencies.measure(control, bootstrap));
+        spawn_worker(scope, control, move || {
+            let total = faults::inject(control, cluster)?;
+            count(&|counts| counts.faults = total);
+            Ok(())
+        });
+        collect_samples(control, &sampler)
     })
 }
 
@@ -186,7 +217,7 @@ fn spawn_worker<'scope>(
 }
 
 /// Samples the broker until the run ends, printing one row per minute.
-fn collect_samples(control: &RunControl, sampler: &Sampler) -> Vec<(f64, Sample)> {
+fn collect_samples(control: &RunControl, sampler: &Sampler<'_>) -> Vec<(f64, Sample)> {
     let mut samples = Vec::new();
     println!("minute{}", METRICS.iter().map(|metric| format!("{:>14}", metric.name)).collect::<String>());
     let mut minute = 0;

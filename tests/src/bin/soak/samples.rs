@@ -1,4 +1,4 @@
-//! Samples the broker's resource usage from `/proc`, the data directory and `/metrics`.
+//! Samples a node's resource usage from `/proc`, the data directory and `/metrics`, and the cluster's latency.
 
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use corelog_tests::harness::broker::{Broker, http_get};
 use procfs::process::Process;
 
+use crate::SAMPLE_INTERVAL;
+use crate::latency::Latencies;
 use crate::trend::Tolerance;
 
 const MIB: f64 = 1_048_576.0;
@@ -21,7 +23,7 @@ pub(crate) struct Metric {
 }
 
 /// The metrics, in the order of the values in a [`Sample`].
-pub(crate) const METRICS: [Metric; 6] = [
+pub(crate) const METRICS: [Metric; 7] = [
     Metric { name: "resident MiB", tolerance: Tolerance { relative: 0.03, absolute: 0.0 } },
     Metric { name: "descriptors", tolerance: Tolerance { relative: 0.03, absolute: 2.0 } },
     // The count includes transient io_uring workers.
@@ -29,22 +31,24 @@ pub(crate) const METRICS: [Metric; 6] = [
     Metric { name: "disk MiB", tolerance: Tolerance { relative: 0.1, absolute: 0.0 } },
     Metric { name: "shard 0 MiB", tolerance: Tolerance { relative: 0.05, absolute: 1.0 } },
     Metric { name: "shard 1 MiB", tolerance: Tolerance { relative: 0.05, absolute: 1.0 } },
+    Metric { name: "p99 ms", tolerance: Tolerance { relative: 0.25, absolute: 2.0 } },
 ];
 
 /// One value per metric.
 pub(crate) type Sample = [f64; METRICS.len()];
 
 /// Takes samples of one broker.
-pub(crate) struct Sampler {
+pub(crate) struct Sampler<'a> {
+    latencies: &'a Latencies,
     pid: i32,
     data: PathBuf,
     metrics: SocketAddr,
 }
 
-impl Sampler {
+impl<'a> Sampler<'a> {
     /// The broker must have its metrics endpoint enabled.
-    pub(crate) fn new(broker: &Broker) -> Self {
-        Self { pid: broker.process_id() as i32, data: broker.data_dir(), metrics: broker.metrics() }
+    pub(crate) fn new(broker: &Broker, latencies: &'a Latencies) -> Self {
+        Self { latencies, pid: broker.process_id() as i32, data: broker.data_dir(), metrics: broker.metrics() }
     }
 
     /// Takes a sample.
@@ -62,6 +66,7 @@ impl Sampler {
             allocated(&self.data)? as f64 / MIB,
             memory(&page, 0) / MIB,
             memory(&page, 1) / MIB,
+            self.latencies.take_p99().unwrap_or(SAMPLE_INTERVAL).as_secs_f64() * 1e3,
         ])
     }
 }

@@ -5,17 +5,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_client::admin::{self, NewTopic};
+use corelog_client::admin::{self, ApiError, NewTopic};
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
+use corelog_client::limits::RETRY_BACKOFF;
 use corelog_wire::compression::Compression;
+use corelog_wire::error_code::ErrorCode;
 
 use crate::REQUEST_TIMEOUT;
-
-/// Producer settings: idempotence and compression.
-pub(crate) type ProducerMode = (bool, Compression);
 
 /// A continuously written topic and its acknowledgement state.
 pub(crate) struct Topic {
@@ -23,7 +22,7 @@ pub(crate) struct Topic {
     pub(crate) partitions: u64,
     pub(crate) configs: &'static [(&'static str, &'static str)],
     /// Used in rotation.
-    pub(crate) modes: &'static [ProducerMode],
+    pub(crate) compressions: &'static [Compression],
     pub(crate) records_per_second: u64,
     /// Number of distinct keys; 0 for null keys.
     pub(crate) keys: u64,
@@ -38,7 +37,7 @@ impl Topic {
     pub(crate) fn new(
         name: &'static str,
         configs: &'static [(&'static str, &'static str)],
-        modes: &'static [ProducerMode],
+        compressions: &'static [Compression],
         keys: u64,
     ) -> Self {
         let partitions = 4;
@@ -47,7 +46,7 @@ impl Topic {
             name,
             partitions,
             configs,
-            modes,
+            compressions,
             records_per_second: 700,
             keys,
             acknowledged,
@@ -174,9 +173,38 @@ pub(crate) fn create(driver: &mut Driver, name: &str, partitions: u64, configs: 
     let configs = configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let partitions = Some(partitions as i32);
     let new = NewTopic { name: name.to_owned(), partitions, configs, ..Default::default() };
-    let response = driver.call(admin::create_topics(vec![new], false)).map_err(|error| error.to_string())?;
-    let created = admin::decode_create_topics(&response).map_err(|error| error.to_string())?;
-    created.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| format!("{name}: {rejected}")))
+    repeat_until_done(name, ErrorCode::TOPIC_ALREADY_EXISTS, || {
+        let response = driver.call(admin::create_topics(vec![new.clone()], false)).ok()?;
+        Some(admin::decode_create_topics(&response).ok()?.pop()?.result)
+    })
+}
+
+/// Deletes a topic.
+pub(crate) fn delete(driver: &mut Driver, name: &str) -> Result<(), String> {
+    repeat_until_done(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, || {
+        let response = driver.call(admin::delete_topics(vec![name.to_owned()])).ok()?;
+        Some(admin::decode_delete_topics(&response).ok()?.pop()?.result)
+    })
+}
+
+/// Repeats a request that a fault may leave without a result. The error `done` then shows that an earlier attempt has succeeded.
+fn repeat_until_done(
+    name: &str,
+    done: ErrorCode,
+    mut attempt: impl FnMut() -> Option<Result<(), ApiError>>,
+) -> Result<(), String> {
+    let began = Instant::now();
+    let mut is_repeated = false;
+    while began.elapsed() < REQUEST_TIMEOUT {
+        match attempt() {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(rejected)) if is_repeated && rejected.error == done => return Ok(()),
+            Some(Err(rejected)) if !rejected.error.is_retriable() => return Err(format!("{name}: {rejected}")),
+            Some(Err(_)) | None => std::thread::sleep(RETRY_BACKOFF),
+        }
+        is_repeated = true;
+    }
+    Err(format!("{name}: the request timed out"))
 }
 
 #[cfg(test)]

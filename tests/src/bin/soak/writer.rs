@@ -1,4 +1,4 @@
-//! Fixed-rate writer that periodically switches to a new producer with different settings.
+//! Fixed-rate writer that periodically switches to a new producer with another compression.
 
 use std::time::{Duration, Instant};
 
@@ -23,12 +23,12 @@ const VALUE_BYTES_MIN: usize = 200;
 /// Produces until the run ends. Any failed delivery is an error.
 pub(crate) fn write(control: &RunControl, address: &str, topic: &Topic) -> Result<(), String> {
     let mut written = 0;
-    for (idempotent, compression) in topic.modes.iter().cycle() {
+    for compression in topic.compressions.iter().cycle() {
         if control.is_over() {
             break;
         }
         let mut driver = connect(address, |config| {
-            config.producer.idempotent = *idempotent;
+            config.producer.idempotent = true;
             config.producer.compression = *compression;
             config.producer.linger = LINGER;
             config.producer.buffer_bytes = BUFFER_BYTES;

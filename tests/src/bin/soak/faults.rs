@@ -1,0 +1,61 @@
+//! One fault per minute, on one node at a time.
+
+use std::thread;
+use std::time::Duration;
+
+use corelog_tests::harness::cluster::Cluster;
+use nix::sys::signal::Signal;
+
+use crate::run_control::RunControl;
+
+/// The node that is sampled. It is only ever paused, since a restart would hide a leak.
+pub(crate) const SAMPLED_NODE: i32 = 1;
+
+const INTERVAL: Duration = Duration::from_secs(55);
+/// Longer than a broker's session, so that the node is fenced.
+const LENGTH: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Stop,
+    Pause,
+}
+
+const ROTATION: [(Fault, i32); 6] = [
+    (Fault::Kill, 2),
+    (Fault::Stop, 3),
+    (Fault::Pause, SAMPLED_NODE),
+    (Fault::Kill, 3),
+    (Fault::Stop, 2),
+    (Fault::Pause, 3),
+];
+
+/// Injects faults until the run ends. Returns their number.
+pub(crate) fn inject(control: &RunControl, cluster: &mut Cluster) -> Result<u64, String> {
+    let mut faults = 0;
+    for (fault, id) in ROTATION.into_iter().cycle() {
+        if !control.pause(INTERVAL) {
+            break;
+        }
+
+        let node = cluster.node_mut(id);
+        if let Some(status) = node.wait_for_exit(Duration::ZERO) {
+            return Err(format!("node {id} has exited by itself with {status}"));
+        }
+        match fault {
+            Fault::Kill => node.kill(),
+            Fault::Stop if node.stop().success() => {}
+            Fault::Stop => return Err(format!("node {id} did not stop cleanly")),
+            Fault::Pause => node.signal(Signal::SIGSTOP),
+        }
+
+        thread::sleep(LENGTH);
+        match fault {
+            Fault::Kill | Fault::Stop => node.try_restart().map_err(|error| format!("node {id}: {error:?}"))?,
+            Fault::Pause => node.signal(Signal::SIGCONT),
+        }
+        faults += 1;
+    }
+    Ok(faults)
+}
