@@ -1168,7 +1168,7 @@ impl LogStore {
             let totals = Totals {
                 at: now,
                 commits: self.journal.submitted_sequence(),
-                bytes: self.journal.submitted_bytes(),
+                bytes: self.tails.appended_bytes(),
                 stalled: self.scheduler.stalled(),
             };
             self.journal.set_commit_interval(self.spacing.update(totals));

@@ -4,8 +4,8 @@
 //! speed until its allowance is used up, and then stalls. Repeated stalls therefore start a *hold*, during which commits keep
 //! a minimum interval. If the stalls return right after it, the next hold is twice as long.
 //!
-//! The rate that commits reach while they stall shows the device's allowance. On a basic cloud volume, write-back needs half
-//! of that. On a faster device, commits only stay a little below it.
+//! The usual interval leaves room for write-back. If it lowers the throughput, because the producers have no further requests to
+//! send meanwhile, commits instead stay only a little below the rate that they reached while they stalled.
 
 use corelog_base::types::{Instant, Micros};
 
@@ -19,11 +19,11 @@ const STALLED_WINDOWS_MIN: u32 = 3;
 const COMMIT_RATE_MIN: u64 = 700;
 /// So is a stall of commits that are larger than this on average. Network volumes count them as several operations.
 const COMMIT_BYTES_MAX: u64 = 256 << 10;
-/// The most commits per second that a basic cloud volume's 3,000 operations allow.
-const BASIC_COMMIT_RATE: u64 = 1_500;
-/// The interval on a faster device, as a percentage of the mean time between commits in a stalled window.
-const FAST_INTERVAL_PERCENT: u64 = 125;
-/// The interval for each shard on a basic volume.
+/// The usual interval lowers the throughput if less than this percentage remains.
+const THROUGHPUT_PERCENT_MIN: u64 = 75;
+/// The interval in that case, as a percentage of the mean time between commits in a stalled window.
+const SHORT_INTERVAL_PERCENT: u64 = 125;
+/// The usual interval for each shard on the device, which leaves half of a basic cloud volume's 3,000 operations per second.
 const INTERVAL_PER_SHARD: Micros = Micros::from_millis(2);
 const INTERVAL_MAX: Micros = Micros::from_millis(8);
 const HOLD_MIN: Micros = Micros::from_secs(10);
@@ -36,6 +36,7 @@ const PROBATION: Micros = Micros::from_secs(2);
 pub(crate) struct Totals {
     pub(crate) at: Instant,
     pub(crate) commits: u64,
+    /// Of the appended batches.
     pub(crate) bytes: u64,
     pub(crate) stalled: Micros,
 }
@@ -46,13 +47,16 @@ struct Hold {
     interval: Micros,
     length: Micros,
     end: Instant,
+    /// The bytes per second in the last stalled window, or 0 once the next window was compared with it.
+    throughput: u64,
+    short_interval: Micros,
 }
 
 /// Chooses the minimum time between the commits of one shard.
 #[derive(Debug)]
 pub(crate) struct CommitSpacing {
     shards: u32,
-    basic_interval: Micros,
+    usual_interval: Micros,
     window_start: Totals,
     stalled_windows: u32,
     last_hold: Option<Hold>,
@@ -61,8 +65,8 @@ pub(crate) struct CommitSpacing {
 impl CommitSpacing {
     /// Creates the state for a device that `shards` shards use.
     pub(crate) fn new(shards: u32) -> Self {
-        let basic_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
-        Self { shards, basic_interval, window_start: Totals::default(), stalled_windows: 0, last_hold: None }
+        let usual_interval = Micros(INTERVAL_PER_SHARD.0 * u64::from(shards)).min(INTERVAL_MAX);
+        Self { shards, usual_interval, window_start: Totals::default(), stalled_windows: 0, last_hold: None }
     }
 
     #[inline]
@@ -77,31 +81,35 @@ impl CommitSpacing {
         let now = totals.at;
         let elapsed = now.0 - start.at.0;
         let commits = totals.commits - start.commits;
+        let bytes = totals.bytes - start.bytes;
         let rate = commits * u64::from(self.shards) * 1_000_000 / elapsed;
 
-        let may_lack_operations = rate >= COMMIT_RATE_MIN && totals.bytes - start.bytes <= commits * COMMIT_BYTES_MAX;
+        let may_lack_operations = rate >= COMMIT_RATE_MIN && bytes <= commits * COMMIT_BYTES_MAX;
         let is_stalled = may_lack_operations && totals.stalled.0 - start.stalled.0 >= elapsed / STALLED_DIVISOR;
         self.stalled_windows = if is_stalled { self.stalled_windows.saturating_add(1) } else { 0 };
         let keeps_stalling = self.stalled_windows >= STALLED_WINDOWS_MIN;
-        let interval = if rate > BASIC_COMMIT_RATE {
-            Micros(elapsed * FAST_INTERVAL_PERCENT / 100 / commits).min(self.basic_interval)
-        } else {
-            self.basic_interval
-        };
 
-        let hold = match self.last_hold {
-            Some(hold) if now < hold.end && keeps_stalling => Hold { interval: interval.max(hold.interval), ..hold },
-            Some(hold) if now < hold.end => return hold.interval,
-            Some(hold) if now < hold.end + PROBATION && is_stalled => {
-                let length = Micros(2 * hold.length.0).min(HOLD_MAX);
-                Hold { interval, length, end: now + length }
+        let throughput = bytes * 1_000_000 / elapsed;
+        let length = match &mut self.last_hold {
+            Some(hold) if now < hold.end && !keeps_stalling => {
+                if throughput * 100 < hold.throughput * THROUGHPUT_PERCENT_MIN {
+                    hold.interval = hold.short_interval;
+                }
+                // Later changes of the throughput have other causes.
+                hold.throughput = 0;
+                return hold.interval;
             }
-            _ if keeps_stalling => Hold { interval, length: HOLD_MIN, end: now + HOLD_MIN },
+            Some(hold) if now < hold.end => hold.length,
+            Some(hold) if now < hold.end + PROBATION && is_stalled => Micros(2 * hold.length.0).min(HOLD_MAX),
+            _ if keeps_stalling => HOLD_MIN,
             _ => return Micros::ZERO,
         };
-        self.last_hold = Some(hold);
+
+        let interval = self.usual_interval;
+        let short_interval = Micros(elapsed * SHORT_INTERVAL_PERCENT / 100 / commits).min(interval);
+        self.last_hold = Some(Hold { interval, length, end: now + length, throughput, short_interval });
         self.stalled_windows = 0;
-        hold.interval
+        interval
     }
 }
 
@@ -160,15 +168,25 @@ mod tests {
         assert_eq!(interval, INTERVAL_PER_SHARD);
     }
 
-    #[test]
-    fn fast_device_keeps_most_of_its_rate() {
-        assert_eq!(run_at(1_000, 20, |_, interval| interval == Micros::ZERO).1, Micros(250));
+    /// Returns the interval after 40 windows, for producers that have a fixed amount in each commit.
+    fn run_with_waiting_producers(stalls_below: Micros) -> Micros {
+        let mut spacing = CommitSpacing::new(1);
+        let mut totals = Totals::default();
+        let mut interval = Micros::ZERO;
+        for _ in 0..40 {
+            totals.at += WINDOW;
+            totals.commits += WINDOW.0 / interval.0.max(200);
+            totals.bytes = totals.commits * 1_000;
+            totals.stalled.0 += if interval < stalls_below { WINDOW.0 / 2 } else { 0 };
+            interval = spacing.update(totals);
+        }
+        interval
     }
 
     #[test]
-    fn interval_grows_until_the_stalls_end() {
-        let (stalled_windows, interval) = run_at(1_000, 40, |_, interval| interval < Micros(300));
-        assert_eq!((stalled_windows, interval), (6, Micros(312)));
+    fn producers_that_wait_for_commits_get_the_shortest_interval_without_stalls() {
+        assert_eq!(run_with_waiting_producers(Micros(1)), Micros(250));
+        assert_eq!(run_with_waiting_producers(Micros(300)), Micros(312));
     }
 
     #[test]
