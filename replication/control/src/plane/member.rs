@@ -51,6 +51,8 @@ pub(super) struct Member {
     status: Option<Status>,
     /// Whether the node had not been a member before this start.
     is_new: bool,
+    /// The offset of the image in which this node appeared. It is 0 if that was before this start.
+    listed_since: Option<u64>,
     joined_at: Option<Instant>,
     is_ready: bool,
     last_report: Option<Report>,
@@ -69,6 +71,7 @@ impl Member {
             catch_up_offset: None,
             status: None,
             is_new,
+            listed_since: Some(0),
             joined_at: None,
             is_ready: false,
             last_report: None,
@@ -146,6 +149,9 @@ impl Member {
             self.epoch = Some(broker.epoch);
         }
 
+        let is_listed = image.nodes().contains_key(&local.id) && !local.is_foreign_id(image);
+        let was_member = self.update_membership(is_listed, image.offset().0, report.applied);
+
         let has_changed = self.last_report != Some(report);
         self.last_report = Some(report);
         if !has_changed && cx.now < self.next_heartbeat {
@@ -164,7 +170,7 @@ impl Member {
             is_controller: cx.config.is_controller(),
             peer_version: PEER_VERSION_MAX,
             incarnation: local.incarnation.0,
-            was_member: image.nodes().contains_key(&local.id) && !local.is_foreign_id(image),
+            was_member,
             applied: report.applied,
             is_healthy: report.is_healthy,
             is_fenced: registered.is_some_and(|broker| broker.is_fenced),
@@ -180,6 +186,18 @@ impl Member {
         for route in routes {
             cx.send(route, PeerMessage::Heartbeat(heartbeat.clone()));
         }
+    }
+
+    /// Returns whether a heartbeat with the offset `applied` may claim membership.
+    ///
+    /// The controller refuses a claim that its image contradicts, unless that is older than `applied`. A follower can apply its
+    /// own admission before the controller does, so the claim waits until `applied` includes it.
+    fn update_membership(&mut self, is_listed: bool, image_offset: u64, applied: u64) -> bool {
+        if !is_listed {
+            self.listed_since = None;
+            return false;
+        }
+        *self.listed_since.get_or_insert(image_offset) <= applied
     }
 
     fn is_caught_up(&self, applied: u64) -> bool {
@@ -215,6 +233,11 @@ impl Member {
 
         let voters: Vec<_> = cx.log.quorum.membership().with_role(Role::Voter).map(|id| id.0).collect();
         let reason = match self.status {
+            None if voters.is_empty() => {
+                "no response from an active controller, and this node has no metadata yet; a new \
+                 cluster with fewer than three controllers needs the node that founded it, with its disk"
+                    .into()
+            }
             None => format!(
                 "no response from an active controller; the last known voters are {voters:?}; this node's metadata ends in \
                  term {} at offset {}",
@@ -224,5 +247,27 @@ impl Member {
             Some(status) => format!("at metadata offset {applied} of {}", status.offset),
         };
         cx.log(LogLevel::Warn, format!("still waiting to join the cluster: {reason}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member() -> Member {
+        Member::new(Endpoint { host: "node".into(), port: 9093 }, false, None, true)
+    }
+
+    #[test]
+    fn joining_node_claims_membership_once_its_reported_offset_includes_the_admission() {
+        let mut member = member();
+        assert!(!member.update_membership(false, 3, 3));
+        assert!(!member.update_membership(true, 6, 3));
+        assert!(member.update_membership(true, 8, 6));
+    }
+
+    #[test]
+    fn earlier_member_claims_membership_from_its_first_heartbeat() {
+        assert!(member().update_membership(true, 6, 0));
     }
 }
