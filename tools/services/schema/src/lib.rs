@@ -125,7 +125,7 @@ pub struct Schema(Parsed);
 #[derive(Debug)]
 enum Parsed {
     Avro(avro::Schema),
-    Protobuf(protobuf::Schema),
+    Protobuf(Box<protobuf::Schema>),
     Json(json_schema::Schema),
 }
 
@@ -151,7 +151,7 @@ impl Schema {
 
         Ok(Self(match format {
             Format::Avro => Parsed::Avro(avro::Schema::parse(text, dependencies, validation, budget)?),
-            Format::Protobuf => Parsed::Protobuf(protobuf::Schema::parse(text, dependencies, budget)?),
+            Format::Protobuf => Parsed::Protobuf(Box::new(protobuf::Schema::parse(text, dependencies, budget)?)),
             Format::Json => Parsed::Json(json_schema::Schema::parse(text, dependencies, budget)?),
         }))
     }

@@ -199,6 +199,11 @@ fn patterns_are_bounded() {
     }
     assert!(check(&"a".repeat(8193), "").unwrap_err().contains("8192 bytes"));
     assert_eq!(check(&r"\p{Ogham}".repeat(200), ""), Err(Error::TooComplex.to_string()));
+
+    // A search is charged by the lengths of the text and the unrolled pattern, although this one would be quick.
+    assert_eq!(check("^[a-z]{1,4000}", &"a".repeat(4000)), Ok(()));
+    assert_eq!(check("^[a-z]{1,4000}", &"a".repeat(100_000)), Err(Error::TooComplex.to_string()));
+    assert_eq!(check("^[a-z0-9+/]*={0,2}$", &"a".repeat(900_000)), Ok(()));
 }
 
 #[test]

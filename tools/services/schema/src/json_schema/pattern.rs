@@ -1,7 +1,7 @@
 //! The regular expressions of `pattern` and `patternProperties`.
 //!
 //! The `regex` crate matches in linear time. A pattern with look-around or back-references needs `fancy-regex`, which backtracks.
-//! It limits only the number of backtracks, so the work between two of them is estimated from the pattern's tree.
+//! Neither limits all of its work, so that is estimated from the pattern's tree and charged before a search.
 
 use fancy_regex::{Expr, RuntimeError};
 
@@ -12,16 +12,24 @@ const PATTERN_BYTES_MAX: usize = 8 << 10;
 const UNICODE_CLASS_STEPS: usize = 8 << 10;
 /// Limits on the memory of an automaton. The small one comes first, so that only large patterns are charged for theirs.
 const AUTOMATON_BYTES_MAX: [usize; 2] = [32 << 10, 1 << 20];
+/// The least memory that a state of an automaton takes.
+const STATE_BYTES: usize = 24;
 /// Limits on the backtracks of a search, likewise.
 const BACKTRACKS_MAX: [usize; 3] = [128, 2 << 10, 32 << 10];
 /// The instructions of a search that count as one step of the budget.
 const INSTRUCTIONS_PER_STEP: usize = 32;
+/// The states of an automaton that are visited for each byte in about the time of one instruction.
+const STATES_PER_INSTRUCTION: usize = 64;
 /// `fancy-regex` has no flag for an ASCII word boundary.
 const WORD_BOUNDARY: &str = "(?:(?<=[[:word:]])(?![[:word:]])|(?<![[:word:]])(?=[[:word:]]))";
 
 #[derive(Debug)]
 pub(super) enum Pattern {
-    Linear(regex::Regex),
+    /// A search visits at most `states` states for each byte.
+    Linear {
+        regex: regex::Regex,
+        states: usize,
+    },
     Backtracking(Box<Backtracking>),
 }
 
@@ -47,7 +55,11 @@ impl Pattern {
         for bytes_max in AUTOMATON_BYTES_MAX {
             budget.spend(bytes_max / 4 + parsing_steps(&translated))?;
             match regex::RegexBuilder::new(&translated).size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
-                Ok(regex) => return Ok(Self::Linear(regex)),
+                Ok(regex) => {
+                    let tree = Expr::parse_tree(&with_ascii_classes(pattern, "\\b"));
+                    let states = tree.map_or(usize::MAX, |tree| states(&tree.expr));
+                    return Ok(Self::Linear { regex, states: states.min(bytes_max / STATE_BYTES) });
+                }
                 Err(regex::Error::Syntax(_)) => {
                     let source = with_ascii_classes(pattern, WORD_BOUNDARY);
                     let tree = Expr::parse_tree(&source).map_err(|_| unsupported(pattern))?.expr;
@@ -61,7 +73,10 @@ impl Pattern {
 
     pub(super) fn is_match(&mut self, text: &str, budget: &mut Budget) -> Result<bool> {
         match self {
-            Self::Linear(regex) => Ok(regex.is_match(text)),
+            Self::Linear { regex, states } => {
+                budget.spend(text.len().saturating_mul(*states) / INSTRUCTIONS_PER_STEP)?;
+                Ok(regex.is_match(text))
+            }
             Self::Backtracking(pattern) => pattern.is_match(text, budget),
         }
     }
@@ -70,12 +85,15 @@ impl Pattern {
 impl Backtracking {
     fn is_match(&mut self, text: &str, budget: &mut Budget) -> Result<bool> {
         let cost = Cost::of(&self.tree, 1 + text.len()).ok_or_else(|| unsupported(&self.source))?;
+        // The parts without look-around are searched by automata.
+        let instructions = cost.instructions.saturating_mul(1 + states(&self.tree) / STATES_PER_INSTRUCTION);
+
         for (index, backtracks_max) in BACKTRACKS_MAX.into_iter().enumerate() {
             if index == self.compiled.len() {
                 self.compiled.push(self.build(cost, backtracks_max, budget)?);
             }
 
-            budget.spend(cost.instructions.saturating_mul(backtracks_max) / INSTRUCTIONS_PER_STEP)?;
+            budget.spend(instructions.saturating_mul(backtracks_max) / INSTRUCTIONS_PER_STEP)?;
             match self.compiled[index].is_match(text) {
                 Ok(is_match) => return Ok(is_match),
                 Err(fancy_regex::Error::RuntimeError(RuntimeError::BacktrackLimitExceeded)) => {}
@@ -146,6 +164,20 @@ impl Cost {
             }
             _ => return None,
         })
+    }
+}
+
+/// Estimates the states of the automaton for `expr`, in which counted repetitions are unrolled.
+fn states(expr: &Expr) -> usize {
+    match expr {
+        Expr::Group(child) => states(child),
+        Expr::LookAround(child, _) => states(child),
+        Expr::Concat(children) | Expr::Alt(children) => children.iter().map(states).fold(0, usize::saturating_add),
+        Expr::Repeat { child, lo, hi, .. } => {
+            let copies = if *hi == usize::MAX { *lo } else { *hi };
+            states(child).saturating_mul(copies.max(1))
+        }
+        _ => 1,
     }
 }
 
