@@ -29,7 +29,7 @@ impl DecodeOptions {
         Ok(())
     }
 
-    pub(crate) fn decode(&self, _: &Record<'_>) -> Result<[Option<String>; 2], String> {
+    pub(crate) fn decode(&self, _: &str, _: &Record<'_>) -> Result<[Option<String>; 2], String> {
         Ok([None, None])
     }
 }

@@ -162,14 +162,14 @@ impl DecodeOptions {
     }
 
     /// Returns the JSON of the key and of the value, if they are to be decoded and have a schema id.
-    pub(crate) fn decode(&self, record: &Record<'_>) -> Result<[Option<String>; 2], String> {
+    pub(crate) fn decode(&self, topic: &str, record: &Record<'_>) -> Result<[Option<String>; 2], String> {
         let mut decoded = [None, None];
         let Some(decoder) = &self.decoder else { return Ok(decoded) };
         let (decoder, remote) = &mut *decoder.borrow_mut();
 
         for (part, json) in [Part::Key, Part::Value].into_iter().zip(&mut decoded) {
             if self.decode.contains(&part) {
-                let result = decoder.decode(&mut Client(remote), record, part);
+                let result = decoder.decode(&mut Client(remote), topic, record, part);
                 let result = result.map_err(|error| format!("cannot decode its {}: {}", part.name(), explain(&error)));
                 *json = result?.map(|it| it.json);
             }

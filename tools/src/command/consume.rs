@@ -431,7 +431,7 @@ impl Consume {
     fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) -> Result<(), Unprintable> {
         let offset = record.offset;
         let fault = |reason| Unprintable { offset, message: format!("the record at offset {offset}: {reason}") };
-        let [key, value] = self.schemas.decode(record).map_err(fault)?;
+        let [key, value] = self.schemas.decode(&fetched.topic, record).map_err(fault)?;
 
         if self.json {
             text.extend(json_line(&fetched.topic, fetched.partition, record, [key, value]).as_bytes());

@@ -109,12 +109,13 @@ impl RecordDecoder for PageDecoder<'_> {
     fn decode(
         &mut self,
         session: &mut Session,
+        topic: &str,
         record: &Record<'_>,
         is_key: bool,
     ) -> Result<Option<DecodedField>, SchemaError> {
         let mut connection = Connection { registry: self.registry, session };
         let part = if is_key { Part::Key } else { Part::Value };
-        let decoded = self.decoder.decode(&mut Client(&mut connection), record, part);
+        let decoded = self.decoder.decode(&mut Client(&mut connection), topic, record, part);
         let Some(decoded) = decoded.map_err(convert)? else { return Ok(None) };
 
         let schema = format!("{} schema {}", decoded.format.name(), decoded.id);

@@ -191,6 +191,20 @@ fn records_with_schemas() {
         assert_eq!(error(&post("avro", "avro", members.clone())), (422, code), "{members}");
     }
     assert_eq!(error(&gateway.get_as(&media_type("avro"), "/topics/protobuf/partitions/0/records")), (406, 40601));
+
+    // Each context has its own ids, so the topic's subject decides which schema has the id 2.
+    let registry = url_of(&broker, "schema registry").trim_start_matches("http://").parse().unwrap();
+    let register = |subject: &str, body: Value| {
+        let request = format!("POST /subjects/:.team:{subject}/versions");
+        ok(&exchange(registry, &request, "Content-Type: application/json\r\n", &body.to_string()))["id"].clone()
+    };
+    register("suit", json!({"schema": r#"{"type":"enum","name":"Suit","symbols":["A","B"]}"#}));
+    let references = json!([{"name": "Suit", "subject": "suit", "version": 1}]);
+    assert_eq!(register("cards-value", json!({"schema": r#"["null","Suit"]"#, "references": references})), 2);
+
+    ok(&gateway.post(BINARY, "/topics/cards", json!([{"value": BASE64_STANDARD.encode([0, 0, 0, 0, 2, 2, 2])}])));
+    let records = ok(&gateway.get_as(&media_type("avro"), "/topics/cards/partitions/0/records"));
+    assert_eq!(column(&records, "value"), json!([{"Suit": "B"}]));
 }
 
 #[test]

@@ -36,10 +36,11 @@ pub trait SchemaSource: Debug + Send + Sync {
 
 /// Converts keys and values to JSON.
 pub trait RecordDecoder {
-    /// Decodes the key or the value. Returns `None` if it has no schema id.
+    /// Decodes the key or the value of a record of `topic`. Returns `None` if it has no schema id.
     fn decode(
         &mut self,
         session: &mut corelog_http::Session,
+        topic: &str,
         record: &Record<'_>,
         is_key: bool,
     ) -> Result<Option<DecodedField>, SchemaError>;

@@ -144,7 +144,7 @@ pub(crate) fn read(
 ) -> Result<Response<Vec<u8>>, Error> {
     let format = Format::accepted(request.headers())?;
     let schemas = match format {
-        Format::Schema(language) => Some(schemas::Reader::new(schemas::require(registry)?, language)),
+        Format::Schema(language) => Some(schemas::Reader::new(schemas::require(registry)?, topic, language)),
         Format::Json | Format::Binary => None,
     };
     let Parameters { offset, wait, bytes_max } = Parameters::parse(request.uri().query().unwrap_or_default())?;

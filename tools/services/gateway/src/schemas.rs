@@ -145,13 +145,14 @@ fn registry_error(error: corelog_schema_client::Error) -> Error {
 /// Converts the keys and values of one read to JSON.
 pub(crate) struct Reader<'a> {
     registry: &'a dyn Service,
+    topic: &'a str,
     format: Format,
     decoder: Decoder,
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(registry: &'a dyn Service, format: Format) -> Self {
-        Self { registry, format, decoder: Decoder::new(CACHED_SCHEMAS_MAX, JsonStyle::Standard) }
+    pub(crate) fn new(registry: &'a dyn Service, topic: &'a str, format: Format) -> Self {
+        Self { registry, topic, format, decoder: Decoder::new(CACHED_SCHEMAS_MAX, JsonStyle::Standard) }
     }
 
     /// Appends the key or value of a record as JSON.
@@ -168,7 +169,7 @@ impl<'a> Reader<'a> {
         }
 
         let mut registry = Local { registry: self.registry, session };
-        let reason = match self.decoder.decode(&mut Client(&mut registry), record, part) {
+        let reason = match self.decoder.decode(&mut Client(&mut registry), self.topic, record, part) {
             Ok(Some(decoded)) if decoded.format == self.format => {
                 out.extend(decoded.json.as_bytes());
                 return Ok(());

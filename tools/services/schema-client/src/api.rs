@@ -148,7 +148,7 @@ impl Client<'_> {
 
     /// Returns the schema with this number in the context of the registry's URL.
     pub fn schema(&mut self, id: i32) -> Result<Definition> {
-        self.definition(SchemaId::Id(id))
+        Definition::parse(&self.get(&format!("/schemas/ids/{id}"))?)
     }
 
     /// Returns the subjects that have the schema with this number in a version that is not deleted.
@@ -156,9 +156,11 @@ impl Client<'_> {
         list(&self.get(&format!("/schemas/ids/{id}/subjects"))?, text)
     }
 
-    pub(crate) fn definition(&mut self, id: SchemaId) -> Result<Definition> {
+    /// Returns the schema of a record. Each context has its own ids, so the registry looks for the one that has `subject`.
+    pub(crate) fn definition(&mut self, id: SchemaId, subject: &str) -> Result<Definition> {
+        let subject = utf8_percent_encode(subject, NON_ALPHANUMERIC);
         Definition::parse(&match id {
-            SchemaId::Id(id) => self.get(&format!("/schemas/ids/{id}"))?,
+            SchemaId::Id(id) => self.get(&format!("/schemas/ids/{id}?subject={subject}"))?,
             SchemaId::Guid(guid) => self.get(&format!("/schemas/guids/{guid}"))?,
         })
     }

@@ -86,8 +86,8 @@ pub struct Decoded {
 /// Decodes keys and values, and remembers their schemas.
 #[derive(Debug)]
 pub struct Decoder {
-    /// Includes the schemas that are unknown or unusable.
-    schemas: HashMap<SchemaId, Result<Schema>>,
+    /// By subject and id. Includes the schemas that are unknown or unusable.
+    schemas: HashMap<(String, SchemaId), Result<Schema>>,
     schemas_max: usize,
     style: JsonStyle,
 }
@@ -98,27 +98,35 @@ impl Decoder {
         Self { schemas: HashMap::new(), schemas_max, style }
     }
 
-    /// Decodes a part of a record. Returns `None` if it is null, or if neither it nor its header has a schema id.
+    /// Decodes a part of a record of `topic`. Returns `None` if it is null, or if neither it nor its header has a schema id.
     ///
     /// # Errors
     /// If the schema cannot be loaded, or the contents do not match it.
-    pub fn decode(&mut self, client: &mut Client<'_>, record: &Record<'_>, part: Part) -> Result<Option<Decoded>> {
+    pub fn decode(
+        &mut self,
+        client: &mut Client<'_>,
+        topic: &str,
+        record: &Record<'_>,
+        part: Part,
+    ) -> Result<Option<Decoded>> {
         let Some(contents) = part.of(record) else { return Ok(None) };
         let header = record.headers.filter(|(name, _)| *name == part.header()).last().and_then(|(_, value)| value);
         let Some(framed) = Framed::parse(contents, header) else { return Ok(None) };
 
-        if !self.schemas.contains_key(&framed.id) {
-            let schema = match client.definition(framed.id).and_then(|definition| client.compile("", &definition)) {
+        let key = (format!("{topic}-{}", part.name()), framed.id);
+        if !self.schemas.contains_key(&key) {
+            let definition = client.definition(framed.id, &key.0);
+            let schema = match definition.and_then(|definition| client.compile("", &definition)) {
                 schema @ (Ok(_) | Err(Error::Schema(_) | Error::Rejected { status: 404, .. })) => schema,
                 Err(transient) => return Err(transient),
             };
             if self.schemas.len() >= self.schemas_max {
                 self.schemas.clear();
             }
-            self.schemas.insert(framed.id, schema);
+            self.schemas.insert(key.clone(), schema);
         }
 
-        let schema = self.schemas[&framed.id].as_ref().map_err(Error::clone)?;
+        let schema = self.schemas[&key].as_ref().map_err(Error::clone)?;
         let id = match framed.id {
             SchemaId::Id(id) => id.to_string(),
             SchemaId::Guid(guid) => guid.to_string(),

@@ -140,7 +140,7 @@ impl<'a> View<'a> {
     ) -> Option<Result<DecodedField, String>> {
         let contents = if is_key { record.key } else { record.value };
         contents.filter(|it| it.len() <= DECODED_BYTES_MAX)?;
-        match self.decoder.as_mut()?.decode(&mut session.kafka, record, is_key).transpose()? {
+        match self.decoder.as_mut()?.decode(&mut session.kafka, &self.topic.name, record, is_key).transpose()? {
             Ok(decoded) => Some(Ok(decoded)),
             // Many binary keys and values start like a schema id by chance.
             Err(SchemaError { status: StatusCode::NOT_FOUND, .. }) => None,

@@ -1,13 +1,13 @@
 //! `/schemas`: look-ups by id and GUID.
 
 use corelog_schema::framing::Guid;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::describe::{describe, text};
 use super::{Plan, subjects};
 use crate::error::{Code, Error, Result};
 use crate::request::Query;
-use crate::store::{Store, Uses, VersionKey};
+use crate::store::{Store, Stored, Uses, VersionKey};
 use crate::subject::{DEFAULT_CONTEXT, Subject};
 
 /// Limits on one page of `/schemas`.
@@ -46,7 +46,19 @@ pub(super) fn by_id(store: &Store, query: &Query, id: i32) -> Result<Plan> {
     if query.flag("fetchMaxId") {
         object["maxId"] = json!(store.contexts()[&scope.context].highest_id);
     }
-    Ok(Plan::read(&describe(store, query, &scope.context, &uses.schema, object)?))
+
+    let mut object = describe(store, query, &scope.context, &uses.schema, object)?;
+    if scope.context != query.subject().context {
+        qualify_references(&mut object, &scope.context, &uses.schema);
+    }
+    Ok(Plan::read(&object))
+}
+
+/// Adds the context to the subjects of the references in a response, for a reader that does not know it.
+fn qualify_references(object: &mut Value, context: &str, schema: &Stored) {
+    for (index, reference) in schema.definition.references.iter().enumerate() {
+        object["references"][index]["subject"] = json!(reference.target(context).0);
+    }
 }
 
 pub(super) fn text_by_id(store: &Store, query: &Query, id: i32) -> Result<Plan> {
@@ -77,12 +89,8 @@ pub(super) fn versions_by_id(store: &Store, query: &Query, id: i32) -> Result<Pl
 pub(super) fn by_guid(store: &Store, query: &Query, guid: Guid) -> Result<Plan> {
     let (context, schema) = store.by_guid(guid).next().ok_or_else(|| not_found(guid))?;
     let mut object = describe(store, query, context, schema, json!({}))?;
-
-    // The reader does not know the context in which to look for the references.
     if context != DEFAULT_CONTEXT {
-        for (index, reference) in schema.definition.references.iter().enumerate() {
-            object["references"][index]["subject"] = json!(reference.target(context).0);
-        }
+        qualify_references(&mut object, context, schema);
     }
     Ok(Plan::read(&object))
 }
