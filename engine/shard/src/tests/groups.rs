@@ -648,7 +648,7 @@ fn metrics_list_every_group() {
 }
 
 #[test]
-fn metrics_count_but_omit_long_group_ids() {
+fn metrics_include_groups_with_long_ids() {
     let mut host = host(1);
     let id = open(&mut host, 1);
     let long = "g".repeat(30_000);
@@ -659,7 +659,7 @@ fn metrics_count_but_omit_long_group_ids() {
     }
     let metrics = host.shard().metrics();
     let reported: Vec<_> = metrics.groups.iter().map(|group| (&*group.group, group.committed.len())).collect();
-    assert_eq!((metrics.group_count, reported), (2, vec![("g", 1)]));
+    assert_eq!((metrics.group_count, reported), (2, vec![("g", 1), (&long, 1)]));
 }
 
 #[test]

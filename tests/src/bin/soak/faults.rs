@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use corelog_tests::harness::cluster::Cluster;
 use nix::sys::signal::Signal;
+use procfs::process::Process;
 
 use crate::run_control::RunControl;
 
@@ -40,8 +41,8 @@ pub(crate) fn inject(control: &RunControl, cluster: &mut Cluster) -> Result<u64,
         }
 
         let node = cluster.node_mut(id);
-        if let Some(status) = node.wait_for_exit(Duration::ZERO) {
-            return Err(format!("node {id} has exited by itself with {status}"));
+        if !Process::new(node.process_id() as i32).is_ok_and(|process| process.is_alive()) {
+            return Err(format!("node {id} has exited by itself"));
         }
         match fault {
             Fault::Kill => node.kill(),
