@@ -20,7 +20,6 @@ const CRATES: &[(&str, &[&str])] = &[
     ("tools/xtask", &[]),
     ("wire/tls", &[]),
     ("tools/services/schema", &[]),
-    ("tools/services/schema-client", &["tools/services/schema", "wire/tls"]),
     ("wire/client", &["wire", "wire/tls"]),
     ("replication/metadata", &["wire", "tests/harness"]),
     ("engine/base", &["wire", "replication/metadata", "tests/harness"]),
@@ -78,9 +77,13 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("engine/http", &["wire", "wire/tls", "wire/client"]),
+    ("tools/services/schema-client", &["wire", "wire/tls", "tools/services/schema", "engine/http"]),
     ("tools/services/console", &["wire", "wire/client", "engine/http"]),
     ("tools/services/registry", &["wire", "wire/client", "tools/services/schema", "engine/http"]),
-    ("tools/services/gateway", &["wire", "wire/client", "engine/http"]),
+    (
+        "tools/services/gateway",
+        &["wire", "wire/client", "tools/services/schema", "tools/services/schema-client", "engine/http"],
+    ),
     (
         "engine",
         &[
