@@ -13,6 +13,9 @@ use corelog_wire::api::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterRespons
 use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use corelog_wire::api::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
 use corelog_wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
+use corelog_wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
 use corelog_wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use corelog_wire::api::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
@@ -86,6 +89,24 @@ fn roles_and_static_voters_decide_who_votes() {
     }
     assert_eq!((cluster.members(3, Voter), cluster.members(3, Learner)), ([1, 2].into(), [3].into()));
     assert!(cluster.image(3).brokers().keys().map(|id| id.0).eq([2, 3]));
+}
+
+#[test]
+fn configs_of_a_controller_are_altered_through_another_node() {
+    let mut cluster = TestCluster::default();
+    cluster.join(1);
+    cluster.host(2).settings = [("process.roles", "controller")].into();
+    cluster.join(2);
+
+    let configs = [AlterableConfig { name: "max.connections", config_operation: 0, value: Some("77") }];
+    for (resource_name, expected) in [("2", ErrorCode::NONE), ("3", ErrorCode::INVALID_REQUEST)] {
+        let resources = [AlterConfigsResource { resource_type: 4, resource_name, configs: (&configs).into() }];
+        let request = IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: false };
+        let reply = cluster.request(1, 1, &request);
+        let response: IncrementalAlterConfigsResponse<'_> = decode(ApiKey::IncrementalAlterConfigs, 1, &reply);
+        assert_eq!(response.responses.first().unwrap().error_code, expected);
+    }
+    assert_eq!(cluster.image(2).configs_of_broker(BrokerId(2))["max.connections"], "77");
 }
 
 #[test]

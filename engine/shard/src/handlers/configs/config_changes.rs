@@ -151,7 +151,7 @@ fn alter_resource(
         BROKER_RESOURCE => {
             let broker = match resource.name {
                 "" => None,
-                name => Some(registered_broker(cx, name)?),
+                name => Some(registered_node(cx, name)?),
             };
             alter_brokers(cx, broker, change, validate_only, &mut staged.broker_overrides)
         }
@@ -255,10 +255,12 @@ fn preview(cx: &Context<'_>, change: &ConfigChange<'_>) -> Option<BrokerConfig> 
     Some(config)
 }
 
-/// Parses the name of a broker resource. Any broker can alter the configs of a registered one.
-fn registered_broker(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
+/// Parses the name of a broker resource. Any node can alter the configs of a registered one: with `bootstrap.controllers`, the
+/// Java client sends those of every controller to the active one (KIP-919).
+fn registered_node(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
+    let image = cx.metadata.image();
     match name.parse().map(BrokerId) {
-        Ok(id) if cx.metadata.image().brokers().contains_key(&id) => Ok(id),
+        Ok(id) if image.brokers().contains_key(&id) || image.nodes().contains_key(&id) => Ok(id),
         _ => check_broker_id(cx, name),
     }
 }
