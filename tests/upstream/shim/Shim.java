@@ -28,7 +28,7 @@ public final class Shim {
     /** Names in the classes whose tests connect to a controller, or depend on it being a node of its own. */
     private static final Pattern USES_CONTROLLER = Pattern.compile(
         "(?i)bootstrap.?controller|controller(SocketServer|BoundPorts|ListenerName)|DescribeQuorum|MetadataQuorum|KafkaClusterTestKit"
-            + "|Cordon|ConsumerGroupCommandAuthorizationTest");
+            + "|WrongNodeType|Cordon|ConsumerGroupCommandAuthorizationTest");
 
     private static final Map<Object, Node> NODES = Collections.synchronizedMap(new IdentityHashMap<>());
     private static final Map<String, Cluster> CLUSTERS = new ConcurrentHashMap<>();
