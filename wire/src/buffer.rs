@@ -1,7 +1,7 @@
 //! Aligned, fixed-capacity buffers for direct I/O.
 //!
 //! Owns the only unsafe code of this crate. Invariants:
-//! - A [`Region`] never moves and is freed once, when its last owner is gone.
+//! - A `Region` never moves and is freed once, when its last owner is gone.
 //! - In every buffer the bytes `0..len` are initialised and `len <= capacity`. No `&[u8]` ever covers a byte at or
 //!   beyond `len`.
 //! - [`AlignedBuf`] is the only owner of its region, so it may hand out `&mut [u8]`.

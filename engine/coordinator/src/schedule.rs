@@ -1,7 +1,7 @@
 //! Scheduled delivery for the partitions of schedules that this shard leads (`docs/decisions/0007-scheduled-delivery.md`).
 //!
 //! A partition's log holds both its records and its progress. The leader finds the records that are due next with an
-//! [`index`] of bounded size, and delivers them in *rounds*. A round starts with a [`checkpoint`] that determines its
+//! `index` of bounded size, and delivers them in *rounds*. A round starts with a `checkpoint` that determines its
 //! records, and then sends one idempotent batch to each partition of the [`target`].
 //!
 //! Invariants:

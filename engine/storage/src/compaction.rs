@@ -1,7 +1,7 @@
 //! Log compaction (`cleanup.policy=compact`), following the rules of Kafka's `LogCleaner`.
 //!
-//! One partition is compacted at a time, the dirtiest first ([`selection`]). A job maps each key in the dirty range to
-//! its latest offset ([`offset_map`]), copies the log without superseded records ([`filter`]), and swaps each new
+//! One partition is compacted at a time, the dirtiest first (`selection`). A job maps each key in the dirty range to
+//! its latest offset (`offset_map`), copies the log without superseded records (`filter`), and swaps each new
 //! segment for its sources ([`replacement`]).
 //!
 //! A *round* begins at most once per `log.cleaner.backoff.ms`. It has write-back seal all closed segments of the
@@ -10,7 +10,7 @@
 //! Invariants:
 //! - Source segments are below the last stable offset and sealed in both checkpoint slots.
 //! - Offsets never change, and every offset stays within the range of some segment.
-//! - A poll processes [`WORK_BYTES_PER_POLL`] or one batch. Memory use is the offset map plus I/O buffers.
+//! - A poll processes `WORK_BYTES_PER_POLL` or one batch. Memory use is the offset map plus I/O buffers.
 //! - Files are written only while the job holds the partition's job slot.
 //! - A journaled replacement is always completed. Before that, an I/O error or abort leaves the log unchanged.
 

@@ -3,7 +3,7 @@
 //! All four journal one entry with the partition's complete new state, which supersedes its earlier entries. Retained
 //! batches are therefore sealed in segments first. The log continues in a new segment, so no flushed block is rewritten.
 //!
-//! The two halves of a [handover](crate::handover) are jobs too. A release ends before that entry, and an adoption is a
+//! The two halves of a handover are jobs too. A release ends before that entry, and an adoption is a
 //! truncation that discards nothing.
 //!
 //! Invariants:

@@ -15,7 +15,7 @@
 //! | more, in very many partitions | write | seal |
 //!
 //! A write is *deferred* if its log already has a backlog, or if write-back is behind on a busy device. The records then stay
-//! in the journal. See [`crate::backlog`].
+//! in the journal. See `crate::backlog`.
 //!
 //! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 

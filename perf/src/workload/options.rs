@@ -87,7 +87,7 @@ pub struct RecordOptions {
     /// Value size: fixed (200), a range (100-1000) or size:weight pairs (100:90,10000:10)
     #[arg(long, value_name = "BYTES", default_value = "200")]
     pub record_size: Sizes,
-    /// Key distribution: none, round-robin[:N], uniform[:N] or zipf[:N], for N distinct keys; a key chooses the partition
+    /// Key distribution: none, round-robin, uniform or zipf, optionally with :N for N distinct keys; a key chooses the partition
     #[arg(long, value_name = "KEYS", default_value = "none")]
     pub keys: Keys,
     /// Maximum batch size before compression

@@ -8,7 +8,7 @@
 //! - The log has no gaps. A compacted log keeps the latest record of each key.
 //! - An idempotent producer's records appear at most once and in order.
 //! - The log start offset never decreases, and advances only by DeleteRecords or retention.
-//! - A group never skips records, and its committed offsets never decrease. See also [`ownership`].
+//! - A group never skips records, and its committed offsets never decrease. See also `ownership`.
 //!
 //! The first violation ends the simulation.
 

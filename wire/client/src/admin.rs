@@ -524,7 +524,7 @@ pub fn describe_configs(resources: Vec<Resource>, keys: Option<Vec<String>>, doc
     })
 }
 
-/// Decodes the response to [`describe_configs`].
+/// Decodes the response to [`describe_configs()`].
 pub fn decode_describe_configs(response: &Response) -> Result<Vec<ResourceResult<Vec<ConfigEntry>>>, DecodeError> {
     let response: DescribeConfigsResponse<'_> = response.decode()?;
     let described = |entry: corelog_wire::api::describe_configs::DescribeConfigsResult<'_>| {

@@ -7,9 +7,9 @@ use crate::array::Array;
 use crate::error_code::ErrorCode;
 use crate::ids::TopicId;
 
-/// The [`Member::member_type`] of a member that uses the classic protocol.
+/// The `Member::member_type` of a member that uses the classic protocol.
 pub const CLASSIC_MEMBER: i8 = 0;
-/// The [`Member::member_type`] of a member that uses the consumer protocol.
+/// The `Member::member_type` of a member that uses the consumer protocol.
 pub const CONSUMER_MEMBER: i8 = 1;
 
 request!(ConsumerGroupDescribe: ConsumerGroupDescribeRequest<'a> => ConsumerGroupDescribeResponse<'r>);

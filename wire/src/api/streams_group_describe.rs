@@ -8,7 +8,7 @@ use crate::api::streams_group_topology_description_update::TopologyDescription;
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// The [`DescribedGroup::topology_description_status`] if a description was requested and the broker has none.
+/// The `DescribedGroup::topology_description_status` if a description was requested and the broker has none.
 pub const DESCRIPTION_NOT_STORED: i8 = 1;
 
 request!(StreamsGroupDescribe: StreamsGroupDescribeRequest<'a> => StreamsGroupDescribeResponse<'r>);

@@ -36,7 +36,7 @@ pub struct Extent {
     pub position: u32,
     /// The length in bytes.
     pub len: u32,
-    /// CRC-32C of the payload. For a whole batch, see [`batch_checksum`].
+    /// CRC-32C of the payload. For a whole batch, see `batch_checksum`.
     pub checksum: u32,
     /// The kind of payload.
     pub content: Content,
