@@ -61,7 +61,7 @@ pub struct RunWorkload {
     /// File with the value of every record
     #[arg(long, value_name = "FILE", help_heading = OVERRIDES)]
     pub(super) payload_file: Option<PathBuf>,
-    /// Key distribution: none, round-robin[:N], uniform[:N] or zipf[:N], for N distinct keys
+    /// Key distribution: none, round-robin, uniform or zipf, optionally with :N for N distinct keys
     #[arg(long, value_name = "KEYS", help_heading = OVERRIDES)]
     pub(super) keys: Option<Keys>,
     /// Producers per topic
