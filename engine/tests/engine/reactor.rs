@@ -482,9 +482,10 @@ fn shutdown_completes_in_flight_requests() {
     on_each_backend(|| {
         let server = EchoServer::start(ReactorConfig::default());
         let mut clients: Vec<_> = (0..20).map(|_| server.connect()).collect();
+        // The held request comes last, so that its count shows that both were received.
         for client in &mut clients {
-            client.send(&request(b'H', 3 * MIB));
             client.send(&request(b'W', 100));
+            client.send(&request(b'H', 3 * MIB));
         }
         let mut other = server.connect();
         other.await_counts(|[.., held]| held == 20);
