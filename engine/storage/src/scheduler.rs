@@ -20,13 +20,13 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use chain::Chain;
+use chain::{Chain, written_bytes};
 use corelog_base::io::{Action, IoResult, OpId, Step, StorageTask, WRITE_PIECE_BYTES};
 use corelog_base::types::{Instant, Micros};
 use latency::CommitLatency;
 pub use latency::Device;
 use spare_rate::SpareRate;
-use sustained_rate::SustainedRate;
+use sustained_rate::{SustainedRate, Usage};
 
 use crate::journal::Journal;
 use crate::tail_cache::TailCache;
@@ -179,9 +179,8 @@ pub(crate) struct Scheduler {
     pub(crate) commits: CommitLatency,
     spare: SpareRate,
     sustained: SustainedRate,
-    /// The bytes of commits and the cost of write-back that the device's totals do not have yet.
-    unreported_committed: u64,
-    unreported_write_back: u64,
+    /// The usage that the device's totals do not have yet.
+    unreported: Usage,
     /// Indexed by [`Class`].
     queues: [Queue; 3],
     /// The operations with a piece in flight, each with the cost of that piece.
@@ -200,8 +199,7 @@ impl Scheduler {
         Self {
             spare: SpareRate::new(device.shards()),
             sustained: SustainedRate::default(),
-            unreported_committed: 0,
-            unreported_write_back: 0,
+            unreported: Usage::default(),
             commits: CommitLatency::new(device, sequence),
             queues: Default::default(),
             running: BTreeMap::new(),
@@ -298,7 +296,7 @@ impl Scheduler {
         let queue = &mut self.queues[class as usize];
         queue.in_flight_cost -= cost;
         if class == Class::WriteBack {
-            self.unreported_write_back += cost;
+            self.unreported.write_back_cost += cost;
         }
 
         let result = chain.handle_completion(result);
@@ -350,11 +348,10 @@ impl Scheduler {
         self.input = total;
 
         // The totals are shared between cores, so they are updated only once per period.
-        self.unreported_committed += input.journaled;
+        self.unreported.committed_bytes += input.journaled;
         if self.spare.is_due(now) {
-            let committed = core::mem::take(&mut self.unreported_committed);
-            let write_back = core::mem::take(&mut self.unreported_write_back);
-            self.sustained.update(self.commits.device().record_use(now, committed, write_back));
+            let usage = core::mem::take(&mut self.unreported);
+            self.sustained.update(self.commits.device().record_use(now, usage));
         }
         self.spare.update(now, self.commits.device_delay());
 
@@ -387,6 +384,9 @@ impl Scheduler {
                 queue.tokens -= cost.cast_signed();
             }
             queue.in_flight_cost += cost;
+            if class == Class::WriteBack {
+                self.unreported.written_back_bytes += steps.iter().map(written_bytes).sum::<u64>();
+            }
 
             actions.push(Action::Io { op: chain.op, steps });
             self.running.insert(chain.op, (chain, cost));

@@ -61,6 +61,11 @@ fn total_len(data: &[Bytes]) -> u64 {
     data.iter().map(|buffer| buffer.len() as u64).sum()
 }
 
+/// Returns the bytes that a step writes.
+pub(super) fn written_bytes(step: &Step) -> u64 {
+    if let Step::Write { data, .. } = step { total_len(data) } else { 0 }
+}
+
 fn cost(step: &Step) -> u64 {
     match step {
         Step::Write { data, durable, .. } => total_len(data) + OPERATION_COST * (1 + u64::from(*durable)),

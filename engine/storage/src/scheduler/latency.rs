@@ -7,7 +7,7 @@ use core::sync::atomic::Ordering::Relaxed;
 
 use corelog_base::types::{Instant, Micros};
 
-use super::sustained_rate::DeviceTotals;
+use super::sustained_rate::{DeviceTotals, Usage};
 use crate::JournalWatermarks;
 
 /// A device counts as busy for at least this long after a commit. A shard reports its commits only once per such period, so
@@ -30,6 +30,25 @@ const STALL_MARGIN: Micros = Micros::from_millis(4);
 /// A saturated device takes long for the bytes in flight, and is not sick unless it is slower than this, in bytes per microsecond.
 const SATURATED_BYTES_PER_MICROSECOND: u64 = 16;
 
+/// The total length of intervals that several shards report, with overlaps counted once.
+#[derive(Debug, Default)]
+struct SharedDuration {
+    total: AtomicU64,
+    counted_until: AtomicU64,
+}
+
+impl SharedDuration {
+    fn add(&self, from: Instant, to: Instant) {
+        let counted_until = self.counted_until.fetch_max(to.0, Relaxed);
+        let uncounted_from = from.0.max(counted_until);
+        self.total.fetch_add(to.0.saturating_sub(uncounted_from), Relaxed);
+    }
+
+    fn get(&self) -> Micros {
+        Micros(self.total.load(Relaxed))
+    }
+}
+
 /// The I/O and the commit delay of all shards on a storage device.
 ///
 /// Times are monotonic, in microseconds. The values only guide pacing, so they need no memory ordering.
@@ -37,11 +56,12 @@ const SATURATED_BYTES_PER_MICROSECOND: u64 = 16;
 pub struct Device {
     shards: u32,
     busy_until: AtomicU64,
-    /// The total time for which any commit was delayed, counted up to `delayed_until`.
-    delay: AtomicU64,
-    delayed_until: AtomicU64,
+    /// The total time for which any commit was delayed, and stalled.
+    delay: SharedDuration,
+    stalled: SharedDuration,
     committed_bytes: AtomicU64,
     write_back_cost: AtomicU64,
+    written_back_bytes: AtomicU64,
 }
 
 impl Device {
@@ -50,10 +70,11 @@ impl Device {
         Self {
             shards,
             busy_until: AtomicU64::new(0),
-            delay: AtomicU64::new(0),
-            delayed_until: AtomicU64::new(0),
+            delay: SharedDuration::default(),
+            stalled: SharedDuration::default(),
             committed_bytes: AtomicU64::new(0),
             write_back_cost: AtomicU64::new(0),
+            written_back_bytes: AtomicU64::new(0),
         }
     }
 
@@ -62,21 +83,14 @@ impl Device {
     }
 
     /// Adds a shard's use of the device since its last call, and returns the new totals.
-    pub(super) fn record_use(&self, now: Instant, committed_bytes: u64, write_back_cost: u64) -> DeviceTotals {
-        DeviceTotals {
-            at: now,
-            committed_bytes: self.committed_bytes.fetch_add(committed_bytes, Relaxed) + committed_bytes,
-            write_back_cost: self.write_back_cost.fetch_add(write_back_cost, Relaxed) + write_back_cost,
-            delay: Micros(self.delay.load(Relaxed)),
-        }
-    }
-
-    /// Adds the time from `from` to `to` to the total delay. The commits of several shards overlap, so the part that is
-    /// already counted is left out.
-    fn record_delay(&self, from: Instant, to: Instant) {
-        let counted_until = self.delayed_until.fetch_max(to.0, Relaxed);
-        let uncounted_from = from.0.max(counted_until);
-        self.delay.fetch_add(to.0.saturating_sub(uncounted_from), Relaxed);
+    pub(super) fn record_use(&self, now: Instant, added: Usage) -> DeviceTotals {
+        let add = |total: &AtomicU64, amount: u64| total.fetch_add(amount, Relaxed) + amount;
+        let usage = Usage {
+            committed_bytes: add(&self.committed_bytes, added.committed_bytes),
+            write_back_cost: add(&self.write_back_cost, added.write_back_cost),
+            written_back_bytes: add(&self.written_back_bytes, added.written_back_bytes),
+        };
+        DeviceTotals { at: now, usage, delay: self.delay.get(), stalled: self.stalled.get() }
     }
 }
 
@@ -191,12 +205,13 @@ impl CommitLatency {
         if now <= delayed_from {
             return;
         }
-        self.device.record_delay(delayed_from, now);
+        self.device.delay.add(delayed_from, now);
 
         let stalled_from = (transferred_at + Micros(4 * minimum) + STALL_MARGIN).max(self.stalled_until);
         if now > stalled_from {
             self.stalled.0 += now.0 - stalled_from.0;
             self.stalled_until = now;
+            self.device.stalled.add(stalled_from, now);
         }
     }
 
@@ -234,7 +249,7 @@ impl CommitLatency {
 
     /// Returns the total time for which a commit of any shard was delayed.
     pub(super) fn device_delay(&self) -> Micros {
-        Micros(self.device.delay.load(Relaxed))
+        self.device.delay.get()
     }
 
     /// Returns whether any shard has committed recently, or this one is waiting for a commit.
