@@ -28,6 +28,10 @@ const TAIL_BYTES_PER_SPAN: usize = 4096;
 const SPANS_MIN: usize = 1024;
 /// The backlog's files may exceed its live bytes by a quarter, and by this many files.
 const DEAD_FILES_MAX: u64 = 4;
+/// The [`BacklogStatus::copy_percent`] at which copying outpaces the input. A copy reads and writes each byte.
+pub(crate) const COPY_PERCENT_MAX: u64 = 300;
+/// Each further dead file adds this much. Retention leaves some all the time, and bursts at the full rate would stall commits.
+const COPY_PERCENT_PER_DEAD_FILE: u64 = 25;
 
 /// Sums over the backlogs of a shard's logs, and their order by age.
 #[derive(Debug, Default)]
@@ -88,10 +92,17 @@ pub(crate) struct BacklogLimits {
 pub(crate) struct BacklogStatus {
     /// Writes may be deferred, and the journal may grow for them.
     pub(crate) may_grow: bool,
-    /// The oldest spans must be copied faster than records arrive.
-    pub(crate) must_shrink: bool,
+    /// The I/O with which the oldest spans must be copied, as a percentage of the journal's input.
+    pub(crate) copy_percent: u64,
     /// The disk has little space, so unused journal files must be retired at once.
     pub(crate) is_short_of_space: bool,
+}
+
+impl BacklogStatus {
+    /// Returns whether the oldest spans must be copied even without spare bandwidth.
+    pub(crate) fn must_shrink(&self) -> bool {
+        self.copy_percent > 0
+    }
 }
 
 impl BacklogLimits {
@@ -114,12 +125,14 @@ impl BacklogLimits {
         let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
-        let dead_limit = accounts.bytes + accounts.bytes / 4;
-        let is_mostly_dead = files.saturating_sub(DEAD_FILES_MAX) * journal.geometry().file_len > dead_limit;
+        let files_allowed = (accounts.bytes + accounts.bytes / 4) / journal.geometry().file_len + DEAD_FILES_MAX;
+        let copy_percent = if may_grow || accounts.is_empty() {
+            (files.saturating_sub(files_allowed) * COPY_PERCENT_PER_DEAD_FILE).min(COPY_PERCENT_MAX)
+        } else {
+            COPY_PERCENT_MAX
+        };
 
-        let must_shrink = !accounts.is_empty() && (!may_grow || is_mostly_dead);
-
-        BacklogStatus { may_grow, must_shrink, is_short_of_space }
+        BacklogStatus { may_grow, copy_percent, is_short_of_space }
     }
 }
 

@@ -39,8 +39,6 @@ const PIECE_BYTES: u64 = 256 << 10;
 const IN_FLIGHT_COST_MAX: u64 = 2 * WRITE_PIECE_BYTES;
 /// A bucket holds the tokens of this long at its rate, or one piece if that is more.
 const BURST: Micros = Micros::from_millis(2);
-/// Tokens for copying the backlog per journal byte, when it must shrink. A copy reads and writes each byte.
-const COPY_PER_BYTE: u64 = 3;
 
 /// A kind of paced work, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +86,8 @@ pub(crate) struct Pressure {
     write_back_cost: u64,
     memory_headroom: u64,
     journal_headroom: u64,
-    /// The backlog must be copied faster than records arrive.
-    must_copy: bool,
+    /// The tokens for copying the backlog, as a percentage of the journal's input.
+    copy_percent: u64,
     /// An append, a truncation or shutdown waits for background work.
     is_awaited: bool,
 }
@@ -101,7 +99,7 @@ pub(crate) struct WriteBackDemand {
     pub(crate) ends_at: Option<u64>,
     /// The bytes of the segment writes that have started, and so can no longer be deferred.
     pub(crate) started_bytes: u64,
-    pub(crate) must_copy: bool,
+    pub(crate) copy_percent: u64,
     pub(crate) is_awaited: bool,
 }
 
@@ -118,7 +116,7 @@ impl Pressure {
             write_back_cost: required_bytes + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
             memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes()),
             journal_headroom: (journal.prepared_bytes() + journal.growth_bytes()).saturating_sub(journal_margin),
-            must_copy: demand.must_copy,
+            copy_percent: demand.copy_percent,
             is_awaited: demand.is_awaited || journal.awaits_files() || journal.is_low_on_files(),
         }
     }
@@ -147,7 +145,7 @@ impl Pressure {
                     |bytes: u64, headroom: u64| self.write_back_cost.saturating_mul(bytes) / (headroom + bytes + 1);
                 let pass =
                     share(input.appended, self.memory_headroom).max(share(input.journaled, self.journal_headroom));
-                pass + if self.must_copy { COPY_PER_BYTE * input.journaled } else { 0 }
+                pass + input.journaled * self.copy_percent / 100
             }
             Class::Maintenance => 0,
         }

@@ -24,6 +24,8 @@ const SPARE_BYTES_MAX: usize = 96 << 20;
 /// One chunk doubles up to the limit divided by this. While the limit is exceeded, the dirty partitions share that size:
 /// the flushed start and the unused end of their chunks do not count as dirty, and yet cannot be evicted.
 const DOUBLING_DIVISOR: usize = 8;
+/// Partly flushed batches may take the limit divided by this. Beyond that, write-back seals their segments.
+const PINNED_DIVISOR: u64 = 2;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
 /// The flushed data that is kept while no reader lags.
@@ -38,6 +40,8 @@ pub struct TailAccounts {
     pub memory: usize,
     /// The sum of [`PartitionLog::dirty_bytes`].
     pub dirty_bytes: u64,
+    /// The sum of [`PartitionLog::pinned_bytes`].
+    pub pinned_bytes: u64,
     /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
     pub dirty_partitions: usize,
     /// The sum of [`crate::log::backlog::Backlog::bytes`].
@@ -145,6 +149,13 @@ impl TailCache {
             && self.accounts.dirty_partitions <= self.dirty_partitions_max
     }
 
+    /// Returns whether partly flushed batches take too much memory, and that of `log` is large enough to be worth freeing.
+    pub(crate) fn must_unpin(&self, log: &PartitionLog) -> bool {
+        let TailAccounts { pinned_bytes, dirty_partitions, .. } = self.accounts;
+        let mean = pinned_bytes / dirty_partitions.max(1) as u64;
+        pinned_bytes > self.limit as u64 / PINNED_DIVISOR && log.pinned_bytes() > mean / 2
+    }
+
     /// Holds `frame` if the dirty limit is exceeded.
     #[inline]
     pub(crate) fn hold_frame(&mut self, frame: &Bytes) {
@@ -176,6 +187,7 @@ impl TailCache {
     pub(crate) fn add(&mut self, log: &mut PartitionLog) {
         self.accounts.memory += log.tail.memory();
         self.accounts.dirty_bytes += log.dirty_bytes();
+        self.accounts.pinned_bytes += log.pinned_bytes();
         self.update_dirty(log);
         self.backlog.add(log);
         self.closed_chunks.push(log.id(), log.tail.chunk_count());
@@ -184,6 +196,7 @@ impl TailCache {
     /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data or a backlog.
     pub(crate) fn discard(&mut self, log: &mut PartitionLog) {
         self.accounts.dirty_bytes -= log.dirty_bytes();
+        self.accounts.pinned_bytes -= log.pinned_bytes();
         self.set_dirty(log, false);
         self.backlog.remove(log);
         self.drop_before(log, Offset::MAX);
@@ -236,12 +249,14 @@ impl TailCache {
     ) -> T {
         self.accounts.memory -= log.tail.memory();
         self.accounts.dirty_bytes -= log.dirty_bytes();
+        self.accounts.pinned_bytes -= log.pinned_bytes();
         self.backlog.remove(log);
 
         let result = change(log, &mut self.pool);
 
         self.accounts.memory += log.tail.memory();
         self.accounts.dirty_bytes += log.dirty_bytes();
+        self.accounts.pinned_bytes += log.pinned_bytes();
         self.update_dirty(log);
         self.backlog.add(log);
         result

@@ -39,7 +39,7 @@ use foreign_dir::ForeignDir;
 
 use crate::ab_file::Slot;
 use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
-use crate::backlog::{BacklogLimits, BacklogStatus, take_unused_files};
+use crate::backlog::{BacklogLimits, BacklogStatus, COPY_PERCENT_MAX, take_unused_files};
 use crate::checkpoint::Checkpoint;
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
@@ -363,7 +363,7 @@ impl WriteBack {
         let demand = WriteBackDemand {
             ends_at: self.backlog_status.may_grow.then_some(2 * self.dirty_trigger),
             started_bytes: self.started_bytes(),
-            must_copy: self.backlog_status.must_shrink || self.copier.is_awaited(),
+            copy_percent: if self.copier.is_awaited() { COPY_PERCENT_MAX } else { self.backlog_status.copy_percent },
             is_awaited: is_awaited || blocks_appends,
         };
         Pressure::new(journal, tails, demand)
@@ -445,11 +445,13 @@ impl WriteBack {
 
         // Without room for its extent list, a log can be written only once its backlog is copied. That holds even if
         // the backlog has no journal file of its own yet.
-        status.must_shrink |= self.was_incomplete && !cx.tails.backlog().is_empty();
+        let lacks_list_space = self.was_incomplete && !cx.tails.backlog().is_empty();
 
         // Only another copy shows that the disk has space again.
         let is_exhausted = self.copier.is_out_of_space() && !cx.tails.backlog().is_empty();
-        status.must_shrink |= is_exhausted;
+        if lacks_list_space || is_exhausted {
+            status.copy_percent = COPY_PERCENT_MAX;
+        }
         self.backlog_status = status;
 
         // Besides the files of a pass, the journal needs the previous one, the reserve, and room while the pass runs.
@@ -742,8 +744,10 @@ impl WriteBack {
         }
 
         // Many small tails can fill the dirty budget. Then each of them is written, and if necessary sealed early.
-        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 2;
-        let seals = self.seals_all || (is_under_pressure && self.has_many_partitions);
+        // So can the last batches of many partitions, which are kept whole for the sake of a partial block.
+        let must_unpin = cx.tails.must_unpin(log);
+        let is_under_pressure = must_unpin || self.writes_all || cx.tails.dirty_bytes() > cx.tails.limit() as u64 / 2;
+        let seals = must_unpin || self.seals_all || (is_under_pressure && self.has_many_partitions);
         let is_large = |batch: &Batch| u64::from(batch.size) > SMALL_TAIL_BLOCKS * cx.io.block as u64;
         let ends_in_large_batch = small_plan.is_none() && log.unflushed().next().is_some_and(is_large);
         let target = if ends_in_large_batch { progress.large_batch_target } else { progress.target };
@@ -1052,7 +1056,7 @@ impl WriteBack {
             let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let is_stopping = self.stop != Shutdown::Running;
             let is_awaited = p.is_truncating() || cleaner_awaits_seal(p);
-            let has_more = cx.tails.dirty_bytes() > self.pass_bytes / 2;
+            let has_more = cx.tails.dirty_bytes() > self.pass_bytes / 2 || cx.tails.must_unpin(p);
             if blocks_release || is_stopping || is_awaited || has_more {
                 self.queue.push_back(id);
             }

@@ -193,7 +193,7 @@ impl Copier {
 
     /// Returns whether copying is required, or the device has time for it.
     fn may_work(&mut self, now: Instant, conditions: CopyConditions, cx: &mut CopyContext<'_>) -> bool {
-        if conditions.status.must_shrink || self.is_awaited() {
+        if conditions.status.must_shrink() || self.is_awaited() {
             return true;
         }
         if self.is_idle() && (conditions.policy == WriteBackPolicy::Required || conditions.is_pass_flushing) {
@@ -242,7 +242,7 @@ impl Copier {
     /// Returns the logs of the next round, most urgent first.
     fn candidates(&mut self, conditions: CopyConditions, cx: &CopyContext<'_>) -> Vec<PartitionId> {
         let backlog = cx.tails.backlog();
-        let must_shrink = conditions.status.must_shrink && !conditions.is_stopping;
+        let must_shrink = conditions.status.must_shrink() && !conditions.is_stopping;
 
         // Copying one log frees no journal file, so on a nearly full disk every log waits for its turn.
         let serves_awaited = self.is_awaited() && !(must_shrink && conditions.status.is_short_of_space);

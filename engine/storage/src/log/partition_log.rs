@@ -786,6 +786,11 @@ impl PartitionLog {
         self.segments[first].len.saturating_sub(self.flushed.position) + later
     }
 
+    /// Returns the flushed bytes of the first unflushed batch. They stay in memory until its last block is flushed too.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.flushed.position.saturating_sub(self.flushed.offset_position)
+    }
+
     /// Returns the ordinal of the oldest journal file holding an unflushed batch.
     pub(crate) fn oldest_needed_ordinal(&self) -> Option<u64> {
         self.unflushed().map(|b| b.ordinal).min()

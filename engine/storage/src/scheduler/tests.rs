@@ -16,7 +16,7 @@ const RELAXED: Pressure = Pressure {
     write_back_cost: 100 * MIB,
     memory_headroom: 100 * MIB,
     journal_headroom: 100 * MIB,
-    must_copy: false,
+    copy_percent: 0,
     is_awaited: false,
 };
 
@@ -66,7 +66,10 @@ fn write_back_follows_input_and_pressure() {
 fn required_copying_outpaces_the_journal() {
     let idle = Pressure { write_back_cost: 0, ..RELAXED };
     assert_eq!(mebibytes_done(StorageTask::Backlog, idle, MIB, 100), 1);
-    assert!((290..310).contains(&mebibytes_done(StorageTask::Backlog, Pressure { must_copy: true, ..idle }, MIB, 100)));
+
+    let done = |copy_percent| mebibytes_done(StorageTask::Backlog, Pressure { copy_percent, ..idle }, MIB, 100);
+    assert!((290..310).contains(&done(crate::backlog::COPY_PERCENT_MAX)));
+    assert!((22..30).contains(&done(25)));
 }
 
 #[test]

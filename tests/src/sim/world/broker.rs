@@ -652,6 +652,7 @@ fn sum_tails(logs: &LogStore) -> TailAccounts {
     for log in logs.iter() {
         sum.memory += log.tail().memory();
         sum.dirty_bytes += log.dirty_bytes();
+        sum.pinned_bytes += log.pinned_bytes();
         sum.dirty_partitions += usize::from(log.unflushed().next().is_some());
         sum.backlog_bytes += log.backlog().bytes();
         sum.backlog_spans += log.backlog().len();

@@ -112,3 +112,22 @@ fn unused_chunk_capacity_stays_near_the_tail_budget() {
     assert!(stats.dirty_bytes > stats.tail_bytes_max * 2 / 3, "{stats:?}");
     assert!(stats.tail_bytes < stats.tail_bytes_max * 9 / 8, "{stats:?}");
 }
+
+#[test]
+fn large_batches_of_many_partitions_stay_within_the_tail_budget() {
+    const PARTITIONS: i32 = 200;
+    let mut store = Store::with_config(config(64 << 20, MEMORY_BYTES_MIN), 0, 1 << 30, false);
+    let topic_config = store.logs.partition(store.id(0)).config().clone();
+
+    // Each ends in a partial block. Together they are nearly twice the tail cache, and fit into one journal file.
+    let batch = build(0, LeaderEpoch(0), store.now.wall_ms + 1, 300_000, None);
+    for index in 0..PARTITIONS {
+        let id = store.logs.create(TOPIC, "t", 10 + index, LeaderEpoch(0), topic_config.clone());
+        store.logs.append_as_follower(store.now, id, &parse(&batch), Reserve::Denied).unwrap();
+        store.run_until_idle();
+
+        let stats = store.logs.stats();
+        assert!(stats.tail_bytes < stats.tail_bytes_max * 9 / 8, "after {index} partitions: {stats:?}");
+    }
+    assert!(store.logs.tail_accounts().pinned_bytes > 0, "segments are sealed only as far as necessary");
+}
