@@ -24,7 +24,7 @@ const PIN_PREFIX: &str = "#pinned.";
 /// A disk is relieved above this use, in percent, until it is below the next.
 const RELIEF_START_PERCENT: u64 = 80;
 const RELIEF_END_PERCENT: u64 = 75;
-/// Relief moves a replica only to a disk that then has this many percentage points less in use than its source.
+/// Relief moves a replica only to a disk that then has this many percentage points less in use than its source had.
 const RELIEF_MARGIN_PERCENT: u64 = 10;
 /// A disk takes further replicas up to this use, or slightly above the mean, but never above the last.
 const RECEIVE_PERCENT: u64 = 70;
@@ -184,11 +184,11 @@ impl<'a> Cluster<'a> {
         self.observed.sizes.get(&key).copied().unwrap_or(0)
     }
 
-    /// Returns whether every broker is either lost or healthy, and no partition is being reassigned.
+    /// Returns whether every broker is either lost or healthy, and no reassignment is running. One without a leader may never end.
     fn is_stable(&self) -> bool {
         let mut brokers = self.image.brokers().values().filter(|broker| !self.observed.lost.contains(&broker.id));
         brokers.all(|broker| !broker.is_fenced && !self.demoted.contains(&broker.id))
-            && self.partitions().all(|(_, partition)| !partition.is_reassigning())
+            && self.partitions().all(|(_, partition)| !partition.is_reassigning() || partition.leader.is_none())
     }
 
     /// Returns whether a broker may get a replica of `bytes`, if its disk may then be filled to `percent`.
@@ -279,8 +279,7 @@ impl<'a> Cluster<'a> {
                     break;
                 }
 
-                let left = DiskUse { used: disk.used.saturating_sub(size), ..disk };
-                let percent_max = left.percent().saturating_sub(RELIEF_MARGIN_PERCENT).min(RELIEF_END_PERCENT);
+                let percent_max = disk.percent().saturating_sub(RELIEF_MARGIN_PERCENT).min(RELIEF_END_PERCENT);
                 let replicas = &partition.replicas;
                 let is_usable = |id: &&BrokerId| {
                     let keeps_racks =
@@ -300,7 +299,7 @@ impl<'a> Cluster<'a> {
 
     fn is_movable(&self, key: Key, partition: &PartitionAssignment) -> bool {
         let is_complete = partition.isr.len() == partition.replicas.len();
-        is_complete && !self.pinned.contains(&key)
+        is_complete && !partition.is_reassigning() && !self.pinned.contains(&key)
     }
 
     fn even_out(&mut self, moves_max: usize) -> Vec<Move> {

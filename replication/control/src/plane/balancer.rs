@@ -42,6 +42,8 @@ pub(super) struct Balancer {
     usage: BTreeMap<BrokerId, (Usage, Instant)>,
     /// The brokers that have replicas and do not run, each since the controller has noticed that.
     gone_since: BTreeMap<BrokerId, Instant>,
+    /// Those among them whose timeout had passed at the last step.
+    lost: BTreeSet<BrokerId>,
     relieved_at: BTreeMap<BrokerId, Instant>,
     /// The brokers that take part, and when they last changed.
     running: (Vec<BrokerId>, Option<Instant>),
@@ -92,6 +94,7 @@ impl Balancer {
             return Vec::new();
         }
 
+        self.update_lost(cx);
         let mut records = self.finish_moves(cx);
         if records.is_empty() {
             self.plan(cx);
@@ -116,9 +119,17 @@ impl Balancer {
         self.usage.retain(|id, _| image.is_unfenced(*id));
     }
 
-    fn lost(&self, cx: &Context<'_>) -> BTreeSet<BrokerId> {
+    fn update_lost(&mut self, cx: &Context<'_>) {
         let timeout = Micros::from_millis(cx.config.replication.balancer_node_timeout_ms);
-        self.gone_since.iter().filter(|(_, since)| cx.now >= since.saturating_add(timeout)).map(|(id, _)| *id).collect()
+        let expired = self.gone_since.iter().filter(|(_, since)| cx.now >= since.saturating_add(timeout));
+        let lost: BTreeSet<BrokerId> = expired.map(|(id, _)| *id).collect();
+
+        // Replacements must not wait for earlier moves, which may be throttled or have lost their only source.
+        if !lost.is_subset(&self.lost) {
+            self.planned.clear();
+            self.started.clear();
+        }
+        self.lost = lost;
     }
 
     /// Gives the partitions that have moved their preferred leaders, and cancels the moves to lost brokers.
@@ -143,7 +154,7 @@ impl Balancer {
             records.push(MetadataRecord::ElectLeaders { is_unclean: false, partitions: elections });
         }
 
-        let lost = self.lost(cx);
+        let lost = &self.lost;
         if !lost.is_empty() {
             let pinned = balancer::pinned(image);
             for topic in image.topics() {
@@ -175,7 +186,7 @@ impl Balancer {
 
         self.relieved_at.retain(|_, at| cx.now < *at + RELIEF_MEMORY);
         let mut observed = Observations {
-            lost: self.lost(cx),
+            lost: self.lost.clone(),
             relieved: self.relieved_at.keys().copied().collect(),
             ..Observations::default()
         };

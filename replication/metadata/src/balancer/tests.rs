@@ -149,3 +149,30 @@ fn replicas_that_share_a_rack_are_spread() {
     assert_eq!(world.settle()[..3], [Reason::SharedRack; 3]);
     assert_eq!((world.replicas(1) + world.replicas(2), world.replicas(3), world.replicas(4)), (3, 3, 3));
 }
+
+#[test]
+fn disk_with_few_large_replicas_is_relieved() {
+    let mut world = World::new(4, 2);
+    world.observed.sizes.values_mut().for_each(|size| *size = 37 * GB);
+    let disks = [(1, 85), (2, 75), (3, 75), (4, 11)];
+    world.observed.disks = disks.map(|(id, used)| (BrokerId(id), DiskUse { used: used * GB, total: 100 * GB })).into();
+
+    let moves = plan(&world.cluster.image, &world.observed, 4);
+    assert_eq!(moves.iter().map(|it| it.reason).collect::<Vec<_>>(), [Reason::FillingDisk(BrokerId(1), 85)]);
+}
+
+#[test]
+fn move_that_has_lost_its_only_source_stops_no_others() {
+    let mut world = World::new(5, 13);
+    let partition = PartitionIndex(0);
+    let reassign = |id| MetadataRecord::Reassign { topic_id: TOPIC, partition, target: Some(vec![BrokerId(id)]) };
+    world.cluster.apply(&[reassign(5)]);
+    world.catch_up(partition);
+    world.cluster.apply(&[reassign(1)]);
+    world.fence(5);
+    assert!(world.partitions()[0].is_reassigning() && world.partitions()[0].leader.is_none());
+
+    world.observed.lost.insert(BrokerId(5));
+    world.settle();
+    assert_eq!(world.replicas(4), 9);
+}
