@@ -172,6 +172,13 @@ fn cluster_scenarios_pass() {
     }
 }
 
+/// Of five brokers, two are demoted at a time, and share a partition.
+#[test]
+#[ignore = "full tier"]
+fn recovered_broker_replaces_a_sick_one_in_the_isr() {
+    check_seeds(&["--scenario", "sick-node"], 55, 1);
+}
+
 #[test]
 fn cluster_runs_are_deterministic() {
     let run = |jobs| simulate(&["--cluster", "--seeds", "2", "--length", by_tier("2", "6", "12"), "--jobs", jobs]);

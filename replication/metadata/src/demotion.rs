@@ -4,7 +4,8 @@
 //! A demoted broker stays registered and keeps replicating. The demotion is a [fact](MetadataImage::fact), and takes effect
 //! through ordinary leader transfers and ISR changes.
 //!
-//! Invariant: a demotion shrinks no ISR below `min.insync.replicas` or [`ISR_MIN`], and leaves no partition without a leader.
+//! Invariant: a demotion shrinks no ISR below `min.insync.replicas`, and leaves no partition without a leader. Only a follower that
+//! does not reach its leader is removed from an ISR of [`ISR_MIN`].
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -16,7 +17,7 @@ use crate::{BrokerList, IsrChange, LeaderTransfer, MetadataImage, MetadataRecord
 /// The fact of a demoted broker. Its value is the reason.
 pub const DEMOTED_FACT: &str = "#demoted";
 
-/// The smallest ISR that a demotion leaves, whatever `min.insync.replicas` allows.
+/// The smallest ISR that slowness leaves, whatever `min.insync.replicas` allows.
 pub const ISR_MIN: usize = 2;
 
 impl MetadataImage {
@@ -39,8 +40,14 @@ pub fn set_demotion(broker_id: BrokerId, reason: Option<String>) -> MetadataReco
 }
 
 /// Returns the records that take leaderships and ISR memberships from the `demoted` brokers, as many as fit into one entry.
+///
+/// Each of the `broken_links` is a broker, and another one that it does not reach.
 #[must_use]
-pub fn evacuate(image: &MetadataImage, demoted: &[BrokerId]) -> Vec<MetadataRecord> {
+pub fn evacuate(
+    image: &MetadataImage,
+    demoted: &[BrokerId],
+    broken_links: &[(BrokerId, BrokerId)],
+) -> Vec<MetadataRecord> {
     if demoted.is_empty() {
         return Vec::new();
     }
@@ -70,9 +77,20 @@ pub fn evacuate(image: &MetadataImage, demoted: &[BrokerId]) -> Vec<MetadataReco
             partition_epoch = PartitionEpoch(partition_epoch.0.saturating_add(1));
         }
 
-        let spare = partition.isr.len().saturating_sub(image.min_isr(topic, partition).max(ISR_MIN));
-        let removable = partition.isr.iter().copied().filter(|id| demoted.contains(id) && *id != leader);
-        let remove: Vec<BrokerId> = removable.take(spare).collect();
+        // A follower that is cut off stores nothing, so it goes first, and waiting for it would protect no record.
+        let is_cut_off = |id: BrokerId| broken_links.contains(&(id, leader));
+        let mut removable: BrokerList =
+            partition.isr.iter().copied().filter(|id| demoted.contains(id) && *id != leader).collect();
+        removable.sort_by_key(|id| !is_cut_off(*id));
+
+        let min_isr = image.min_isr(topic, partition);
+        let mut remove = Vec::new();
+        for id in removable {
+            let members_min = if is_cut_off(id) { min_isr } else { min_isr.max(ISR_MIN) };
+            if partition.isr.len() - remove.len() > members_min {
+                remove.push(id);
+            }
+        }
         if !remove.is_empty() {
             let topic_id = topic.id();
             let change = IsrChange { topic_id, partition: partition.index, partition_epoch, add: Vec::new(), remove };
@@ -92,15 +110,16 @@ mod tests {
     use crate::ids::PartitionIndex;
     use crate::testing::{Cluster, TOPIC};
 
-    /// Returns the leader and the ISR of each partition after demoting `demoted`.
+    /// Returns the leader and the ISR of each partition after demoting `demoted`. Broker 5 does not reach broker 4.
     fn after_demoting(assignments: &[&[i32]], min_isr: u32, demoted: &[i32]) -> Vec<(i32, Vec<i32>)> {
         let mut cluster = Cluster::new(5);
         cluster.apply(&[MetadataRecord::DefaultMinIsr(min_isr)]);
         cluster.create("t", assignments);
 
         let demoted: Vec<BrokerId> = demoted.iter().copied().map(BrokerId).collect();
-        cluster.apply(&evacuate(&cluster.image, &demoted));
-        assert_eq!(evacuate(&cluster.image, &demoted), [], "one entry completes the change");
+        let links = [(BrokerId(5), BrokerId(4))];
+        cluster.apply(&evacuate(&cluster.image, &demoted, &links));
+        assert_eq!(evacuate(&cluster.image, &demoted, &links), [], "one entry completes the change");
 
         let state = |index| {
             let partition = cluster.image.partition(TOPIC, PartitionIndex(index)).unwrap();
@@ -113,6 +132,14 @@ mod tests {
     fn leaderships_and_isr_memberships_are_taken() {
         let after = after_demoting(&[&[1, 2, 3], &[3, 1, 2], &[2, 3, 4]], 1, &[1]);
         assert_eq!(after, [(2, [2, 3].into()), (3, [3, 2].into()), (2, [2, 3, 4].into())]);
+    }
+
+    #[test]
+    fn follower_that_does_not_reach_its_leader_leaves_an_isr_of_two() {
+        let after = after_demoting(&[&[5, 4], &[4, 5], &[3, 5]], 1, &[5]);
+        assert_eq!(after, [(4, [4].into()), (4, [4].into()), (3, [3, 5].into())]);
+        assert_eq!(after_demoting(&[&[4, 5]], 2, &[5]), [(4, [4, 5].into())]);
+        assert_eq!(after_demoting(&[&[4, 1, 5]], 1, &[1, 5]), [(4, [4, 1].into())]);
     }
 
     #[test]

@@ -91,6 +91,8 @@ struct Session {
     response: Response,
     /// Whether a response is due even if it is empty.
     is_pinged: bool,
+    /// Whether it has carried a replication request. Other connections are not pinged.
+    is_replicating: bool,
     is_disk_low: bool,
     last_request_at: Instant,
     expires_at: Instant,
@@ -129,6 +131,7 @@ impl FollowerSessions {
             offset_updates: Deferred::default(),
             response: Response::default(),
             is_pinged: false,
+            is_replicating: false,
             is_disk_low: false,
             last_request_at: cx.now.monotonic,
             expires_at: cx.now.monotonic + SESSION_TIMEOUT,
@@ -253,6 +256,11 @@ impl FollowerSessions {
             if !session.response.is_empty() || session.is_pinged {
                 session.flush(cx);
             }
+
+            // Behind a broken link, its streams would still look caught up, and return it to the ISRs that it has just left.
+            if table.avoided.demoted.contains(&session.follower) && session.is_replicating {
+                session.expires_at = session.last_request_at + SILENCE_MAX;
+            }
             if session.expires_at <= now {
                 expired = Some(session.connection);
             }
@@ -279,6 +287,7 @@ impl Session {
         table: &mut ReplicaTable,
         request: &Request,
     ) -> Result<(), ProtocolError> {
+        self.is_replicating = true;
         self.last_request_at = cx.now.monotonic;
         self.expires_at = cx.now.monotonic + SESSION_TIMEOUT;
         self.credit = (self.credit + i64::from(request.credit)).min(CREDIT_MAX);

@@ -67,6 +67,7 @@ struct Record {
     /// The last time at which it was fenced.
     fenced_at: Option<Instant>,
     demotions: u32,
+    demoted_at: Option<Instant>,
     restored_at: Option<Instant>,
 }
 
@@ -99,6 +100,8 @@ pub(super) struct Demotions {
     brokers: BTreeMap<BrokerId, Record>,
     /// The offset of an image in which the demoted brokers had nothing left to give up, and the restored ones nothing to get back.
     settled_at: MetadataOffset,
+    /// The broken links at that time.
+    settled_links: Vec<(BrokerId, BrokerId)>,
     /// Whether entries that take leaderships were proposed since then.
     is_evacuating: bool,
     /// The offset by which the last of those entries was applied.
@@ -191,11 +194,11 @@ impl Demotions {
 
         if let Some((id, reason, mark)) = self.find_outlier(cx, &demoted) {
             let mut records = Vec::from([set_demotion(id, Some(reason.clone()))]);
-            records.extend(evacuate(image, &[&demoted[..], &[id]].concat()));
+            records.extend(evacuate(image, &[&demoted[..], &[id]].concat(), &self.broken_links(cx, BROKEN_TIME)));
             return Some((records, Step::Demote(id, reason, mark)));
         }
 
-        // A broker that has recovered must not keep a sick one from being demoted.
+        // A broker that has recovered must not keep a sick one from being demoted, or in an ISR that needs one of them.
         for &id in &demoted {
             let has_recovered = self
                 .brokers
@@ -203,7 +206,11 @@ impl Demotions {
                 .and_then(|it| it.healthy_since)
                 .is_some_and(|at| cx.now >= at + EARLY_RESTORATION);
             let others: Vec<BrokerId> = demoted.iter().copied().filter(|other| *other != id).collect();
-            if has_recovered && self.find_outlier(cx, &others).is_some_and(|(outlier, ..)| outlier != id) {
+            let demoted_at = |id: &BrokerId| self.brokers.get(id).and_then(|it| it.demoted_at);
+            let is_superseded = others.iter().any(|other| demoted_at(other) > demoted_at(&id));
+            if has_recovered
+                && (is_superseded || self.find_outlier(cx, &others).is_some_and(|(outlier, ..)| outlier != id))
+            {
                 return Some(([set_demotion(id, None)].into(), Step::Restore(id)));
             }
         }
@@ -218,6 +225,7 @@ impl Demotions {
                 let record = self.brokers.entry(id).or_default();
                 let is_forgotten = record.restored_at.take().is_some_and(|at| cx.now >= at + MEMORY);
                 record.demotions = if is_forgotten { 1 } else { record.demotions + 1 };
+                record.demoted_at = Some(cx.now);
                 record.healthy_since = None;
                 self.is_evacuating = true;
 
@@ -237,11 +245,12 @@ impl Demotions {
     /// Continues taking leaderships from the demoted brokers, and returning them to the restored ones.
     fn settle(&mut self, cx: &Context<'_>, demoted: &[BrokerId]) -> Option<(Vec<MetadataRecord>, Step)> {
         let image = cx.log.image();
-        if image.offset() == self.settled_at {
+        let links = self.broken_links(cx, BROKEN_TIME);
+        if image.offset() == self.settled_at && links == self.settled_links {
             return None;
         }
 
-        let records = evacuate(image, demoted);
+        let records = evacuate(image, demoted, &links);
         if !records.is_empty() {
             return Some((records, Step::Evacuate));
         }
@@ -256,6 +265,7 @@ impl Demotions {
         let records = if others.len() < image.brokers().len() { balance_leaders(image, &others) } else { Vec::new() };
         if records.is_empty() {
             self.settled_at = image.offset();
+            self.settled_links = links;
             return None;
         }
         Some((records, Step::Return))

@@ -122,6 +122,11 @@ impl Plan {
                 };
                 faults = (0..SICK_FOR.as_secs()).map(stall).collect();
             }
+            // The broken link may separate the only two replicas.
+            2 | 8 => {
+                plan.topics[0] = topic("plain", 6, &[("min.insync.replicas", "1")]);
+                plan.topics[0].replication_factor = Some(2);
+            }
             // Another node has just recovered, and is still demoted.
             7 => {
                 faults[0].1 = Target::Node(1);

@@ -37,6 +37,13 @@ pub(super) const SICK_NODE_MUTANTS: &[Mutant] = &[
         mutated: "|| (avoided.demoted.contains(&follower.broker) && !needs_demoted && !MUTANT);",
     },
     Mutant {
+        name: "cut-off-follower-stays",
+        breaks: "an ISR of two keeps a follower that does not reach its leader",
+        file: "replication/metadata/src/demotion.rs",
+        original: "broken_links.contains(&(id, leader));",
+        mutated: "broken_links.contains(&(id, leader)) && !MUTANT;",
+    },
+    Mutant {
         name: "restored-while-sick",
         breaks: "a probation ends although the fault lasts",
         file: DEMOTIONS,
