@@ -208,6 +208,13 @@ impl Connect {
         }
     }
 
+    /// Connects to the broker at `address` instead of a bootstrap broker, if it responds within `timeout`.
+    pub(crate) fn connect_to(&self, address: &Address, timeout: Duration) -> Option<Driver> {
+        let mut driver = Driver::new(ClientConfig { bootstrap: vec![address.clone()], ..self.config() });
+        driver.connect(timeout.min(self.timeout())).ok()?;
+        Some(driver)
+    }
+
     fn unreachable(&self, error: &Unreachable) -> Failure {
         let Unreachable(failures) = error;
         for (address, error) in failures {

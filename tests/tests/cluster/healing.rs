@@ -6,10 +6,11 @@ use std::process::{Child, Command, Stdio};
 
 use corelog_client::health;
 use corelog_tests::crash::mounts::{self, Mounted};
-use corelog_tests::harness::broker::{Options, http_get, new_work_dir, shard_metrics};
+use corelog_tests::harness::broker::{Broker, Options, binary, http_get, new_work_dir, shard_metrics};
 use corelog_tests::harness::client::{Client, batch_of_size};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::network::{NETWORK, Network};
 use corelog_tests::harness::wait_until;
 use corelog_wire::error_code::ErrorCode;
 use tempfile::NamedTempFile;
@@ -231,4 +232,62 @@ fn balancer_replaces_a_lost_node() {
 
     let logs = [1, 2].map(|id| cluster.node(id).stderr()).concat();
     assert!(logs.contains("balancer: moving t-0") && logs.contains("broker 3 has been gone"), "{logs}");
+}
+
+/// Runs the command line through one node, and returns its standard output.
+fn run_through(node: &Broker, arguments: &str) -> String {
+    let output = Command::new(binary()).args(arguments.split(' ')).args(["-b", &node.bootstrap()]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn stuck_move_does_not_keep_a_lost_node_from_being_replaced() {
+    let options = Cluster::small().set("corelog.balancer.node.timeout.ms", "1000");
+    let mut cluster = Cluster::start_with(3, options);
+    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic_with_min_isr("slow", PARTITIONS, 1, 1);
+    (0..PARTITIONS).for_each(|partition| client.produce("slow", partition, &values("v", 4_000)));
+
+    // At 1 KiB/s, a move takes an hour.
+    for side in ["leader", "follower"] {
+        run_through(cluster.node(1), &format!("config set topic:slow {side}.replication.throttled.replicas=*"));
+        run_through(cluster.node(1), &format!("config set broker {side}.replication.throttled.rate=1024"));
+    }
+    cluster.add(4);
+    client.wait_for_brokers(&[1, 2, 3, 4]);
+    run_through(cluster.node(1), "config set broker corelog.balancer.mode=on");
+    wait_until("a move starts", || (1..=4).any(|id| cluster.node(id).stderr().contains("balancer: moving slow-")));
+
+    client.create_topic("t", 4, 3);
+    assert!(client.wait_in_sync("t", 3).iter().any(|it| it.replicas.contains(&3)));
+    cluster.node_mut(3).kill();
+    client.wait_for_partitions("t", |it| it.isr.len() == 3 && !it.replicas.contains(&3));
+    let slow = client.wait_for_partitions("slow", |_| true);
+    assert!(slow.iter().any(|it| it.replicas.len() == 2), "the move has ended: {slow:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn health_names_a_broken_link_to_the_controller_through_any_node() {
+    let network = Network::enter(3);
+    let options = Cluster::small().set("corelog.peer.secret", "the secret of this test");
+    let mut cluster = Cluster::new(3, options).in_network(NETWORK);
+    (1..=3).for_each(|id| cluster.spawn(id, network.place(id, cluster.options(id))));
+    cluster.wait_ready();
+    let mut client = ClusterClient::new(&cluster.bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    let controller = client.wait_for_voters(&[1, 2, 3]);
+
+    // With both of its links broken, a change of the controller cannot reconnect it.
+    let cut_off = controller % 3 + 1;
+    for other in (1..=3).filter(|id| *id != cut_off) {
+        network.block(cut_off, other);
+    }
+    let expected = format!("node {cut_off} is fenced\nnode {cut_off} runs, but has no link to the active controller");
+    for id in [controller, cut_off] {
+        wait_until(&expected, || run_through(cluster.node(id), "cluster health").starts_with(&expected));
+    }
 }

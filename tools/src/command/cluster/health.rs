@@ -93,8 +93,7 @@ impl Health {
 
 impl Report {
     fn read(connect: &Connect) -> Result<Self, Failure> {
-        let mut admin = Admin::connect(connect)?;
-        let mut survey = Survey::read(&mut admin)?;
+        let (mut survey, mut admin) = Survey::read(connect)?;
 
         let mut problems = Vec::new();
         if let Some(reason) = &survey.quorum_loss {
@@ -106,6 +105,10 @@ impl Report {
             }
             if let Some(reason) = &node.demotion {
                 problems.push(format!("node {id} is demoted: {reason}"));
+            } else if let Some(controller) = survey.controller()
+                && node.is_cut_off(connect)
+            {
+                problems.push(format!("node {id} runs, but has no link to the active controller, node {controller}"));
             }
         }
         for (state, label) in [

@@ -7,7 +7,7 @@ use corelog_client::cluster_admin::TopicPartition;
 use corelog_client::health::PartitionState;
 use serde_json::{Value, json};
 
-use super::admin::{Admin, id_list};
+use super::admin::id_list;
 use super::survey::{Node, Survey};
 use crate::connect::Connect;
 use crate::denial::is_denial;
@@ -34,7 +34,7 @@ struct Listed<'a> {
 
 /// Fails after printing the status if the quorum is lost, because the metadata is then no longer updated.
 pub(super) fn run(connect: &Connect, json: bool) -> Result<(), Failure> {
-    let status = Status::read(&mut Admin::connect(connect)?)?;
+    let status = Status::read(connect)?;
     show(|out| if json { out.json(&status.to_json()) } else { status.print(out) })?;
     status.survey.failures.iter().for_each(notice);
 
@@ -45,14 +45,16 @@ pub(super) fn run(connect: &Connect, json: bool) -> Result<(), Failure> {
 }
 
 impl Status {
-    fn read(admin: &mut Admin) -> Result<Self, Failure> {
-        let mut status = Self { survey: Survey::read(admin)?, cordoned: BTreeSet::new(), throttles: BTreeMap::new() };
+    fn read(connect: &Connect) -> Result<Self, Failure> {
+        let (survey, mut admin) = Survey::read(connect)?;
+        let mut status = Self { survey, cordoned: BTreeSet::new(), throttles: BTreeMap::new() };
         for id in status.survey.working_brokers() {
             if status.survey.failures.iter().any(|message| is_denial(message)) {
                 break;
             }
 
-            let settings = status.survey.optional(admin, |admin| Ok((admin.is_cordoned(id)?, admin.throttle(id)?)));
+            let settings =
+                status.survey.optional(&mut admin, |admin| Ok((admin.is_cordoned(id)?, admin.throttle(id)?)));
             let Some((is_cordoned, throttle)) = settings else { continue };
             if is_cordoned {
                 status.cordoned.insert(id);

@@ -14,6 +14,7 @@ use corelog_client::health::{self, PartitionState};
 use corelog_wire::error_code::ErrorCode;
 
 use super::admin::{Admin, ENTRIES_PER_REQUEST, OPTIONAL_TIMEOUT, Partitions, RequestError, id_list, running};
+use crate::connect::Connect;
 use crate::exit::Failure;
 use crate::output::count;
 
@@ -23,8 +24,11 @@ const REPORT_WAIT: Duration = Duration::from_secs(1);
 /// The controller derives the time of a report from two clocks, so the same report can get slightly different times.
 const JITTER_MS: i64 = 100;
 
-/// Silence after which a dedicated controller counts as unreachable.
+/// Silence after which a node counts as out of contact with the controller.
 const SILENCE_MAX_MS: i64 = 5_000;
+
+/// Time for which a fenced broker is probed. An isolated one delays new connections by half a second.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A broker, a quorum member, or an unregistered node that still has replicas.
 #[derive(Default)]
@@ -33,6 +37,8 @@ pub(super) struct Node {
     pub(super) member: Option<QuorumMember>,
     /// Not fenced, but does not respond.
     pub(super) is_unreachable: bool,
+    /// Has not reported to the active controller for some seconds.
+    is_silent: bool,
     /// The reason why it is demoted, if it is.
     pub(super) demotion: Option<String>,
     pub(super) leaders: usize,
@@ -48,6 +54,12 @@ impl Node {
             None if self.replicas > 0 => Some("unregistered"),
             Some(_) | None => self.is_unreachable.then_some("unreachable"),
         }
+    }
+
+    /// Returns whether it is fenced for lack of contact with the controller, although it responds to this client.
+    pub(super) fn is_cut_off(&self, connect: &Connect) -> bool {
+        let Some(broker) = &self.broker else { return false };
+        broker.is_fenced && self.is_silent && connect.connect_to(&broker.address, PROBE_TIMEOUT).is_some()
     }
 
     pub(super) fn is_voter(&self) -> bool {
@@ -68,7 +80,24 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn read(admin: &mut Admin) -> Result<Self, Failure> {
+    /// Returns the state, and the client that has read it.
+    pub(super) fn read(connect: &Connect) -> Result<(Self, Admin), Failure> {
+        let mut admin = Admin::connect(connect)?;
+        let mut survey = Self::read_with(&mut admin)?;
+
+        // A broker that is cut off from the controller has stale metadata, and takes the quorum for lost.
+        if survey.quorum_loss.is_some()
+            && let Some(id) = broker_with_controller(&mut admin, &survey.working_brokers())
+            && let Some(broker) = &survey.nodes[&id].broker
+            && let Some(driver) = connect.connect_to(&broker.address, OPTIONAL_TIMEOUT)
+        {
+            admin.driver = driver;
+            survey = Self::read_with(&mut admin)?;
+        }
+        Ok((survey, admin))
+    }
+
+    fn read_with(admin: &mut Admin) -> Result<Self, Failure> {
         let (cluster_id, brokers) = admin.brokers()?;
         let mut survey = Self {
             cluster_id,
@@ -133,8 +162,9 @@ impl Survey {
                 continue;
             }
             node.member = Some(*member);
+            node.is_silent = now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
             if node.broker.is_none() && member.is_voter {
-                node.is_unreachable = now_ms.saturating_sub(member.last_seen_ms) > SILENCE_MAX_MS;
+                node.is_unreachable = node.is_silent;
             }
         }
 
@@ -249,6 +279,30 @@ impl Survey {
     pub(super) fn under_replicated(&self) -> impl Iterator<Item = (&TopicPartition, &PartitionDescription)> {
         self.in_state(PartitionState::UnderMinIsr).chain(self.in_state(PartitionState::UnderReplicated))
     }
+}
+
+/// Asks brokers concurrently, and returns the first that reaches an active controller. A sole broker was already asked.
+fn broker_with_controller(admin: &mut Admin, brokers: &[i32]) -> Option<i32> {
+    if brokers.len() < 2 {
+        return None;
+    }
+
+    let timeout = admin.timeout.min(OPTIONAL_TIMEOUT);
+    let (client, now) = admin.driver.client_mut();
+    let probe = |id: &i32| Call { timeout: Some(timeout), ..cluster_admin::describe_quorum().to(Target::Broker(*id)) };
+    let calls: Vec<_> = brokers.iter().map(|id| (*id, client.call(now, probe(id)))).collect();
+
+    admin.driver.until(timeout, |client| {
+        for (id, call) in &calls {
+            if let Some(Ok(response)) = client.take_response(*call)
+                && let Ok(Ok(quorum)) = cluster_admin::decode_describe_quorum(&response)
+                && quorum.leader.is_some()
+            {
+                return Some(*id);
+            }
+        }
+        None
+    })
 }
 
 /// Probes brokers concurrently, with a request that needs no ACL.
