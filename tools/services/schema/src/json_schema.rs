@@ -3,6 +3,7 @@
 //! A `$ref` resolves only within the schema and its dependencies. `format` is an annotation, and is not checked.
 
 mod compatibility;
+mod counting;
 mod pattern;
 mod validation;
 

@@ -166,6 +166,21 @@ fn json_schemas_evolve_around_keywords_that_are_hard_to_compare() {
         (r#"{"multipleOf":10000000000000001}"#, "10000000000000001", "2", false),
         (r#"{"type":"integer"}"#, "}", r#","multipleOf":1}"#, true),
         (r#"{"type":"number"}"#, "}", r#","multipleOf":1}"#, false),
+        (r#"{"type":"array"}"#, "}", r#","uniqueItems":false}"#, true),
+        (r#"{"uniqueItems":false}"#, "false", "true", false),
+        (r#"{"if":{"required":["a"]},"then":{"properties":{"b":{"enum":[1]}}}}"#, "1", "1,2", true),
+        (r#"{"if":{"required":["a"]},"else":{"properties":{"b":{"enum":[1,2]}}}}"#, "1,2", "1", false),
+        (r#"{"if":{"enum":[1]},"then":false}"#, "1", "1,2", false),
+        (r#"{"not":{"required":["a","b"]}}"#, r#""a","b""#, r#""b","a""#, true),
+        (r#"{"not":{"required":["a","b"]}}"#, r#","b""#, "", false),
+        (r#"{"not":{"type":"number"}}"#, "number", "integer", true),
+        (r#"{"not":{"type":"integer"}}"#, "integer", "number", false),
+        (r#"{"dependencies":{"a":["b"],"c":["d"]}}"#, r#","c":["d"]"#, "", true),
+        (r#"{"dependencies":{"a":["b","c"]}}"#, r#","c""#, "", true),
+        (r#"{"dependencies":{"a":["b"]}}"#, "]", r#","c"]"#, false),
+        (r#"{"dependencies":{"a":["b"]}}"#, "]", r#"],"c":["d"]"#, false),
+        (r#"{"dependencies":{"a":{"maxProperties":3}}}"#, "3", "4", true),
+        (r#"{"dependencies":{"a":{"maxProperties":3}}}"#, "3", "2", false),
     ];
     for (text, from, to, is_compatible) in cases {
         let [old, new] = [text, &text.replace(from, to)].map(|text| parse(Format::Json, text).unwrap());
@@ -201,9 +216,62 @@ fn patterns_are_bounded() {
     assert_eq!(check(&r"\p{Ogham}".repeat(200), ""), Err(Error::TooComplex.to_string()));
 
     // A search is charged by the lengths of the text and the unrolled pattern, although this one would be quick.
-    assert_eq!(check("^[a-z]{1,4000}", &"a".repeat(4000)), Ok(()));
-    assert_eq!(check("^[a-z]{1,4000}", &"a".repeat(100_000)), Err(Error::TooComplex.to_string()));
+    assert_eq!(check("[a-z]{1,4000}", &"a".repeat(4000)), Ok(()));
+    assert_eq!(check("[a-z]{1,4000}", &"a".repeat(100_000)), Err(Error::TooComplex.to_string()));
     assert_eq!(check("^[a-z0-9+/]*={0,2}$", &"a".repeat(900_000)), Ok(()));
+}
+
+fn matches(pattern: &str, text: &str) -> Result<bool, Error> {
+    let schema = parse(Format::Json, &serde_json::json!({"pattern": pattern}).to_string()).unwrap();
+    match encode(&schema, &format!("\"{text}\"")) {
+        Err(error) if error.to_string().contains("violates") => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+#[test]
+fn patterns_may_have_large_counts() {
+    for (pattern, max) in [
+        (r"^\p{L}{1,255}$", 255),
+        (r"(^\p{L}{255}$)", 255),
+        (r"^.{1,4096}$", 4096),
+        (r"^[\s\S]{0,65535}$", 65535),
+        (r"^(?!aws:)[\p{L}\p{N}]{1,128}$", 128),
+    ] {
+        assert_eq!([max, max + 1].map(|it| matches(pattern, &"é".repeat(it))), [Ok(true), Ok(false)], "{pattern}");
+    }
+    assert_eq!(matches("^((a?){99999}){99999}$", "a"), Err(Error::TooComplex));
+}
+
+/// The prefix matches only the empty text, but is too large for an automaton.
+#[test]
+fn patterns_with_large_counts_agree_with_those_without() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let parts = ["a", "é?", ".", "[^a]+", "(a|ab|){2,3}", "(a*b?)*", r"\b", "(?=.*b)", "(?!a)", "$", "b{0}"];
+    for _ in 0..300 {
+        let pattern: String = (0..3).map(|_| random.choice(parts).unwrap()).collect();
+        let text: String = (0..random.usize(..6)).map(|_| random.choice(['a', 'b', 'é']).unwrap()).collect();
+        let [small, large] = ["^", "^x{0,99999}"].map(|prefix| matches(&format!("{prefix}{pattern}"), &text).unwrap());
+        assert_eq!(small, large, "{pattern}, {text}");
+    }
+}
+
+#[test]
+fn escaped_angle_brackets_are_literals() {
+    assert_eq!(["<a>", "a"].map(|text| matches(r"^\<a\>$", text)), [Ok(true), Ok(false)]);
+}
+
+#[test]
+fn the_branches_of_a_one_of_may_differ_only_by_format() {
+    for (branches, json, is_valid) in [
+        (r#"{"format":"date"},{"format":"date-time"}"#, r#""2020-01-01""#, true),
+        (r#"{"items":{"format":"ipv4"}},{"items":{"format":"ipv6"}}"#, r#"["1.2.3.4"]"#, true),
+        (r#"{"format":"date"},{"format":"date-time"}"#, "1", false),
+        (r#"{"format":"date"},{"type":"string"},{"minLength":1}"#, r#""a""#, false),
+    ] {
+        let schema = parse(Format::Json, &format!(r#"{{"oneOf":[{branches}]}}"#)).unwrap();
+        assert_eq!(encode(&schema, json).is_ok(), is_valid, "{branches}");
+    }
 }
 
 #[test]

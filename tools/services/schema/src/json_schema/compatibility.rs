@@ -12,21 +12,14 @@ use crate::json::Json;
 use crate::{Budget, Policy, Result};
 
 /// Keywords that the writer must have with the same value, with the type to which they apply if there is one.
-const EXACT: [(&str, &str); 15] = [
+const EXACT: [(&str, &str); 8] = [
     ("pattern", "string"),
-    ("uniqueItems", "array"),
     ("contains", "array"),
     ("minContains", "array"),
     ("maxContains", "array"),
     ("unevaluatedItems", "array"),
-    ("dependencies", "object"),
-    ("dependentRequired", "object"),
-    ("dependentSchemas", "object"),
     ("unevaluatedProperties", "object"),
-    ("not", ""),
     ("if", ""),
-    ("then", ""),
-    ("else", ""),
     ("const", ""),
 ];
 
@@ -270,6 +263,7 @@ impl Comparison<'_> {
                 }
             }
         }
+        require!(self.conditions(reader, writer, kind));
 
         match kind {
             "integer" | "number" => numbers(reader, writer, kind),
@@ -278,6 +272,51 @@ impl Comparison<'_> {
             "object" => self.objects(reader, writer),
             _ => Ok(None),
         }
+    }
+
+    /// Compares `not`, `then` and `else`. If the reader has an `if`, the writer must have the same.
+    fn conditions(&mut self, reader: Node<'_>, writer: Node<'_>, kind: &'static str) -> Result<Verdict> {
+        if let Some(read) = reader.get("not") {
+            let Some(written) = writer.get("not") else { return refuse("only the reader has \"not\"") };
+
+            // The roles are reversed: the writer must exclude every document that the reader excludes.
+            if self.one_type(written, read, kind)?.is_some() {
+                return refuse("the reader's \"not\" excludes more than the writer's");
+            }
+        }
+
+        if reader.get("if").is_some() {
+            for keyword in ["then", "else"] {
+                if let Some((path, reason)) = self.one_type(reader.or_any(keyword), writer.or_any(keyword), kind)? {
+                    return Ok(Some((format!("/{keyword}{path}"), reason)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Each dependency of the reader must follow from the writer's for the same property.
+    fn dependencies(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
+        for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
+            for (name, read) in reader.members(keyword) {
+                self.budget.spend(1 + name.len())?;
+                let written = writer.or_any(keyword).or_any(name);
+                let follows = match (read, written.json) {
+                    (Json::Array(ours), Json::Array(theirs)) => {
+                        self.budget.spend(read.size() + written.json.size())?;
+                        let required: HashSet<_> = theirs.iter().map(Json::as_str).collect();
+                        ours.iter().all(|name| required.contains(&name.as_str()))
+                    }
+                    (Json::Array(ours), _) => ours.is_empty(),
+                    (_, Json::Array(_)) => false,
+                    _ => self.one_type(reader.with(read), written, "object")?.is_none(),
+                };
+                if !follows {
+                    return refuse(format!("the reader adds or tightens \"{keyword}\" for the property {name}"));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether one branch of the reader's union accepts the writer, or one accepts each branch of the writer's.
@@ -303,6 +342,11 @@ impl Comparison<'_> {
 
     fn arrays(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
         require!(sizes(reader, writer, "Items"));
+        let is_unique = |node: Node<'_>| node.json.get("uniqueItems") == Some(&Json::Bool(true));
+        if is_unique(reader) && !is_unique(writer) {
+            return refuse("only the reader has \"uniqueItems\"");
+        }
+
         for index in 0..=reader.items().0.len().max(writer.items().0.len()) {
             let [read, written] =
                 [reader, writer].map(|node| node.items().0.get(index).map_or(node.items().1, |it| node.with(it)));
@@ -313,6 +357,7 @@ impl Comparison<'_> {
 
     fn objects(&mut self, reader: Node<'_>, writer: Node<'_>) -> Result<Verdict> {
         require!(sizes(reader, writer, "Properties"));
+        require!(self.dependencies(reader, writer));
         if let Some(names) = reader.get("propertyNames")
             && let Some((path, reason)) = self.one_type(names, writer.or_any("propertyNames"), "string")?
         {

@@ -2,9 +2,11 @@
 //!
 //! The `regex` crate matches in linear time. A pattern with look-around or back-references needs `fancy-regex`, which backtracks.
 //! Neither limits all of its work, so that is estimated from the pattern's tree and charged before a search.
+//! Both unroll counted repetitions, so large ones are matched by [`super::counting`].
 
 use fancy_regex::{Expr, RuntimeError};
 
+use super::counting::Part;
 use crate::{Budget, Error, Result, invalid};
 
 const PATTERN_BYTES_MAX: usize = 8 << 10;
@@ -31,6 +33,7 @@ pub(super) enum Pattern {
         states: usize,
     },
     Backtracking(Box<Backtracking>),
+    Counting(Part),
 }
 
 #[derive(Debug)]
@@ -52,23 +55,36 @@ impl Pattern {
             return Err(unsupported(pattern));
         }
 
+        let tree = Expr::parse_tree(&with_ascii_classes(pattern, "\\b")).ok().map(|tree| tree.expr);
+        let states = tree.as_ref().map_or(usize::MAX, states);
+        let counting = |budget: &mut Budget| {
+            budget.spend(parsing_steps(&translated))?;
+            match tree.as_ref().map(|tree| Part::compile(tree, budget)) {
+                Some(Ok(part)) => Ok(Some(Self::Counting(part))),
+                Some(Err(Error::TooComplex)) => Err(Error::TooComplex),
+                Some(Err(Error::Invalid(_))) | None => Ok(None),
+            }
+        };
+
+        // A few attempts to build a large automaton would use up the budget of a record.
+        let prefers_counting = pattern.starts_with('^') && states > pattern.len();
         for bytes_max in AUTOMATON_BYTES_MAX {
             budget.spend(bytes_max / 4 + parsing_steps(&translated))?;
-            match regex::RegexBuilder::new(&translated).size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
-                Ok(regex) => {
-                    let tree = Expr::parse_tree(&with_ascii_classes(pattern, "\\b"));
-                    let states = tree.map_or(usize::MAX, |tree| states(&tree.expr));
-                    return Ok(Self::Linear { regex, states: states.min(bytes_max / STATE_BYTES) });
-                }
-                Err(regex::Error::Syntax(_)) => {
-                    let source = with_ascii_classes(pattern, WORD_BOUNDARY);
-                    let tree = Expr::parse_tree(&source).map_err(|_| unsupported(pattern))?.expr;
-                    return Ok(Self::Backtracking(Box::new(Backtracking { source, tree, compiled: Vec::new() })));
-                }
-                Err(_) => {}
+            let error =
+                match regex::RegexBuilder::new(&translated).size_limit(bytes_max).dfa_size_limit(bytes_max).build() {
+                    Ok(regex) => return Ok(Self::Linear { regex, states: states.min(bytes_max / STATE_BYTES) }),
+                    Err(error) => error,
+                };
+            if prefers_counting && let Some(compiled) = counting(budget)? {
+                return Ok(compiled);
+            }
+            if let regex::Error::Syntax(_) = error {
+                let source = with_ascii_classes(pattern, WORD_BOUNDARY);
+                let tree = Expr::parse_tree(&source).map_err(|_| unsupported(pattern))?.expr;
+                return Ok(Self::Backtracking(Box::new(Backtracking { source, tree, compiled: Vec::new() })));
             }
         }
-        Err(unsupported(pattern))
+        counting(budget)?.ok_or_else(|| unsupported(pattern))
     }
 
     pub(super) fn is_match(&mut self, text: &str, budget: &mut Budget) -> Result<bool> {
@@ -78,6 +94,7 @@ impl Pattern {
                 Ok(regex.is_match(text))
             }
             Self::Backtracking(pattern) => pattern.is_match(text, budget),
+            Self::Counting(part) => part.is_match(text, budget),
         }
     }
 }
@@ -221,6 +238,8 @@ fn with_ascii_classes(pattern: &str, word_boundary: &str) -> String {
                 out += &format!("[[:{}{name}:]]", if class.is_uppercase() { "^" } else { "" });
             }
             (_, Some('b')) => out += word_boundary,
+            // The libraries would take these for the start and the end of a word.
+            (_, Some(bracket @ ('<' | '>'))) => out.push(bracket),
             (first, second) => out.extend([first].into_iter().chain(second)),
         }
     }

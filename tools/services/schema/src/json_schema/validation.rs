@@ -7,11 +7,11 @@ use crate::json::{Json, Object};
 use crate::{Budget, Error, Result, invalid};
 
 pub(crate) fn validate(schema: &Schema, value: &Json, budget: &mut Budget) -> Result<()> {
-    Validator { budget, scope: Vec::new(), evaluated: Vec::new() }.check(schema.root(), value)
+    Validator { budget, scope: Vec::new(), evaluated: Vec::new(), unchecked_formats: 0 }.check(schema.root(), value)
 }
 
 pub(super) fn passes(node: Node<'_>, value: &Json, budget: &mut Budget) -> Result<bool> {
-    Validator { budget, scope: Vec::new(), evaluated: Vec::new() }.passes(node, value)
+    Validator { budget, scope: Vec::new(), evaluated: Vec::new(), unchecked_formats: 0 }.passes(node, value)
 }
 
 fn require(holds: bool, keyword: &str, value: &Json) -> Result<()> {
@@ -81,6 +81,8 @@ struct Validator<'a> {
     scope: Vec<usize>,
     /// The indexes of the current value's items or members that have passed a subschema.
     evaluated: Vec<usize>,
+    /// How often a string has passed a subschema that has a `format`.
+    unchecked_formats: usize,
 }
 
 impl Validator<'_> {
@@ -89,10 +91,12 @@ impl Validator<'_> {
         self.budget.enter()?;
         self.scope.push(node.resource);
         let start = self.evaluated.len();
+        let unchecked_formats = self.unchecked_formats;
 
         let result = self.check_keywords(node, value, start);
         if result.is_err() {
             self.evaluated.truncate(start);
+            self.unchecked_formats = unchecked_formats;
         }
 
         self.scope.pop();
@@ -132,6 +136,9 @@ impl Validator<'_> {
             }
         }
         check_assertions(node, value, self.budget)?;
+        if value.as_str().is_some() && node.get("format").is_some() {
+            self.unchecked_formats += 1;
+        }
         self.check_combinations(node, value)?;
 
         let (keyword, children): (_, Vec<_>) = match value {
@@ -241,11 +248,17 @@ impl Validator<'_> {
     fn check_combinations(&mut self, node: Node<'_>, value: &Json) -> Result<()> {
         node.list("allOf").iter().try_for_each(|part| self.check(node.with(part), value))?;
         for keyword in ["anyOf", "oneOf"].into_iter().filter(|it| node.get(it).is_some()) {
-            let mut count = 0;
+            // Branches may exclude each other by `format` alone, so a match that depends on one is not certain.
+            let mut has_match = false;
+            let mut certain_matches = 0;
             for branch in node.list(keyword) {
-                count += usize::from(self.passes(node.with(branch), value)?);
+                let unchecked_formats = self.unchecked_formats;
+                if self.passes(node.with(branch), value)? {
+                    has_match = true;
+                    certain_matches += usize::from(self.unchecked_formats == unchecked_formats);
+                }
             }
-            require(count == 1 || (count > 1 && keyword == "anyOf"), keyword, value)?;
+            require(has_match && (certain_matches <= 1 || keyword == "anyOf"), keyword, value)?;
         }
         if let Some(excluded) = node.get("not") {
             require(!self.passes(excluded, value)?, "not", value)?;
