@@ -105,7 +105,7 @@ pub enum Validation {
 pub enum JsonStyle {
     /// An Avro union of null and one type is not wrapped, and Protobuf's fields have the names of the `.proto` file.
     Plain,
-    /// That of each format's specification, as in Confluent's REST Proxy.
+    /// That of each format's specification, as in Confluent's REST Proxy. Protobuf's zero values are included.
     Standard,
 }
 
@@ -179,7 +179,8 @@ impl Schema {
         if text.len() > TEXT_BYTES_MAX { Err(Error::TooComplex) } else { Ok(text) }
     }
 
-    /// Returns a text that is the same for schemas that other registries store as one. It is not a schema.
+    /// Returns a text that is the same for schemas that other registries store as one, provided that
+    /// [`Self::has_indexes_of`] holds too. It is not a schema.
     ///
     /// # Errors
     /// If the printed form would be too complex to parse.
@@ -187,6 +188,16 @@ impl Schema {
         match &self.0 {
             Parsed::Protobuf(schema) => schema.identity(normalize),
             Parsed::Avro(_) | Parsed::Json(_) => self.print(normalize),
+        }
+    }
+
+    /// Returns whether the printed form has the same Protobuf message indexes as a `stored` schema with the same identity.
+    ///
+    /// They differ if only one of the two spells out the entry type of a map before a nested message.
+    pub fn has_indexes_of(&self, stored: &Self, normalize: bool) -> bool {
+        match (&self.0, &stored.0) {
+            (Parsed::Protobuf(schema), Parsed::Protobuf(stored)) => protobuf::has_indexes_of(schema, stored, normalize),
+            _ => true,
         }
     }
 
@@ -244,7 +255,7 @@ impl Schema {
     pub fn encode(&self, json: &[u8], style: JsonStyle, message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
         let budget = &mut Budget::for_record(json.len());
         match (&self.0, message) {
-            (Parsed::Protobuf(schema), _) => schema.encode(json, message, out),
+            (Parsed::Protobuf(schema), _) => schema.encode(json, message, budget, out),
             (_, Some(_)) => Err(invalid("only a Protobuf schema has messages")),
             (Parsed::Avro(schema), None) => avro::encode(schema, &Json::parse(json)?, style, budget, out),
             (Parsed::Json(schema), None) => {

@@ -4,6 +4,7 @@
 
 mod compatibility;
 mod imports;
+mod indexes;
 mod limits;
 mod parser;
 mod printer;
@@ -12,10 +13,13 @@ mod relaxation;
 mod walk;
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 pub(crate) use compatibility::compare;
+pub(crate) use indexes::has_indexes_of;
 use limits::{Limits, check_nesting};
+use printer::Layout;
 use prost::Message;
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
@@ -38,6 +42,10 @@ pub(crate) struct Schema {
     interpretation: Interpretation,
     /// Whether any name in the pool has a mark.
     has_marks: bool,
+    /// See [`indexes::place_map_entries`].
+    has_legacy_indexes: bool,
+    /// The largest number of fields and extensions of a message in the pool.
+    fields_max: OnceLock<usize>,
 }
 
 impl Schema {
@@ -57,7 +65,8 @@ impl Schema {
     }
 
     pub(crate) fn print(&self, normalize: bool) -> Result<String> {
-        let text = printer::print(&self.resolved(true)?, normalize);
+        let layout = Layout { normalize, folds_map_entries: self.folds_map_entries(normalize) };
+        let text = printer::print(&self.resolved(true)?, layout);
         check_nesting(&text)?;
         Ok(text)
     }
@@ -73,6 +82,11 @@ impl Schema {
 
     pub(crate) fn has_top_level_field(&self, name: &str) -> bool {
         self.written.message_type.iter().flat_map(|message| &message.field).any(|field| field.name() == name)
+    }
+
+    /// Java's serializer counts no entry types if it asks for normalization, and a legacy text has spelled out none.
+    fn folds_map_entries(&self, normalize: bool) -> bool {
+        normalize || self.has_legacy_indexes
     }
 
     /// Returns the file as it was written, with full type names and interpreted options.
@@ -105,20 +119,21 @@ impl Compiler<'_> {
         let mut draft = pool.clone();
         let relaxation = self.relaxation.clone();
         self.budget.spend(relaxation.names())?;
-        self.compile(&mut draft, name, &printer::print(&decode_descriptor(pool, &descriptor)?, false))?;
+        self.compile(&mut draft, name, &printer::print(&decode_descriptor(pool, &descriptor)?, Layout::default()))?;
 
         // Confluent's options need no import. This fails if the file uses their names or numbers for other purposes.
         let _ = self.import_definition(&mut draft, "confluent.field_meta");
         self.relaxation = relaxation;
 
-        let text = printer::print(&decode_descriptor(&draft, &descriptor)?, false);
+        let text = printer::print(&decode_descriptor(&draft, &descriptor)?, Layout::default());
         self.budget.spend(text.len())?;
         self.compile(pool, name, &text)
     }
 
     fn compile(&mut self, pool: &mut DescriptorPool, name: &str, text: &str) -> Result<Schema> {
         self.budget.spend(FILE_STEPS)?;
-        let written = parser::parse(name, text)?;
+        let mut written = parser::parse(name, text)?;
+        let has_legacy_indexes = indexes::place_map_entries(&mut written, text);
 
         let mut file = written.clone();
         self.add_imports(pool, &mut file)?;
@@ -136,7 +151,15 @@ impl Compiler<'_> {
                 continue;
             }
             let file = pool.get_file_by_name(name).expect("it was added");
-            return Ok(Schema { written, file, interpretation, has_marks: self.relaxation.has_marks() });
+            let has_marks = self.relaxation.has_marks();
+            return Ok(Schema {
+                written,
+                file,
+                interpretation,
+                has_marks,
+                has_legacy_indexes,
+                fields_max: OnceLock::new(),
+            });
         }
         Err(invalid(relaxation::without_marks(&failure.expect("every attempt has failed").to_string())))
     }

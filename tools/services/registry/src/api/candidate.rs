@@ -146,7 +146,7 @@ impl Candidate {
         let Ok(schema) = parse(store, &subject.context, theirs, Validation::Lenient, budget) else { return false };
         let Ok(text) = schema.identity(self.is_normalized) else { return false };
         cached.get_or_init(|| hash_of(&text));
-        text == identity.text
+        text == identity.text && self.schema.has_indexes_of(&schema, self.is_normalized)
     }
 }
 

@@ -149,3 +149,20 @@ fn a_schema_is_found_by_the_text_that_confluent_has_printed_differently() {
         node.refuse("POST /subjects/s", &protobuf(&original.replace('1', "3")), 40403);
     }
 }
+
+/// The index of `N` is 0 in the first text and 1 in the second. Java's serializer writes 0 for both if it normalizes.
+#[test]
+fn a_map_entry_before_a_nested_message_makes_another_schema() {
+    let entry = "message MEntry { option map_entry = true; int32 key = 1; int32 value = 2; }";
+    let [folded, spelled] = ["map<int32, int32> m = 1;", &format!("repeated MEntry m = 1; {entry}")]
+        .map(|map| protobuf(&format!("syntax = 'proto3'; message M {{ {map} message N {{}} }}")));
+
+    for [first, second] in [[&folded, &spelled], [&spelled, &folded]] {
+        let mut node = Node::default();
+        assert_ne!(node.register("s", first), node.register("s", second));
+        assert_eq!(node.send("POST /subjects/s?normalize=true", &spelled)["id"], node.register("s", &folded));
+
+        node.register("t", &spelled);
+        node.refuse("POST /subjects/t?normalize=true", &spelled, 40403);
+    }
+}

@@ -1,11 +1,11 @@
 //! Prints a FileDescriptorProto as text. The descriptor need not be valid.
 //!
-//! Every message keeps its index among its siblings, because records refer to it by that index.
+//! Every message keeps its index among its siblings, because records refer to it by that index. See [`super::indexes`].
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use prost_reflect::text_format::FormatOptions;
-use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
+use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Syntax, Value};
 
 /// By `FieldDescriptorProto.Type`.
 const TYPES: [&str; 19] = [
@@ -65,7 +65,7 @@ impl<'a> Node<'a> {
             options.extensions().map(|(field, value)| (format!("(.{})", field.full_name()), field.kind(), value));
         let mut printed = Vec::new();
         for (name, kind, value) in standard.chain(custom) {
-            for value in value.as_list().unwrap_or(std::slice::from_ref(value)) {
+            for value in known_values(&kind, value) {
                 printed.push(format!("{name} = {}", literal(&kind, value)));
             }
         }
@@ -94,15 +94,23 @@ impl<'a> Node<'a> {
     }
 }
 
-pub(super) fn print(file: &DynamicMessage, normalize: bool) -> String {
-    print_file(file, normalize, false)
+#[derive(Clone, Copy, Default)]
+pub(super) struct Layout {
+    /// Sorts imports and fields.
+    pub(super) normalize: bool,
+    /// Prints a `map` field even if its entry type precedes another message, which changes the index of that message.
+    pub(super) folds_map_entries: bool,
+}
+
+pub(super) fn print(file: &DynamicMessage, layout: Layout) -> String {
+    print_file(file, layout, false)
 }
 
 /// Prints a file without the differences that Confluent's printer removes. The result need not parse.
 ///
 /// That printer puts groups and nested messages after all fields, which changes their indexes, and joins the strings of an option.
 pub(super) fn identity(file: &DynamicMessage, normalize: bool) -> String {
-    let text = print_file(file, normalize, true);
+    let text = print_file(file, Layout { normalize, folds_map_entries: true }, true);
 
     let mut out = String::with_capacity(text.len());
     let mut is_in_string = false;
@@ -120,10 +128,10 @@ pub(super) fn identity(file: &DynamicMessage, normalize: bool) -> String {
     out
 }
 
-fn print_file(file: &DynamicMessage, normalize: bool, is_identity: bool) -> String {
+fn print_file(file: &DynamicMessage, layout: Layout, is_identity: bool) -> String {
     let file = Node(file);
     let syntax = Some(file.text("syntax")).filter(|it| !it.is_empty()).unwrap_or("proto2");
-    let mut printer = Printer { out: String::new(), depth: 0, is_proto3: syntax == "proto3", normalize, is_identity };
+    let mut printer = Printer { out: String::new(), depth: 0, is_proto3: syntax == "proto3", layout, is_identity };
     printer.line(&format!("syntax = {};", quote(syntax.as_bytes())));
     let mut scope = String::new();
     if let package @ [_, ..] = file.text("package").as_bytes() {
@@ -140,7 +148,7 @@ fn print_file(file: &DynamicMessage, normalize: bool, is_identity: bool) -> Stri
             quote(path.as_bytes())
         ));
     }
-    if normalize {
+    if layout.normalize {
         imports.sort_unstable();
     }
     imports.iter().for_each(|import| printer.line(import));
@@ -153,17 +161,23 @@ fn print_file(file: &DynamicMessage, normalize: bool, is_identity: bool) -> Stri
 /// The messages of a file or message that are still to be printed.
 struct Nested<'a> {
     scope: &'a str,
-    /// In order. `None` stands for a map entry or a group, which its field defines.
+    /// In order. `None` stands for a group, which its field defines.
     slots: VecDeque<Option<Node<'a>>>,
-    /// Map entries and groups, by full name.
+    /// The entry types of `map` fields and groups, by full name.
     implicit: HashMap<String, Node<'a>>,
+}
+
+impl<'a> Nested<'a> {
+    fn defined_by(&self, field: Node<'_>) -> Option<Node<'a>> {
+        self.implicit.get(field.text("type_name")).copied()
+    }
 }
 
 struct Printer {
     out: String,
     depth: usize,
     is_proto3: bool,
-    normalize: bool,
+    layout: Layout,
     /// See [`identity`].
     is_identity: bool,
 }
@@ -195,14 +209,23 @@ impl Printer {
         let groups = fields.iter().chain(&extensions).filter(|field| field.number("type") == Some(GROUP));
         let groups: HashSet<_> = groups.map(|field| field.text("type_name")).collect();
         let mut nested = Nested { scope, slots: VecDeque::new(), implicit: HashMap::new() };
-        for message in node.children(messages) {
+        let messages = node.children(messages);
+        let last_counted = messages.iter().rposition(|message| !message.is_map_entry());
+        for (index, message) in messages.into_iter().enumerate() {
             let name = format!("{scope}.{}", message.text("name"));
-            let is_implicit = message.is_map_entry() || groups.contains(name.as_str());
-            nested.slots.push_back((!is_implicit).then_some(message));
-            nested.implicit.extend(is_implicit.then_some((name, message)));
+            let affects_indexes = last_counted.is_some_and(|last| index < last);
+            if message.is_map_entry() && (self.layout.folds_map_entries || !affects_indexes) {
+                nested.implicit.insert(name, message);
+            } else if groups.contains(name.as_str()) {
+                nested.slots.push_back(None);
+                nested.implicit.insert(name, message);
+            } else {
+                nested.slots.push_back(Some(message));
+            }
         }
+        let has_map = fields.iter().any(|field| nested.defined_by(*field).is_some_and(Node::is_map_entry));
 
-        if self.normalize {
+        if self.layout.normalize {
             fields.sort_by_key(|field| field.number("number"));
         }
         let oneof_of = |field: Node<'_>| if field.is("proto3_optional") { None } else { field.number("oneof_index") };
@@ -235,16 +258,23 @@ impl Printer {
             });
         }
 
+        // The empty line distinguishes the text from a legacy one: see `indexes::place_map_entries`.
+        if has_map && last_counted.is_some() {
+            self.out.push('\n');
+        }
         nested.slots.into_iter().flatten().for_each(|message| self.message(message, scope));
         node.children("enum_type").into_iter().for_each(|it| self.enumeration(it));
     }
 
-    /// Prints the messages that precede those that `fields` define.
+    /// Prints the messages that precede the groups that `fields` define.
     fn reach(&mut self, fields: &[Node<'_>], nested: &mut Nested<'_>) {
         if self.is_identity {
             return;
         }
-        for _ in fields.iter().filter(|field| nested.implicit.contains_key(field.text("type_name"))) {
+        for field in fields {
+            if nested.defined_by(*field).is_none_or(Node::is_map_entry) {
+                continue;
+            }
             while let Some(Some(message)) = nested.slots.pop_front() {
                 self.message(message, nested.scope);
             }
@@ -370,6 +400,19 @@ fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
+/// Returns the values of an option's field. A number that a proto2 enum lacks is an unknown field, and has no text form.
+///
+/// Such numbers come from a client whose `descriptor.proto` is newer than the built-in one.
+fn known_values<'a>(kind: &'a Kind, value: &'a Value) -> impl Iterator<Item = &'a Value> {
+    let values = value.as_list().unwrap_or(std::slice::from_ref(value));
+    values.iter().filter(move |value| match (kind, value) {
+        (Kind::Enum(enumeration), Value::EnumNumber(number)) => {
+            enumeration.parent_file().syntax() == Syntax::Proto3 || enumeration.get_value(*number).is_some()
+        }
+        _ => true,
+    })
+}
+
 fn literal(kind: &Kind, value: &Value) -> String {
     match value {
         Value::String(text) => quote(text.as_bytes()),
@@ -408,8 +451,7 @@ fn aggregate(message: &DynamicMessage) -> String {
                 parts.push(group.to_text_format_with_options(&FormatOptions::new().expand_any(false)));
             }
             (_, kind) => {
-                let values = value.as_list().unwrap_or(std::slice::from_ref(value));
-                parts.extend(values.iter().map(|value| format!("{name}: {}", literal(&kind, value))));
+                parts.extend(known_values(&kind, value).map(|value| format!("{name}: {}", literal(&kind, value))));
             }
         }
     }

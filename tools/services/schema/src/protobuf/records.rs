@@ -1,22 +1,28 @@
 //! Conversion between Protobuf's JSON mapping and messages with their indexes.
 //!
-//! The indexes are the path to the message in its file. Python counts the entry types of maps and JavaScript does not, and
-//! KafkaJS writes no indexes at all. All three are read.
+//! KafkaJS writes no indexes. Such a record is read as the first message.
 
 use std::io;
 
 use prost::Message;
-use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, ReflectMessage, SerializeOptions};
 use serde_json::Value;
 
 use super::Schema;
-use super::relaxation::without_mark;
-use crate::framing::{Framed, read_zigzag, write_zigzag};
+use super::indexes::{read_indexes, write_indexes};
+use super::relaxation::{without_mark, without_marks};
+use crate::framing::Framed;
 use crate::json::DEPTH_MAX;
 use crate::{Budget, JsonStyle, Result, invalid};
 
+const ANY: &str = "google.protobuf.Any";
+/// The fields of a type that are visited in one step of the budget.
+const FIELDS_PER_STEP: usize = 4;
+/// The steps charged for the punctuation and the zero value of a member.
+const MEMBER_STEPS: usize = 8;
+
 impl Schema {
-    pub(crate) fn encode(&self, json: &[u8], name: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
+    pub(crate) fn encode(&self, json: &[u8], name: Option<&str>, budget: &mut Budget, out: &mut Vec<u8>) -> Result<()> {
         let kind = match name {
             None => self.first_message()?,
             Some(name) => {
@@ -28,98 +34,170 @@ impl Schema {
             }
         };
 
-        // The path alternates between field numbers of descriptor.proto and indexes.
-        match kind.path() {
-            [_, 0] => out.push(0),
-            path => {
-                write_zigzag(path.len() as i64 / 2, out);
-                path.iter().skip(1).step_by(2).for_each(|index| write_zigzag((*index).into(), out));
+        write_indexes(&kind, out);
+
+        let message = self.deserialize(kind, json, budget)?;
+        check_required(&message, budget)?;
+        out.extend(message.encode_to_vec());
+        Ok(())
+    }
+
+    fn deserialize(&self, kind: MessageDescriptor, json: &[u8], budget: &mut Budget) -> Result<DynamicMessage> {
+        // Most documents need no adaptation.
+        if !self.has_marks {
+            let mut input = serde_json::Deserializer::from_slice(json);
+            match DynamicMessage::deserialize(kind.clone(), &mut input) {
+                Ok(message) => return input.end().map(|()| message).map_err(invalid),
+                Err(error) if error.to_string().contains("float value out of range") => {}
+                Err(error) => return Err(invalid(error)),
             }
         }
 
-        let message = if self.has_marks {
-            let mut document = serde_json::from_slice(json).map_err(invalid)?;
-            mark_enum_values(&Kind::Message(kind.clone()), &mut document);
-            DynamicMessage::deserialize(kind, document).map_err(invalid)?
-        } else {
-            let mut input = serde_json::Deserializer::from_slice(json);
-            let message = DynamicMessage::deserialize(kind, &mut input).map_err(invalid)?;
-            input.end().map_err(invalid)?;
-            message
-        };
-        out.extend(message.encode_to_vec());
-        Ok(())
+        let mut document = serde_json::from_slice(json).map_err(invalid)?;
+        adapt(&Kind::Message(kind.clone()), &mut document, budget)?;
+        DynamicMessage::deserialize(kind, document).map_err(invalid)
     }
 
     pub(crate) fn decode(&self, framed: &Framed<'_>, style: JsonStyle, budget: &mut Budget) -> Result<String> {
         let mut payload = framed.payload;
         let kind = match framed.header_indexes {
-            Some(mut indexes) => self.read_indexes(&mut indexes),
-            None => self.read_indexes(&mut payload),
+            Some(mut indexes) => read_indexes(self, &mut indexes),
+            None => read_indexes(self, &mut payload),
         };
         let message = match kind {
             Some(kind) => DynamicMessage::decode(kind, payload),
             None => DynamicMessage::decode(self.first_message()?, framed.payload),
         };
+        let message = message.map_err(invalid)?;
 
-        let mut out = Vec::new();
-        let formatter = Bounded { depth: 0, has_marks: self.has_marks, budget };
-        let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
+        // Zero values can multiply the size of a record. If they exceed the budget, it is printed without them.
         let options = SerializeOptions::new().use_proto_field_name(style == JsonStyle::Plain);
-        message.map_err(invalid)?.serialize_with_options(&mut serializer, &options).map_err(invalid)?;
-        String::from_utf8(out).map_err(invalid)
+        if style == JsonStyle::Standard {
+            let formatter = Bounded {
+                depth: 0,
+                has_marks: self.has_marks,
+                object_steps: self.fields_max() / FIELDS_PER_STEP,
+                member_steps: MEMBER_STEPS,
+                budget: &mut Budget::for_record(framed.payload.len()),
+            };
+            if let Ok(json) = formatter.print(&message, &options.clone().skip_default_fields(false)) {
+                return Ok(json);
+            }
+        }
+        Bounded { depth: 0, has_marks: self.has_marks, object_steps: 0, member_steps: 0, budget }
+            .print(&message, &options)
+    }
+
+    fn fields_max(&self) -> usize {
+        *self.fields_max.get_or_init(|| {
+            let messages = self.file.parent_pool().all_messages();
+            messages.map(|message| message.fields().len() + message.extensions().len()).max().unwrap_or(0)
+        })
     }
 
     fn first_message(&self) -> Result<MessageDescriptor> {
         self.file.messages().next().ok_or_else(|| invalid("the schema has no message"))
     }
-
-    /// Returns `None` unless `input` starts with the indexes of a message.
-    fn read_indexes(&self, input: &mut &[u8]) -> Option<MessageDescriptor> {
-        let count = read_zigzag(input).ok()?;
-        if count == 0 {
-            return self.file.messages().next();
-        }
-        let mut next_index = || usize::try_from(read_zigzag(input).ok()?).ok();
-        let mut message = self.file.messages().nth(next_index()?)?;
-        for _ in 1..u64::try_from(count).ok()? {
-            let index = next_index()?;
-            let is_explicit = |child: &MessageDescriptor| !child.is_map_entry();
-            let counted = message.child_messages().nth(index).filter(is_explicit);
-            message = counted.or_else(|| message.child_messages().filter(is_explicit).nth(index))?;
-        }
-        Some(message)
-    }
 }
 
-/// Replaces the names of enum values in a document with those in the pool.
-fn mark_enum_values(kind: &Kind, document: &mut Value) {
+/// Checks that a message and all messages in it have their required fields. Other runtimes cannot read it otherwise.
+fn check_required(message: &DynamicMessage, budget: &mut Budget) -> Result<()> {
+    let kind = message.descriptor();
+    budget.enter()?;
+    budget.spend(kind.fields().len() / FIELDS_PER_STEP)?;
+    if let Some(field) = kind.fields().find(|field| field.is_required() && !message.has_field(field)) {
+        return Err(invalid(format!("the required field {} is missing", without_marks(field.full_name()))));
+    }
+
+    let extensions = message.extensions().map(|(_, value)| value);
+    for value in message.fields().map(|(_, value)| value).chain(extensions) {
+        let items = value.as_list().unwrap_or(std::slice::from_ref(value));
+        let map_values = value.as_map().into_iter().flat_map(|map| map.values());
+        for child in items.iter().chain(map_values).filter_map(prost_reflect::Value::as_message) {
+            check_required(child, budget)?;
+        }
+    }
+
+    if kind.full_name() == ANY
+        && let [Some(url), Some(value)] = ["type_url", "value"].map(|name| message.get_field_by_name(name))
+        && let Some(packed) = url.as_str().and_then(|url| packed_type(&kind, url))
+        && let Some(bytes) = value.as_bytes()
+    {
+        budget.spend(bytes.len())?;
+        check_required(&DynamicMessage::decode(packed, bytes.clone()).map_err(invalid)?, budget)?;
+    }
+    budget.leave();
+    Ok(())
+}
+
+/// Returns the type that the URL in an `Any` names.
+fn packed_type(any: &MessageDescriptor, url: &str) -> Option<MessageDescriptor> {
+    any.parent_pool().get_message_by_name(url.rsplit_once('/')?.1)
+}
+
+/// Replaces the names of fields and enum values in a document with those in the pool, and rounds its floats.
+fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
     match (kind, document) {
-        (_, Value::Array(items)) => items.iter_mut().for_each(|item| mark_enum_values(kind, item)),
+        (_, Value::Array(items)) => items.iter_mut().try_for_each(|item| adapt(kind, item, budget))?,
         (Kind::Enum(enumeration), Value::String(name)) if enumeration.get_value_by_name(name).is_none() => {
+            budget.spend(enumeration.values().len() / FIELDS_PER_STEP)?;
             if let Some(value) = enumeration.values().find(|value| without_mark(value.name()) == name) {
                 value.name().clone_into(name);
             }
         }
+        // The library refuses 3.4028235e38, the usual spelling of the largest float, which is slightly above it.
+        (Kind::Float, Value::Number(number)) => {
+            if let Some(rounded) = number.as_f64().and_then(|it| serde_json::Number::from_f64(f64::from(it as f32))) {
+                *number = rounded;
+            }
+        }
+        (Kind::Message(wrapper), number) if wrapper.full_name() == "google.protobuf.FloatValue" => {
+            adapt(&Kind::Float, number, budget)?;
+        }
         (Kind::Message(entry), Value::Object(members)) if entry.is_map_entry() => {
-            members.values_mut().for_each(|value| mark_enum_values(&entry.map_entry_value_field().kind(), value));
+            members.values_mut().try_for_each(|value| adapt(&entry.map_entry_value_field().kind(), value, budget))?;
         }
         (Kind::Message(message), Value::Object(members)) => {
-            for (name, value) in members {
-                if let Some(field) = message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name)) {
-                    mark_enum_values(&field.kind(), value);
+            let packed = match members.get("@type") {
+                Some(Value::String(url)) if message.full_name() == ANY => packed_type(message, url),
+                _ => None,
+            };
+            let message = packed.as_ref().unwrap_or(message);
+
+            for (mut name, mut value) in std::mem::take(members) {
+                let mut field = message.get_field_by_json_name(&name).or_else(|| message.get_field_by_name(&name));
+                if field.is_none() {
+                    budget.spend(message.fields().len() / FIELDS_PER_STEP)?;
+                    field = message.fields().find(|field| without_mark(field.name()) == name);
+                    name = field.as_ref().map_or(name, |field| field.name().to_owned());
                 }
+                if let Some(field) = field {
+                    adapt(&field.kind(), &mut value, budget)?;
+                }
+                members.insert(name, value);
             }
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// Limits the output, and removes the marks of names. An `Any` is decoded while it is printed, so the decoder's limit on nesting does not cover it.
 struct Bounded<'a> {
     depth: usize,
     has_marks: bool,
+    /// The steps charged for each object and for each member, besides their strings.
+    object_steps: usize,
+    member_steps: usize,
     budget: &'a mut Budget,
+}
+
+impl Bounded<'_> {
+    fn print(self, message: &DynamicMessage, options: &SerializeOptions) -> Result<String> {
+        let mut serializer = serde_json::Serializer::with_formatter(Vec::new(), self);
+        message.serialize_with_options(&mut serializer, options).map_err(invalid)?;
+        String::from_utf8(serializer.into_inner()).map_err(invalid)
+    }
 }
 
 impl serde_json::ser::Formatter for Bounded<'_> {
@@ -128,7 +206,12 @@ impl serde_json::ser::Formatter for Bounded<'_> {
         if self.depth > DEPTH_MAX {
             return Err(io::Error::other(crate::Error::TooComplex));
         }
+        self.budget.spend(self.object_steps).map_err(io::Error::other)?;
         writer.write_all(b"{")
+    }
+
+    fn end_object_key<W: io::Write + ?Sized>(&mut self, _: &mut W) -> io::Result<()> {
+        self.budget.spend(self.member_steps).map_err(io::Error::other)
     }
 
     fn end_object<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {

@@ -168,6 +168,7 @@ impl Relaxation {
     fn adapt_members(&mut self, message: &mut DescriptorProto, names: &mut HashSet<String>) {
         message.reserved_range.clear();
 
+        let declared: HashSet<_> = message.field.iter().map(|field| field.name().to_owned()).collect();
         let mut own = HashSet::new();
         let mut folded = HashSet::new();
         let mut json_names = HashSet::new();
@@ -179,9 +180,12 @@ impl Relaxation {
 
             let is_distinct = folded.insert(name.replace('_', "").to_ascii_lowercase());
             if !names.insert(name.clone()) || !is_distinct {
-                // A document can then still use the name.
                 field.name = Some(self.mark(&name));
-                field.json_name = Some(name);
+
+                // A document must be able to distinguish the fields.
+                if json_names.contains(field.json_name()) || declared.contains(field.json_name()) {
+                    field.json_name = Some(name);
+                }
             }
             if !json_names.insert(field.json_name().to_owned()) {
                 field.json_name = Some(self.mark(field.json_name()));
