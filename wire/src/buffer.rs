@@ -237,7 +237,7 @@ const NON_TEMPORAL_BYTES_MIN: usize = 16 << 10;
 ///
 /// # Safety
 /// As for [`core::ptr::copy_nonoverlapping`].
-#[cfg(target_arch = "x86_64")]
+#[cfg(all(target_arch = "x86_64", not(miri)))]
 unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     use core::arch::x86_64::{__m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128};
     const LINE: usize = 64;
@@ -261,11 +261,11 @@ unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     }
 }
 
-/// Copies `len` bytes.
+/// Copies `len` bytes. Miri uses this too, because it cannot execute non-temporal stores.
 ///
 /// # Safety
 /// As for [`core::ptr::copy_nonoverlapping`].
-#[cfg(not(target_arch = "x86_64"))]
+#[cfg(any(not(target_arch = "x86_64"), miri))]
 unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     // SAFETY: Guaranteed by the caller.
     unsafe { to.copy_from_nonoverlapping(from, len) };
