@@ -41,6 +41,12 @@ impl Exact {
     }
 }
 
+/// Converts a number such as `1.0` or `1e2`. Returns `None` if it has a fraction, or is so large that it may have been rounded.
+pub(crate) fn exact_integer(number: f64) -> Option<i64> {
+    let is_exact = number.fract() == 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    is_exact.then_some(number as i64)
+}
+
 impl Json {
     pub(crate) fn parse(text: &[u8]) -> Result<Self> {
         serde_json::from_slice(text).map_err(|error| invalid(format!("invalid JSON: {error}")))

@@ -438,3 +438,18 @@ fn mutated_schemas_and_records_cause_no_panic() {
         }
     }
 }
+
+/// As in the decoder of Avro 1.12.2, except that Java rounds an integer that a float cannot hold.
+#[test]
+fn avro_integers_may_be_spelled_as_floats() {
+    let encoded = |schema, json| encode(&parse(Format::Avro, schema).unwrap(), json);
+    assert_eq!(encoded(r#""int""#, "1e2").unwrap(), encoded(r#""int""#, "100").unwrap());
+
+    let union = r#"["long","double"]"#;
+    assert_eq!(encoded(union, r#"{"long":1.0}"#).unwrap(), encoded(union, "1").unwrap());
+    assert_eq!(encoded(union, "1.0").unwrap(), encoded(union, r#"{"double":1}"#).unwrap());
+
+    for (schema, json) in [(r#""int""#, "1.5"), (r#""int""#, "3e9"), (r#""long""#, "9007199254740993.0")] {
+        assert!(encoded(schema, json).is_err(), "{json}");
+    }
+}

@@ -123,6 +123,38 @@ fn json_is_read_and_printed_as_in_java() {
     assert!(round_trip(&parse("message M { optional float f = 1; }"), r#"{"f":3.5e38}"#).is_err());
 }
 
+/// The values are those of protobuf-java-util 4.33.2.
+#[test]
+fn scalars_are_coerced_as_in_java() {
+    for (kind, input, output) in [
+        ("bool", r#""true""#, Some("true")),
+        ("bool", r#""True""#, None),
+        ("bool", "1", None),
+        ("int32", r#""1e2""#, Some("100")),
+        ("int32", r#""1.5""#, None),
+        ("int32", "3e9", None),
+        ("uint64", r#""1.0""#, Some(r#""1""#)),
+        ("string", "1.50", Some(r#""1.5""#)),
+        ("string", "true", Some(r#""true""#)),
+        ("E", r#""1""#, Some(r#""B""#)),
+        ("E", "1.0", Some(r#""B""#)),
+    ] {
+        let schema = parse(&format!("syntax = 'proto3'; message M {{ {kind} f = 1; }} enum E {{ A = 0; B = 1; }}"));
+        let message = |value| format!(r#"{{"f":{value}}}"#);
+        assert_eq!(round_trip(&schema, &message(input)).ok(), output.map(message), "{kind} {input}");
+    }
+}
+
+#[test]
+fn coercion_changes_neither_large_integers_nor_free_form_json() {
+    let schema = parse(
+        "syntax = 'proto3'; import 'google/protobuf/struct.proto'; import 'google/protobuf/wrappers.proto';
+         message M { google.protobuf.BoolValue b = 1; int64 n = 2; google.protobuf.Value v = 3; }",
+    );
+    let message = |flag| format!(r#"{{"b":{flag},"n":"9007199254740993","v":{{"boolValue":"true"}}}}"#);
+    assert_eq!(round_trip(&schema, &message(r#""true""#)).unwrap(), message("true"));
+}
+
 #[test]
 fn zero_values_beyond_the_budget_are_omitted() {
     let schema = parse(&format!("syntax = 'proto3'; message M {{ repeated M l = 1; bool {} = 2; }}", "n".repeat(900)));

@@ -9,7 +9,7 @@ use serde_json::Number;
 
 use super::{Body, Primitive, Schema, Type};
 use crate::framing::{read_zigzag, write_zigzag};
-use crate::json::{Json, Object};
+use crate::json::{Json, Object, exact_integer};
 use crate::{Budget, Error, JsonStyle, Result, invalid};
 
 pub(crate) fn encode(
@@ -91,11 +91,12 @@ impl Encoder<'_> {
 
     fn primitive(&mut self, primitive: Primitive, value: &Json) -> Option<()> {
         let float = || value.as_f64().or_else(|| value.as_str()?.parse().ok().filter(|it: &f64| !it.is_finite()));
+        let integer = || value.as_i64().or_else(|| exact_integer(value.as_f64()?));
         match (primitive, value) {
             (Primitive::Null, Json::Null) => {}
             (Primitive::Boolean, Json::Bool(value)) => self.out.push(u8::from(*value)),
-            (Primitive::Int, _) => write_zigzag(i32::try_from(value.as_i64()?).ok()?.into(), self.out),
-            (Primitive::Long, _) => write_zigzag(value.as_i64()?, self.out),
+            (Primitive::Int, _) => write_zigzag(i32::try_from(integer()?).ok()?.into(), self.out),
+            (Primitive::Long, _) => write_zigzag(integer()?, self.out),
             (Primitive::Float, _) => self.out.extend((float()? as f32).to_le_bytes()),
             (Primitive::Double, _) => self.out.extend(float()?.to_le_bytes()),
             (Primitive::Bytes, _) => self.bytes(&latin1(value)?),
@@ -131,6 +132,12 @@ impl Encoder<'_> {
     fn union(&mut self, branches: &[Type], value: &Json) -> Result<()> {
         self.budget.spend(branches.len())?;
         let mut candidates: Vec<_> = (0..branches.len()).map(|index| (index, value)).collect();
+        if matches!(value, Json::Number(number) if number.is_f64()) {
+            // 1.0 is an integer only if no other branch takes it.
+            candidates.sort_by_key(|(index, _)| {
+                matches!(branches[*index], Type::Primitive(Primitive::Int | Primitive::Long, _))
+            });
+        }
         if let Some((name, inner)) = value.as_object().filter(|it| it.len() == 1).and_then(Object::first)
             && let Some(index) = branches.iter().position(|branch| self.schema.name_of(branch) == name)
         {

@@ -6,13 +6,13 @@ use std::io;
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, ReflectMessage, SerializeOptions};
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 use super::Schema;
 use super::indexes::{read_indexes, write_indexes};
 use super::relaxation::{without_mark, without_marks};
 use crate::framing::Framed;
-use crate::json::DEPTH_MAX;
+use crate::json::{DEPTH_MAX, exact_integer};
 use crate::{Budget, JsonStyle, Result, invalid};
 
 const ANY: &str = "google.protobuf.Any";
@@ -46,10 +46,8 @@ impl Schema {
         // Most documents need no adaptation.
         if !self.has_marks {
             let mut input = serde_json::Deserializer::from_slice(json);
-            match DynamicMessage::deserialize(kind.clone(), &mut input) {
-                Ok(message) => return input.end().map(|()| message).map_err(invalid),
-                Err(error) if error.to_string().contains("float value out of range") => {}
-                Err(error) => return Err(invalid(error)),
+            if let Ok(message) = DynamicMessage::deserialize(kind.clone(), &mut input) {
+                return input.end().map(|()| message).map_err(invalid);
             }
         }
 
@@ -135,8 +133,13 @@ fn packed_type(any: &MessageDescriptor, url: &str) -> Option<MessageDescriptor> 
     any.parent_pool().get_message_by_name(url.rsplit_once('/')?.1)
 }
 
-/// Replaces the names of fields and enum values in a document with those in the pool, and rounds its floats.
+/// Replaces the names of fields and enum values in a document with those in the pool, and [coerces](coerce) its scalars.
 fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
+    if let Some(coerced) = coerce(kind, document) {
+        *document = coerced;
+        return Ok(());
+    }
+
     match (kind, document) {
         (_, Value::Array(items)) => items.iter_mut().try_for_each(|item| adapt(kind, item, budget))?,
         (Kind::Enum(enumeration), Value::String(name)) if enumeration.get_value_by_name(name).is_none() => {
@@ -145,15 +148,8 @@ fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
                 value.name().clone_into(name);
             }
         }
-        // The library refuses 3.4028235e38, the usual spelling of the largest float, which is slightly above it.
-        (Kind::Float, Value::Number(number)) => {
-            if let Some(rounded) = number.as_f64().and_then(|it| serde_json::Number::from_f64(f64::from(it as f32))) {
-                *number = rounded;
-            }
-        }
-        (Kind::Message(wrapper), number) if wrapper.full_name() == "google.protobuf.FloatValue" => {
-            adapt(&Kind::Float, number, budget)?;
-        }
+        // These hold arbitrary JSON, whose keys may happen to be the names of their fields.
+        (Kind::Message(message), _) if message.parent_file().name() == "google/protobuf/struct.proto" => {}
         (Kind::Message(entry), Value::Object(members)) if entry.is_map_entry() => {
             members.values_mut().try_for_each(|value| adapt(&entry.map_entry_value_field().kind(), value, budget))?;
         }
@@ -180,6 +176,26 @@ fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
         _ => {}
     }
     Ok(())
+}
+
+/// Converts a scalar that Java's `JsonFormat` (4.33) accepts to the form that the library requires.
+fn coerce(kind: &Kind, scalar: &Value) -> Option<Value> {
+    match (kind, scalar) {
+        (Kind::Message(wrapper), _) if wrapper.parent_file().name() == "google/protobuf/wrappers.proto" => {
+            let wrapped = wrapper.get_field(1)?.kind();
+            if wrapped.as_message().is_some() { None } else { coerce(&wrapped, scalar) }
+        }
+        (Kind::Bool, Value::String(text)) => text.parse().ok().map(Value::Bool),
+        (Kind::String, Value::Bool(_) | Value::Number(_)) => Some(Value::String(scalar.to_string())),
+        // The library refuses 3.4028235e38, the usual spelling of the largest float, which is slightly above it.
+        (Kind::Float, Value::Number(number)) => Number::from_f64(f64::from(number.as_f64()? as f32)).map(Value::Number),
+        (Kind::Message(_) | Kind::Bool | Kind::String | Kind::Bytes | Kind::Float | Kind::Double, _) => None,
+
+        // Integers and enums remain.
+        (_, Value::Number(number)) => exact_integer(number.as_f64()?).map(Value::from),
+        (_, Value::String(text)) => exact_integer(text.parse().ok()?).map(Value::from),
+        _ => None,
+    }
 }
 
 /// Limits the output, and removes the marks of names. An `Any` is decoded while it is printed, so the decoder's limit on nesting does not cover it.
