@@ -20,6 +20,7 @@ use crate::request::{Request, Route};
 use crate::store::{Store, Stored};
 
 const AT_HAND_BYTES_MAX: usize = 64 << 10;
+const TYPICAL_BODY_BYTES: usize = 1 << 10;
 
 /// The result of a request.
 #[derive(Clone, Debug)]
@@ -31,7 +32,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     fn write(records: Vec<Record>, body: &Value) -> Self {
-        Self { records, body: body.to_string() }
+        // `to_string` would reallocate about seven times for a typical schema.
+        let mut bytes = Vec::with_capacity(TYPICAL_BODY_BYTES);
+        serde_json::to_writer(&mut bytes, body).expect("a value is serializable");
+        Self { records, body: String::from_utf8(bytes).expect("JSON is UTF-8") }
     }
 
     fn read(body: &Value) -> Self {
@@ -62,7 +66,7 @@ pub(crate) fn is_delete(route: &Route) -> bool {
 /// Returns the schema of a look-up whose response only a permanent delete can change.
 pub(crate) fn settled<'a>(store: &'a Store, Request { route, query }: &Request) -> Option<&'a Stored> {
     match route {
-        Route::ById(id) | Route::TextById(id) => schemas::exact(store, &query.subject(), *id).map(|uses| &*uses.schema),
+        Route::ById(id) | Route::TextById(id) => schemas::exact(store, &query.subject, *id).map(|uses| &*uses.schema),
         Route::ByGuid(guid) => store.by_guid(*guid).next().map(|(_, schema)| schema),
         _ => None,
     }

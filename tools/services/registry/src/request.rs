@@ -74,10 +74,18 @@ pub(crate) enum Route {
 pub(crate) struct Query {
     /// The context of unqualified subjects. A path that starts with `/contexts/NAME` sets it.
     pub(crate) context: String,
+    /// The parameter `subject`, or without it the context.
+    pub(crate) subject: Subject,
     pairs: Vec<(String, String)>,
 }
 
 impl Query {
+    fn parse(text: &str, context: String) -> Self {
+        let pairs: Vec<_> = form_urlencoded::parse(text.as_bytes()).into_owned().collect();
+        let subject = pairs.iter().find(|(key, _)| key == "subject").map_or("", |(_, value)| value);
+        Self { subject: Subject::parse(subject, &context), context, pairs }
+    }
+
     pub(crate) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.pairs.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -89,11 +97,6 @@ impl Query {
     /// Python's client writes `True`.
     pub(crate) fn flag(&self, name: &'static str) -> bool {
         self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
-    }
-
-    /// Returns the parameter `subject`, or without it the context.
-    pub(crate) fn subject(&self) -> Subject {
-        Subject::parse(self.get("subject").unwrap_or_default(), &self.context)
     }
 
     /// Applies `offset` and `limit`. A negative limit is none.
@@ -123,8 +126,7 @@ impl Request {
             ["contexts", name, path @ ..] => (context_name(name)?, path),
             path => (DEFAULT_CONTEXT.to_owned(), path),
         };
-        let pairs = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-        let query = Query { context, pairs: pairs.into_owned().collect() };
+        let query = Query::parse(request.uri().query().unwrap_or_default(), context);
 
         let route_for = |method: &str| route(method, path, &query.context, request);
         if let Some(route) = route_for(request.method().as_str())? {

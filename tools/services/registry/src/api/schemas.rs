@@ -27,7 +27,7 @@ pub(super) fn exact<'a>(store: &'a Store, scope: &Subject, id: i32) -> Option<&'
 /// Returns the schema `id` with its context. The parameter `subject` only selects among the contexts, because a
 /// deserializer passes the subject of its topic whatever the producer used.
 fn find<'a>(store: &'a Store, query: &Query, id: i32) -> Result<(Subject, &'a Uses)> {
-    let scope = query.subject();
+    let scope = query.subject.clone();
     if let Some(uses) = exact(store, &scope, id) {
         return Ok((scope, uses));
     }
@@ -48,7 +48,7 @@ pub(super) fn by_id(store: &Store, query: &Query, id: i32) -> Result<Plan> {
     }
 
     let mut object = describe(store, query, &scope.context, &uses.schema, object)?;
-    if scope.context != query.subject().context {
+    if scope.context != query.subject.context {
         qualify_references(&mut object, &scope.context, &uses.schema);
     }
     Ok(Plan::read(&object))
