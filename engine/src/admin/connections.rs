@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -21,7 +21,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -60,15 +59,15 @@ pub(super) struct Limits {
 pub(super) struct Client {
     pub(super) address: SocketAddr,
     pub(super) transport: Transport,
-    state: watch::Sender<State>,
+    state: SharedState,
 }
 
 impl Client {
     /// Waits for input from the client. Meanwhile, the connection may be evicted.
     pub(super) async fn while_reading<T>(&self, input: impl Future<Output = T>) -> T {
-        self.state.send_replace(State::Reading(Instant::now()));
+        self.state.set(State::Reading(Instant::now()));
         let result = input.await;
-        self.state.send_replace(State::Handling);
+        self.state.set(State::Handling(Instant::now()));
         result
     }
 }
@@ -83,7 +82,21 @@ enum State {
     Closing,
     Reading(Instant),
     Responding(Instant),
-    Handling,
+    Handling(Instant),
+}
+
+/// The [`State`] of a connection, which the accept loop also reads.
+#[derive(Clone)]
+struct SharedState(Arc<Mutex<State>>);
+
+impl SharedState {
+    fn get(&self) -> State {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set(&self, state: State) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
+    }
 }
 
 /// Counts the open connections of a server.
@@ -119,7 +132,7 @@ pub(super) async fn accept_loop(
     handler: Handler,
     open: OpenConnections,
 ) {
-    let mut connections: Vec<(JoinHandle<()>, watch::Receiver<State>)> = Vec::new();
+    let mut connections: Vec<(JoinHandle<()>, SharedState)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
         tokio::task::yield_now().await;
@@ -138,16 +151,16 @@ pub(super) async fn accept_loop(
             if connections.len() < limits.connections_max {
                 break;
             }
-            let states = connections.iter().map(|(_, state)| *state.borrow());
+            let states = connections.iter().map(|(_, state)| state.get());
             match select_victim(states, Instant::now(), limits.reading_grace) {
                 Some(index) => connections.swap_remove(index).0.abort(),
                 None => sleep(FULL_BACKOFF).await,
             }
         }
 
-        let (state_tx, state_rx) = watch::channel(State::Reading(Instant::now()));
-        let served = serve(stream, limits, tls.clone(), handler.clone(), state_tx, Counted::new(&open));
-        connections.push((tokio::spawn(served), state_rx));
+        let state = SharedState(Arc::new(Mutex::new(State::Reading(Instant::now()))));
+        let served = serve(stream, limits, tls.clone(), handler.clone(), state.clone(), Counted::new(&open));
+        connections.push((tokio::spawn(served), state));
     }
 }
 
@@ -157,7 +170,7 @@ fn select_victim(states: impl IntoIterator<Item = State>, now: Instant, reading_
         State::Closing => true,
         State::Reading(since) => now >= since + reading_grace,
         State::Responding(since) => now >= since + EVICTION_GRACE,
-        State::Handling => false,
+        State::Handling(_) => false,
     };
     states.into_iter().zip(0..).filter(is_eligible).min().map(|(_, index)| index)
 }
@@ -167,7 +180,7 @@ async fn serve(
     limits: Limits,
     tls: Option<TlsListener>,
     handler: Handler,
-    state: watch::Sender<State>,
+    state: SharedState,
     counted: Counted,
 ) {
     let Ok(address) = stream.peer_addr() else { return };
@@ -188,7 +201,7 @@ async fn serve(
             Err(_) => {}
         },
     }
-    state.send_replace(State::Closing);
+    state.set(State::Closing);
     // Closing with unread input resets the connection, which can discard the response.
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
@@ -203,11 +216,11 @@ async fn exchange(
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
         let state = client.state.clone();
-        state.send_replace(State::Handling);
+        state.set(State::Handling(Instant::now()));
         let response = handler(request);
         async move {
             let mut response = response.await;
-            state.send_replace(State::Responding(Instant::now()));
+            state.set(State::Responding(Instant::now()));
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             if open.count() > limits.keep_alive_max {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -226,11 +239,13 @@ async fn exchange(
         .serve_connection(TokioIo::new(stream), service);
 
     let mut exchange = pin!(exchange);
-    let mut progress = client.state.subscribe();
+    let mut last_state = client.state.get();
     while timeout(limits.exchange_timeout, &mut exchange).await.is_err() {
-        if limits.keep_alive_max == 0 || !progress.borrow_and_update().has_changed() {
+        let state = client.state.get();
+        if limits.keep_alive_max == 0 || state == last_state {
             break;
         }
+        last_state = state;
     }
 }
 
@@ -247,6 +262,6 @@ mod tests {
         assert_eq!(select_victim([Responding(early), Responding(start)], late, Duration::ZERO), Some(1));
         assert_eq!(select_victim([Responding(start), Reading(late), Reading(early)], late, Duration::ZERO), Some(2));
         assert_eq!(select_victim([Reading(late), Responding(start)], late, EVICTION_GRACE), Some(1));
-        assert_eq!(select_victim([Handling], late, Duration::ZERO), None);
+        assert_eq!(select_victim([Handling(start)], late, Duration::ZERO), None);
     }
 }
