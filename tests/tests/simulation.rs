@@ -179,6 +179,13 @@ fn recovered_broker_replaces_a_sick_one_in_the_isr() {
     check_seeds(&["--scenario", "sick-node"], 55, 1);
 }
 
+/// The disk of the active controller stalls again and again, and completes some writes in between.
+#[test]
+#[ignore = "full tier"]
+fn sick_controller_is_demoted_without_being_measured_anew() {
+    check_seeds(&["--scenario", "sick-node"], 37, 1);
+}
+
 #[test]
 fn cluster_runs_are_deterministic() {
     let run = |jobs| simulate(&["--cluster", "--seeds", "2", "--length", by_tier("2", "6", "12"), "--jobs", jobs]);

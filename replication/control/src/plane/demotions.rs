@@ -25,7 +25,7 @@ use crate::message::SLOW_LATENCY;
 
 /// An outlier's latency is this many times the median of its peers' means during [`MEAN_TIME`].
 const OUTLIER_FACTOR: u64 = 8;
-const MEAN_TIME: Micros = Micros::from_secs(5);
+pub(super) const MEAN_TIME: Micros = Micros::from_secs(5);
 /// From this median on, the cluster is overloaded. Any of its disks then has a long queue from time to time.
 const PEER_LATENCY_MAX: Micros = Micros::from_millis(50);
 /// A demoted broker counts as healthy below this many times that median, or while it is not slow.
@@ -116,6 +116,12 @@ impl Demotions {
             record.unreachable.insert(peer, earlier.get(&peer).copied().unwrap_or(now));
         }
 
+        // A sick controller resigns before it is demoted. Measuring it anew would double the time for which its clients wait.
+        if record.latencies.is_empty() {
+            for &(age, latency) in &report.history {
+                record.latencies.push_back((Instant(now.0.saturating_sub(age)), latency));
+            }
+        }
         record.latencies.push_back((now, report.latency));
         record.latencies.retain(|(at, _)| now < *at + MEAN_TIME);
         record.report = report;

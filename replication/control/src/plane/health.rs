@@ -5,7 +5,7 @@
 //! or the test of a log directory has been keeping it waiting. A busy disk completes some commits quickly, or is slow only in
 //! proportion to their size. A sick one completes none quickly.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use core::sync::atomic::Ordering;
@@ -14,6 +14,7 @@ use corelog_base::config::BalancerMode;
 use corelog_base::types::{Instant, Micros};
 
 use super::Context;
+use super::demotions::MEAN_TIME;
 use super::links::Route;
 use super::protocol::{HealthReport, PeerMessage};
 use super::shards::{Progress, Shards};
@@ -40,6 +41,8 @@ pub(super) struct Health {
     pub(super) latency: Micros,
     log_dir_test: Progress,
     next_report: Instant,
+    /// The times and latencies of the reports within [`MEAN_TIME`].
+    reported: VecDeque<(Instant, Micros)>,
     /// The offset at which this node has lost its leaderships, and when it first heard of that.
     demoted_at: Option<(u64, Instant)>,
     /// The sum of the shards' responses so far, and their number.
@@ -64,12 +67,17 @@ impl Health {
             self.next_report = cx.now + REPORT_INTERVAL;
             let unreachable: BTreeSet<i32> =
                 shards.states().iter().flat_map(|it| &it.unreachable).map(|id| id.0).collect();
+            self.reported.retain(|(at, _)| cx.now < *at + MEAN_TIME);
+            let history =
+                self.reported.iter().map(|(at, latency)| (cx.now.saturating_duration_since(*at).0, latency.0));
             let report = HealthReport {
                 latency: latency.0,
+                history: history.collect(),
                 cause: if latency >= SLOW_LATENCY { describe(cx, source, latency) } else { String::new() },
                 unreachable: unreachable.into_iter().collect(),
             };
             cx.send(leader, PeerMessage::Health(report));
+            self.reported.push_back((cx.now, latency));
         }
 
         if cx.now >= self.next_usage && cx.config.is_broker() && cx.balancer_mode() == BalancerMode::On {

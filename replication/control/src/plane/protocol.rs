@@ -54,6 +54,8 @@ pub(super) enum PeerMessage {
 pub(super) struct HealthReport {
     /// The highest latency among its disks and shards, in microseconds.
     pub(super) latency: u64,
+    /// Its other recent latencies, oldest first, as `(age, latency)` in microseconds. A new controller starts from these.
+    pub(super) history: Vec<(u64, u64)>,
     /// Describes the slow part, if there is one.
     pub(super) cause: String,
     /// The brokers that do not respond to it.
@@ -235,7 +237,10 @@ mod tests {
             ("retry", response(OperationOutcome::Retry)),
             ("decided", response(OperationOutcome::Decided { offset: 1, error: Some((2, "reason".into())) })),
             ("described", response(OperationOutcome::Described(quorum))),
-            ("health", M::Health(HealthReport { latency: 1, cause: host(), unreachable: vec![3, 4] })),
+            (
+                "health",
+                M::Health(HealthReport { latency: 1, history: vec![(5, 6)], cause: host(), unreachable: vec![3, 4] }),
+            ),
             ("demoted", M::Demoted { offset: 1 }),
             ("usage", M::Usage(Usage { used_bytes: 1, total_bytes: 2, sizes: vec![(directory_id, 4, 5)] })),
         ];
