@@ -11,10 +11,12 @@ use nix::sys::signal::Signal;
 use tempfile::NamedTempFile;
 
 use super::EXIT_TIMEOUT;
+use super::model::TOPIC;
 use super::world::{self, World};
 use crate::harness::broker::{ANY_PORT, Options, binary, new_work_dir};
+use crate::harness::client::{Client, batch_of_size};
 
-/// All disk operations except segment preallocation and the [`RARE`] ones. Each has a point before and after it.
+/// All disk operations except the [`RARE`] ones. Each has a point before and after it.
 const OPERATIONS: &[&str] = &[
     // The identity of the data directory, in two copies.
     "open superblock a",
@@ -190,6 +192,9 @@ impl CrashPointSweep {
             visit(world, &point, pass, ROUNDS);
             return;
         };
+        if point.ends_with("allocate segment") {
+            return visit_preallocation(&point);
+        }
         if !visit(world, &point, 1, ROUNDS * (tries + 1)) && !self.visit_first_start(&point) {
             match tries < TRIES_MAX {
                 true => self.pending.push_back((point, tries + 1)),
@@ -247,6 +252,33 @@ fn visit(world: &mut World, point: &str, pass: usize, rounds: usize) -> bool {
     world.restart();
     world.check();
     is_reached
+}
+
+/// Crashes a separate broker at `point` while a segment with records grows, then restarts and checks it. The writes of the
+/// [`World`] are too small to preallocate.
+fn visit_preallocation(point: &str) {
+    const BATCHES_MAX: i64 = 200;
+    let batch = |offset: i64| batch_of_size((512 << 10) + offset as usize);
+
+    let mut broker = world::large().environment(POINT_VARIABLE, &format!("{point}:2")).start();
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
+
+    let mut acknowledged = 0;
+    while let Ok(produced) = client.produce(TOPIC, 0, Some(&batch(acknowledged))) {
+        assert!(produced.error.is_none(), "{point}: {:?}", produced.error);
+        acknowledged += 1;
+        assert!(acknowledged < BATCHES_MAX, "crash point `{point}` was never reached");
+    }
+    assert!(is_killed(broker.wait_for_exit(EXIT_TIMEOUT)), "{point}: {}", broker.stderr());
+    assert!(acknowledged > 0, "{point}: no record was at stake");
+
+    broker.change_options(|options| options.without_environment(POINT_VARIABLE));
+    broker.restart();
+    let mut client = Client::connect(broker.address()).expect("connect");
+    for offset in 0..acknowledged {
+        client.assert_stored(TOPIC, 0, offset, &batch(offset));
+    }
 }
 
 /// Produces for `rounds` rounds. Returns false if the broker died.

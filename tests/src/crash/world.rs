@@ -35,6 +35,12 @@ pub fn small() -> Options {
     sized(1 << 20, 3, 65_536, 65_536)
 }
 
+/// Like [`tiny`], with files and batches that are large enough for segments to be preallocated.
+#[must_use]
+pub fn large() -> Options {
+    sized(4 << 20, 3, 1 << 20, 64 << 20).set(WRITE_BACK, "spare")
+}
+
 fn sized(journal_bytes: u32, files: u32, message_bytes: u32, segment_bytes: u32) -> Options {
     Options::new()
         .argument("--memory")
