@@ -1,6 +1,7 @@
 //! Checker for share groups (KIP-932). Every group has a dead-letter topic.
 //!
-//! - A record is never locked by two members at once. In a cluster, this is checked until the partition's first election.
+//! - A record is never locked by two members at once. Locks end with their leader epoch, so this is checked until the
+//!   partition's first election in a cluster, or its first move between shards.
 //! - A request that starts after a record's acceptance or rejection was confirmed never acquires it.
 //! - A record is dead-lettered only if it was rejected or reached the delivery limit.
 //! - Every record ends accepted or dead-lettered.
@@ -68,6 +69,7 @@ struct QueuePartition {
     highest: (i64, Duration),
     /// The same for each key.
     highest_by_key: BTreeMap<Vec<u8>, (i64, Duration)>,
+    may_have_moved: bool,
 }
 
 /// The observations of all share groups.
@@ -111,6 +113,11 @@ impl QueuePartition {
 }
 
 impl Queues {
+    /// Records that a partition is asked to move to another shard.
+    pub fn may_move(&mut self, topic: &str, partition: i32) {
+        self.partition(topic, partition).may_have_moved = true;
+    }
+
     fn partition(&mut self, queue: &str, partition: i32) -> &mut QueuePartition {
         self.partitions.entry((queue.to_owned(), partition)).or_default()
     }
@@ -140,6 +147,7 @@ impl History {
         // The broker's clock may be fast.
         let until = acquired.requested_at + acquired.lock_duration * 9 / 10;
         let partition = self.queues.partition(&rules.name, source.partition);
+        let keeps_locks = !had_election && !partition.may_have_moved;
         let offsets: Vec<_> = acquired.ranges.iter().flat_map(|range| range.first_offset..=range.last_offset).collect();
         for &offset in &offsets {
             let record = partition.records.entry(offset).or_default();
@@ -147,7 +155,7 @@ impl History {
                 violation = Some(format!("offset {offset} was delivered after its acknowledgement was confirmed"));
             }
             let held =
-                record.lock.replace(Lock { member, until }).filter(|held| now < held.until.min(until) && !had_election);
+                record.lock.replace(Lock { member, until }).filter(|held| now < held.until.min(until) && keeps_locks);
             record.rivals = held.map_or(Vec::new(), |held| vec![held.member, member]);
             record.has_survivor = false;
             let (highest, arrived_at) = partition.highest;

@@ -36,6 +36,7 @@ impl World {
         for topic in shard.metadata().image().topics().filter(|topic| !topic.name().starts_with("__")) {
             for partition in topic.partitions().iter().filter(|it| it.replicas.contains(&broker_id)) {
                 if self.random.chance(50) {
+                    self.history.queues.may_move(topic.name(), partition.index.0);
                     moves.push(ShardMove {
                         topic_id: topic.id(),
                         partition: partition.index,
