@@ -301,7 +301,7 @@ impl Files {
                 corruption: Vec::new(),
             },
         };
-        scanner.check_backlog_files(&self.backlog_files);
+        scanner.check_backlog_files(&self.backlog_files)?;
         scanner.run()
     }
 }
@@ -333,6 +333,15 @@ impl Geometry {
         }
         let reason = String::from("file belongs to another data directory, shard or log; remove it");
         Err(OpenError::Foreign { path: self.path(slot), reason })
+    }
+
+    /// Returns the header of the commit that starts with `block`, if there is one of this data directory.
+    fn commit_header(&self, block: &[u8]) -> Option<CommitHeader> {
+        if !block.starts_with(&COMMIT_MAGIC) {
+            return None;
+        }
+        let (header, _) = CommitHeader::decode(block).ok()?;
+        (header.directory == self.directory).then_some(header)
     }
 
     /// Decodes a file header. Returns `None` if it is corrupt or belongs to another slot.
@@ -451,21 +460,27 @@ impl Scanner<'_> {
     }
 
     /// Keeps the backlog's files, given by ordinal and slot, and reports those that are gone.
-    fn check_backlog_files(&mut self, files: &[(u64, u32)]) {
-        let recovered = &mut self.recovered;
+    fn check_backlog_files(&mut self, files: &[(u64, u32)]) -> Result<(), OpenError> {
         let mut ordinals = BTreeMap::new();
-        for (&ordinal, used) in &recovered.uses {
+        for (&ordinal, used) in &self.recovered.uses {
             ordinals.insert(used.slot, ordinal);
         }
 
-        for &(ordinal, slot) in files.iter().filter(|(ordinal, _)| *ordinal < recovered.first_needed) {
+        let first_needed = self.recovered.first_needed;
+        for &(ordinal, slot) in files.iter().filter(|(ordinal, _)| *ordinal < first_needed) {
+            // A corrupt header loses nothing, since every extent has its own checksum. But a file that was retired and
+            // prepared again has no header either, and an older checkpoint may still name it.
+            let found = match ordinals.get(&slot) {
+                Some(found) => Some(*found),
+                None => self.first_commit_ordinal(slot)?,
+            };
+
+            let recovered = &mut self.recovered;
             let file_len = recovered.geometry.file_len;
             let is_whole =
                 recovered.files.get(slot as usize).copied().flatten().is_some_and(|open| open.len >= file_len);
 
-            // A corrupt header loses nothing, since every extent has its own checksum.
-            let is_reused = ordinals.get(&slot).is_some_and(|found| *found != ordinal);
-            if is_whole && !is_reused && !recovered.retired.contains_key(&slot) {
+            if is_whole && found == Some(ordinal) {
                 recovered.backlog_files.insert(ordinal, slot);
                 ordinals.insert(slot, ordinal);
                 continue;
@@ -483,6 +498,21 @@ impl Scanner<'_> {
                 ),
             });
         }
+        Ok(())
+    }
+
+    /// Returns the ordinal in the first valid commit header of a file. A missing or retired file has none.
+    fn first_commit_ordinal(&mut self, slot: u32) -> Result<Option<u64>, OpenError> {
+        let geometry = &self.recovered.geometry;
+        let Some(Some(reader)) = self.readers.get_mut(slot as usize) else { return Ok(None) };
+
+        for offset in (geometry.block as u64..reader.len().min(geometry.file_len)).step_by(geometry.block) {
+            let block = reader.read(self.disk, offset, geometry.block, true);
+            if let Some(header) = geometry.commit_header(&block.map_err(OpenError::io("reading the journal"))?) {
+                return Ok(Some(header.ordinal));
+            }
+        }
+        Ok(None)
     }
 
     /// Reports missing or truncated files from slot `first` on, given that `slots` files are expected.
@@ -706,9 +736,7 @@ impl Scanner<'_> {
             for offset in (begin..end).step_by(geometry.block) {
                 let block = reader.read(self.disk, offset, geometry.block, true);
                 let block = block.map_err(OpenError::io("reading the journal"))?;
-                if block.starts_with(&COMMIT_MAGIC)
-                    && let Ok((header, _)) = CommitHeader::decode(&block)
-                    && header.directory == geometry.directory
+                if let Some(header) = geometry.commit_header(&block)
                     && header.ordinal >= ordinal
                 {
                     found.push(LocatedHeader { slot, offset, header });

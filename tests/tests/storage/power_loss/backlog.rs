@@ -374,3 +374,10 @@ fn scripts_survive_crashes() {
     assert!(BACKLOG_COVERAGE.iter().all(|label| coverage.contains(label)), "{coverage:?}");
     assert!(count < 3 || coverage.len() == 5 + BACKLOG_COVERAGE.len(), "{coverage:?}");
 }
+
+/// In this script, the older checkpoint names a file of the backlog that was since retired and prepared again.
+#[test]
+#[ignore = "full tier"]
+fn an_emptied_journal_file_is_not_taken_for_one_with_a_corrupt_header() {
+    assert!(Script::run(12, 3).contains("older checkpoint"));
+}
