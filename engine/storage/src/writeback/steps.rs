@@ -80,11 +80,14 @@ pub(crate) fn write_back_steps(
         create_dir(p, ids, &mut steps);
     }
 
-    if plan.from == 0 && !matches!(destination, Destination::Backlog { has_snapshot: true, .. }) {
+    let writes_snapshot = plan.from == 0 && !matches!(destination, Destination::Backlog { has_snapshot: true, .. });
+    if writes_snapshot {
         write_base_snapshot(p, &dir, ids, &mut steps);
-        if let Destination::Backlog { .. } = destination {
-            steps.push(Step::SyncDir { path: dir.clone() });
-        }
+    }
+
+    // Usually the first write to the segment syncs the directory for these files.
+    if matches!(destination, Destination::Backlog { .. }) && (writes_snapshot || !p.has_dir) {
+        steps.push(Step::SyncDir { path: dir.clone() });
     }
 
     if let Destination::Segment { allocate } = destination {

@@ -560,3 +560,9 @@ fn lost_offline_state_stops_startup() {
     let error = Node::start(disk, &script.model.config, NOW, true).err().unwrap().1;
     assert!(error.message.contains("is missing or corrupt"), "{error:?}");
 }
+
+/// In this script, power fails while a partition directory has only its `partition.metadata`, and the records are in the backlog.
+#[test]
+fn a_deferred_partition_keeps_its_topic_id() {
+    assert!(Script::run(9, 100, true).contains("offline replica"));
+}
