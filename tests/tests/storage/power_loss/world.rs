@@ -147,6 +147,16 @@ impl World {
     pub(crate) fn run_until_idle(&mut self, probe: &mut Probe<'_>) {
         for _ in 0..=self.idle_timeout_secs {
             while self.advance(probe) {}
+
+            // A read of the backlog waits up to 30 ms for other readers. Nothing else may depend on the clock.
+            let has_backlog = self.node.shards().any(|shard| shard.logs().stats().backlog_bytes > 0);
+            let is_fetching =
+                self.clients.iter().any(|(_, pending)| matches!(pending.front(), Some(Pending::Fetch { .. })));
+            if has_backlog && is_fetching {
+                self.advance_time_us(30_000);
+                while self.advance(probe) {}
+            }
+
             if self.clients.iter().all(|(_, pending)| pending.is_empty()) {
                 return;
             }
