@@ -13,9 +13,11 @@ pub mod framing;
 mod json;
 mod json_schema;
 mod protobuf;
+mod tree_memory;
 
 pub use budget::Budget;
 use json::Json;
+use tree_memory::TreeMemory;
 
 /// Limit on the text of one schema.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -254,6 +256,7 @@ impl Schema {
     /// If the document does not match the schema. The contents of `out` are then unspecified.
     pub fn encode(&self, json: &[u8], style: JsonStyle, message: Option<&str>, out: &mut Vec<u8>) -> Result<()> {
         let budget = &mut Budget::for_record(json.len());
+        let _memory = TreeMemory::for_json(json)?;
         match (&self.0, message) {
             (Parsed::Protobuf(schema), _) => schema.encode(json, message, budget, out),
             (_, Some(_)) => Err(invalid("only a Protobuf schema has messages")),
@@ -273,9 +276,10 @@ impl Schema {
     pub fn decode(&self, framed: &framing::Framed<'_>, style: JsonStyle) -> Result<String> {
         let budget = &mut Budget::for_record(framed.payload.len());
         match &self.0 {
-            Parsed::Avro(schema) => Ok(avro::decode(schema, framed.payload, style, budget)?.to_string()),
+            Parsed::Avro(schema) => avro::decode(schema, framed.payload, style, budget),
             Parsed::Protobuf(schema) => schema.decode(framed, style, budget),
             Parsed::Json(_) => {
+                let _memory = TreeMemory::for_json(framed.payload)?;
                 // Printing it anew could round its numbers. Line breaks can only be white space.
                 Json::parse(framed.payload)?;
                 Ok(String::from_utf8_lossy(framed.payload).replace(['\n', '\r'], " "))

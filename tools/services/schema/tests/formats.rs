@@ -453,3 +453,58 @@ fn avro_integers_may_be_spelled_as_floats() {
         assert!(encoded(schema, json).is_err(), "{json}");
     }
 }
+
+#[test]
+fn doubles_keep_every_bit() {
+    let avro = parse(Format::Avro, r#""double""#).unwrap();
+    let protobuf = parse(Format::Protobuf, "message M { optional double f = 1; }").unwrap();
+    let mut random = fastrand::Rng::with_seed(1);
+
+    for _ in 0..1000 {
+        let value = random.f64() * 100.0;
+        for (schema, json) in [(&avro, value.to_string()), (&protobuf, format!(r#"{{"f":{value}}}"#))] {
+            assert!(encode(schema, &json).unwrap().ends_with(&value.to_le_bytes()), "{json}");
+        }
+    }
+}
+
+#[test]
+fn avro_unions_prefer_a_branch_that_keeps_the_number() {
+    for (union, number, branch) in [
+        (r#"["float","double"]"#, "0.1", "float"),
+        (r#"["float","double"]"#, "1e300", "double"),
+        (r#"["float","double"]"#, "0.123456789012", "double"),
+        (r#"["long","float"]"#, "16777217.0", "long"),
+        (r#"["float","double","long"]"#, "9007199254740993", "long"),
+    ] {
+        let schema = parse(Format::Avro, union).unwrap();
+        let wrapped = format!(r#"{{"{branch}":{number}}}"#);
+        assert_eq!(encode(&schema, number).unwrap(), encode(&schema, &wrapped).unwrap(), "{union} {number}");
+    }
+}
+
+#[test]
+fn records_of_too_many_objects_are_refused() {
+    let avro = r#"{"type":"record","name":"M","fields":[{"name":"l","type":{"type":"array","items":"M"}}]}"#;
+    for (count, expected) in [(10_000, Ok(())), (200_000, Err(Error::TooComplex))] {
+        let json = format!(r#"{{"l":[{}]}}"#, vec![r#"{"l":[]}"#; count].join(","));
+
+        for (format, text, payload) in [
+            // Blocks of one empty record, and the end of the array.
+            (Format::Avro, avro, [[2, 0].repeat(count), vec![0]].concat()),
+            // The message index, and empty messages in field 1.
+            (Format::Protobuf, "message M { repeated M l = 1; }", [vec![0], [10, 0].repeat(count)].concat()),
+            (Format::Json, "{}", json.clone().into_bytes()),
+        ] {
+            let schema = parse(format, text).unwrap();
+            assert_eq!(encode(&schema, &json).map(drop), expected, "{format:?}");
+
+            let record = [prefix(7), payload].concat();
+            let decoded = schema.decode(&Framed::parse(&record, None).unwrap(), JsonStyle::Plain);
+            assert_eq!(decoded.map(drop), expected, "{format:?}");
+        }
+    }
+
+    let braces = format!(r#""\"{}""#, "{".repeat(200_000));
+    encode(&parse(Format::Json, "{}").unwrap(), &braces).unwrap();
+}

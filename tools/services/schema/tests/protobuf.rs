@@ -123,7 +123,7 @@ fn json_is_read_and_printed_as_in_java() {
     assert!(round_trip(&parse("message M { optional float f = 1; }"), r#"{"f":3.5e38}"#).is_err());
 }
 
-/// The values are those of protobuf-java-util 4.33.2.
+/// The values are those of protobuf-java-util 4.33.2, except that Java keeps the spelling of 1.50.
 #[test]
 fn scalars_are_coerced_as_in_java() {
     for (kind, input, output) in [
@@ -134,6 +134,13 @@ fn scalars_are_coerced_as_in_java() {
         ("int32", r#""1.5""#, None),
         ("int32", "3e9", None),
         ("uint64", r#""1.0""#, Some(r#""1""#)),
+        ("uint64", "18446744073709551615", Some(r#""18446744073709551615""#)),
+        ("uint64", "18446744073709551616", None),
+        ("int64", "-9223372036854775809", None),
+        ("int64", r#""1.0000000000000000001""#, None),
+        ("float", r#""1e39""#, None),
+        ("double", r#""1e999""#, None),
+        ("double", r#""-Infinity""#, Some(r#""-Infinity""#)),
         ("string", "1.50", Some(r#""1.5""#)),
         ("string", "true", Some(r#""true""#)),
         ("E", r#""1""#, Some(r#""B""#)),
@@ -142,6 +149,15 @@ fn scalars_are_coerced_as_in_java() {
         let schema = parse(&format!("syntax = 'proto3'; message M {{ {kind} f = 1; }} enum E {{ A = 0; B = 1; }}"));
         let message = |value| format!(r#"{{"f":{value}}}"#);
         assert_eq!(round_trip(&schema, &message(input)).ok(), output.map(message), "{kind} {input}");
+    }
+}
+
+/// Java keeps all digits of these.
+#[test]
+fn numbers_that_would_lose_digits_are_refused() {
+    let schema = parse("syntax = 'proto3'; message M { string s = 1; int64 n = 2; }");
+    for json in [r#"{"s":123456789012345678901234}"#, r#"{"n":9007199254740993.0}"#] {
+        assert!(round_trip(&schema, json).is_err(), "{json}");
     }
 }
 

@@ -10,6 +10,7 @@ use serde_json::Number;
 use super::{Body, Primitive, Schema, Type};
 use crate::framing::{read_zigzag, write_zigzag};
 use crate::json::{Json, Object, exact_integer};
+use crate::tree_memory::TreeMemory;
 use crate::{Budget, Error, JsonStyle, Result, invalid};
 
 pub(crate) fn encode(
@@ -28,15 +29,15 @@ pub(crate) fn encode(
     Encoder { schema, style, budget, out }.value(&schema.root, value)
 }
 
-pub(crate) fn decode(schema: &Schema, input: &[u8], style: JsonStyle, budget: &mut Budget) -> Result<Json> {
+pub(crate) fn decode(schema: &Schema, input: &[u8], style: JsonStyle, budget: &mut Budget) -> Result<String> {
     if let Type::Primitive(Primitive::Bytes, _) = schema.root {
-        return Ok(Json::String(input.iter().copied().map(char::from).collect()));
+        return Ok(Json::String(input.iter().copied().map(char::from).collect()).to_string());
     }
 
-    let mut decoder = Decoder { schema, style, budget, input };
+    let mut decoder = Decoder { schema, style, budget, memory: TreeMemory::default(), input };
     let value = decoder.value(&schema.root)?;
     match decoder.input.len() {
-        0 => Ok(value),
+        0 => Ok(value.to_string()),
         extra => Err(invalid(format!("{extra} bytes follow the end of the value"))),
     }
 }
@@ -44,6 +45,33 @@ pub(crate) fn decode(schema: &Schema, input: &[u8], style: JsonStyle, budget: &m
 /// Returns whether the branch of a union is evident from its value.
 fn is_simple(branches: &[Type]) -> bool {
     matches!(branches, [_] | [Type::Primitive(Primitive::Null, _), _] | [_, Type::Primitive(Primitive::Null, _)])
+}
+
+/// What a branch of a union does to a number, in the order of preference.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Unchanged,
+    /// 1.0 becomes 1.
+    Respelled,
+    RoundedToDouble,
+    RoundedToFloat,
+}
+
+impl Fit {
+    fn of(number: &Number, branch: &Type) -> Self {
+        let Type::Primitive(primitive, _) = branch else { return Self::Unchanged };
+        let Some(double) = number.as_f64() else { return Self::Unchanged };
+        let is_double = number.as_i128().is_none_or(|integer| integer == double as i128);
+        // No float equals 0.1, but one is printed that way.
+        let is_float = || is_double && (double as f32).to_string().parse() == Ok(double);
+
+        match primitive {
+            Primitive::Int | Primitive::Long if number.is_f64() => Self::Respelled,
+            Primitive::Double if !is_double => Self::RoundedToDouble,
+            Primitive::Float if !is_float() => Self::RoundedToFloat,
+            _ => Self::Unchanged,
+        }
+    }
 }
 
 struct Encoder<'a> {
@@ -132,11 +160,10 @@ impl Encoder<'_> {
     fn union(&mut self, branches: &[Type], value: &Json) -> Result<()> {
         self.budget.spend(branches.len())?;
         let mut candidates: Vec<_> = (0..branches.len()).map(|index| (index, value)).collect();
-        if matches!(value, Json::Number(number) if number.is_f64()) {
-            // 1.0 is an integer only if no other branch takes it.
-            candidates.sort_by_key(|(index, _)| {
-                matches!(branches[*index], Type::Primitive(Primitive::Int | Primitive::Long, _))
-            });
+        if let Json::Number(number) = value
+            && !is_simple(branches)
+        {
+            candidates.sort_by_cached_key(|(index, _)| Fit::of(number, &branches[*index]));
         }
         if let Some((name, inner)) = value.as_object().filter(|it| it.len() == 1).and_then(Object::first)
             && let Some(index) = branches.iter().position(|branch| self.schema.name_of(branch) == name)
@@ -182,6 +209,7 @@ struct Decoder<'a> {
     schema: &'a Schema,
     style: JsonStyle,
     budget: &'a mut Budget,
+    memory: TreeMemory,
     input: &'a [u8],
 }
 
@@ -228,6 +256,11 @@ impl<'a> Decoder<'a> {
                 Body::Fixed { size } => Json::String(self.take(*size)?.iter().copied().map(char::from).collect()),
             },
         };
+
+        match value {
+            Json::Object(_) => self.memory.reserve_objects(1)?,
+            _ => self.memory.reserve_values(1)?,
+        }
         self.budget.leave();
         Ok(value)
     }

@@ -5,6 +5,7 @@
 use std::io;
 
 use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, ReflectMessage, SerializeOptions};
 use serde_json::{Number, Value};
 
@@ -13,6 +14,7 @@ use super::indexes::{read_indexes, write_indexes};
 use super::relaxation::{without_mark, without_marks};
 use crate::framing::Framed;
 use crate::json::{DEPTH_MAX, exact_integer};
+use crate::tree_memory::TreeMemory;
 use crate::{Budget, JsonStyle, Result, invalid};
 
 const ANY: &str = "google.protobuf.Any";
@@ -36,24 +38,13 @@ impl Schema {
 
         write_indexes(&kind, out);
 
-        let message = self.deserialize(kind, json, budget)?;
+        let mut document = serde_json::from_slice(json).map_err(invalid)?;
+        adapt(&Kind::Message(kind.clone()), &mut document, budget)?;
+        let message = DynamicMessage::deserialize(kind, document).map_err(invalid)?;
+
         check_required(&message, budget)?;
         out.extend(message.encode_to_vec());
         Ok(())
-    }
-
-    fn deserialize(&self, kind: MessageDescriptor, json: &[u8], budget: &mut Budget) -> Result<DynamicMessage> {
-        // Most documents need no adaptation.
-        if !self.has_marks {
-            let mut input = serde_json::Deserializer::from_slice(json);
-            if let Ok(message) = DynamicMessage::deserialize(kind.clone(), &mut input) {
-                return input.end().map(|()| message).map_err(invalid);
-            }
-        }
-
-        let mut document = serde_json::from_slice(json).map_err(invalid)?;
-        adapt(&Kind::Message(kind.clone()), &mut document, budget)?;
-        DynamicMessage::deserialize(kind, document).map_err(invalid)
     }
 
     pub(crate) fn decode(&self, framed: &Framed<'_>, style: JsonStyle, budget: &mut Budget) -> Result<String> {
@@ -62,11 +53,14 @@ impl Schema {
             Some(mut indexes) => read_indexes(self, &mut indexes),
             None => read_indexes(self, &mut payload),
         };
-        let message = match kind {
-            Some(kind) => DynamicMessage::decode(kind, payload),
-            None => DynamicMessage::decode(self.first_message()?, framed.payload),
+        let (kind, payload) = match kind {
+            Some(kind) => (kind, payload),
+            None => (self.first_message()?, framed.payload),
         };
-        let message = message.map_err(invalid)?;
+
+        let mut memory = TreeMemory::default();
+        reserve_message(Some(&kind), &mut &payload[..], budget, &mut memory)?;
+        let message = DynamicMessage::decode(kind, payload).map_err(invalid)?;
 
         // Zero values can multiply the size of a record. If they exceed the budget, it is printed without them.
         let options = SerializeOptions::new().use_proto_field_name(style == JsonStyle::Plain);
@@ -95,6 +89,71 @@ impl Schema {
 
     fn first_message(&self) -> Result<MessageDescriptor> {
         self.file.messages().next().ok_or_else(|| invalid("the schema has no message"))
+    }
+}
+
+/// Reserves the memory for decoding a message, or a group up to its end. An unknown group has no `kind`.
+fn reserve_message(
+    kind: Option<&MessageDescriptor>,
+    input: &mut &[u8],
+    budget: &mut Budget,
+    memory: &mut TreeMemory,
+) -> Result<()> {
+    budget.enter()?;
+    memory.reserve_objects(1)?;
+    let any = kind.filter(|kind| kind.full_name() == ANY);
+    let mut packed = None;
+
+    while !input.is_empty() {
+        let (number, wire_type) = decode_key(input).map_err(invalid)?;
+        let field = kind.and_then(|kind| field_kind(kind, number));
+        memory.reserve_values(1)?;
+
+        match wire_type {
+            WireType::Varint => _ = decode_varint(input).map_err(invalid)?,
+            WireType::ThirtyTwoBit => _ = take(input, 4)?,
+            WireType::SixtyFourBit => _ = take(input, 8)?,
+            WireType::StartGroup => reserve_message(field.as_ref().and_then(Kind::as_message), input, budget, memory)?,
+            WireType::EndGroup => break,
+            WireType::LengthDelimited => {
+                let length = decode_varint(input).map_err(invalid)?;
+                let mut contents = take(input, length)?;
+                match (field, any) {
+                    (Some(Kind::Message(child)), _) => reserve_message(Some(&child), &mut contents, budget, memory)?,
+                    (Some(Kind::String), Some(any)) => packed = packed_type(any, &String::from_utf8_lossy(contents)),
+                    (Some(Kind::Bytes), Some(_)) => match &packed {
+                        Some(packed) => reserve_message(Some(packed), &mut contents, budget, memory)?,
+                        // The type may follow. A nested message takes at least two bytes.
+                        None => memory.reserve_objects(contents.len() / 2)?,
+                    },
+                    (None | Some(Kind::String | Kind::Bytes), _) => {}
+                    (Some(scalar), _) => memory.reserve_values(count_scalars(&scalar, contents))?,
+                }
+            }
+        }
+    }
+    budget.leave();
+    Ok(())
+}
+
+fn field_kind(message: &MessageDescriptor, number: u32) -> Option<Kind> {
+    match message.get_field(number) {
+        Some(field) => Some(field.kind()),
+        None => Some(message.get_extension(number)?.kind()),
+    }
+}
+
+fn take<'a>(input: &mut &'a [u8], length: u64) -> Result<&'a [u8]> {
+    input.split_off(..length as usize).ok_or_else(|| invalid("the message is truncated"))
+}
+
+/// Returns the number of values in a packed repeated field.
+fn count_scalars(kind: &Kind, contents: &[u8]) -> usize {
+    match kind.wire_type() {
+        WireType::ThirtyTwoBit => contents.len() / 4,
+        WireType::SixtyFourBit => contents.len() / 8,
+        // Only the last byte of a varint has no continuation bit.
+        _ => contents.iter().filter(|byte| **byte < 0x80).count(),
     }
 }
 
@@ -135,7 +194,7 @@ fn packed_type(any: &MessageDescriptor, url: &str) -> Option<MessageDescriptor> 
 
 /// Replaces the names of fields and enum values in a document with those in the pool, and [coerces](coerce) its scalars.
 fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
-    if let Some(coerced) = coerce(kind, document) {
+    if let Some(coerced) = coerce(kind, document)? {
         *document = coerced;
         return Ok(());
     }
@@ -179,23 +238,57 @@ fn adapt(kind: &Kind, document: &mut Value, budget: &mut Budget) -> Result<()> {
 }
 
 /// Converts a scalar that Java's `JsonFormat` (4.33) accepts to the form that the library requires.
-fn coerce(kind: &Kind, scalar: &Value) -> Option<Value> {
-    match (kind, scalar) {
+///
+/// # Errors
+/// The library would store another number; see `findings/prost-reflect-clamped-numbers.sh`.
+fn coerce(kind: &Kind, scalar: &Value) -> Result<Option<Value>> {
+    let coerced = match (kind, scalar) {
         (Kind::Message(wrapper), _) if wrapper.parent_file().name() == "google/protobuf/wrappers.proto" => {
-            let wrapped = wrapper.get_field(1)?.kind();
-            if wrapped.as_message().is_some() { None } else { coerce(&wrapped, scalar) }
+            match wrapper.get_field(1).map(|field| field.kind()) {
+                None | Some(Kind::Message(_)) => None,
+                Some(wrapped) => coerce(&wrapped, scalar)?,
+            }
         }
         (Kind::Bool, Value::String(text)) => text.parse().ok().map(Value::Bool),
-        (Kind::String, Value::Bool(_) | Value::Number(_)) => Some(Value::String(scalar.to_string())),
+        (Kind::Message(_) | Kind::Bool | Kind::Bytes, _) => None,
+
         // The library refuses 3.4028235e38, the usual spelling of the largest float, which is slightly above it.
-        (Kind::Float, Value::Number(number)) => Number::from_f64(f64::from(number.as_f64()? as f32)).map(Value::Number),
-        (Kind::Message(_) | Kind::Bool | Kind::String | Kind::Bytes | Kind::Float | Kind::Double, _) => None,
+        (Kind::Float, Value::Number(number)) => {
+            number.as_f64().and_then(|it| Number::from_f64(f64::from(it as f32))).map(Value::Number)
+        }
+        (Kind::Float | Kind::Double, Value::String(text)) if overflows(kind, text) => {
+            return Err(invalid("a floating-point number is out of range"));
+        }
+        (Kind::Float | Kind::Double, _) => None,
+
+        (_, Value::Number(number)) if may_be_rounded(number) => {
+            return Err(invalid(format!("{number} may have lost digits; send them all in a string")));
+        }
+        (Kind::String, Value::Bool(_) | Value::Number(_)) => Some(Value::String(scalar.to_string())),
+        (Kind::String, _) => None,
 
         // Integers and enums remain.
-        (_, Value::Number(number)) => exact_integer(number.as_f64()?).map(Value::from),
-        (_, Value::String(text)) => exact_integer(text.parse().ok()?).map(Value::from),
+        (_, Value::Number(number)) => number.as_f64().and_then(exact_integer).map(Value::from),
+        (_, Value::String(text)) if text.len() <= f64::DIGITS as usize => {
+            text.parse().ok().and_then(exact_integer).map(Value::from)
+        }
         _ => None,
-    }
+    };
+    Ok(coerced)
+}
+
+/// Returns whether `text` is a finite number that is too large for a float or double.
+fn overflows(kind: &Kind, text: &str) -> bool {
+    let is_infinite = match kind {
+        Kind::Float => text.parse().is_ok_and(f32::is_infinite),
+        _ => text.parse().is_ok_and(f64::is_infinite),
+    };
+    is_infinite && text.bytes().any(|byte| byte.is_ascii_digit())
+}
+
+/// Returns whether parsing may have changed the integer part of a number.
+fn may_be_rounded(number: &Number) -> bool {
+    number.is_f64() && number.as_f64().is_some_and(|it| exact_integer(it.trunc()).is_none())
 }
 
 /// Limits the output, and removes the marks of names. An `Any` is decoded while it is printed, so the decoder's limit on nesting does not cover it.
