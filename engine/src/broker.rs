@@ -36,7 +36,7 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use self::log_dir_watch::LogDirWatch;
-use crate::admin::service::ServiceServer;
+use crate::admin::service::{ServiceServer, drainer};
 use crate::admin::{AdminError, AdminServer, access};
 use crate::config::host_name;
 use crate::log::log;
@@ -487,6 +487,7 @@ fn serve(
 
     http.enter(Phase::Joining);
     systemd::report(Phase::Joining);
+    stop.drain_on_signal(drainer(&http.services));
     let is_stopping = stop.watch_signals();
     let exit = node::run(reactors, clients, shards, Some(control), stop, on_ready).map_err(BrokerError::Reactor)?;
     if !is_stopping()

@@ -63,9 +63,9 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Waits for input from the client. Meanwhile, the connection may be evicted.
-    pub(super) async fn while_reading<T>(&self, input: impl Future<Output = T>) -> T {
-        self.state.set(State::Reading(Instant::now()));
+    /// Waits for the body of a request. Meanwhile, the connection may be evicted.
+    pub(super) async fn while_uploading<T>(&self, input: impl Future<Output = T>) -> T {
+        self.state.set(State::Uploading(Instant::now()));
         let result = input.await;
         self.state.set(State::Handling(Instant::now()));
         result
@@ -80,8 +80,11 @@ type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Closing,
+    /// The head of the first request is incomplete.
     Reading(Instant),
+    /// This lasts until the next request, so it includes idle connections.
     Responding(Instant),
+    Uploading(Instant),
     Handling(Instant),
 }
 
@@ -168,7 +171,7 @@ pub(super) async fn accept_loop(
 fn select_victim(states: impl IntoIterator<Item = State>, now: Instant, reading_grace: Duration) -> Option<usize> {
     let is_eligible = |(state, _): &(State, usize)| match *state {
         State::Closing => true,
-        State::Reading(since) => now >= since + reading_grace,
+        State::Reading(since) | State::Uploading(since) => now >= since + reading_grace,
         State::Responding(since) => now >= since + EVICTION_GRACE,
         State::Handling(_) => false,
     };
@@ -251,7 +254,7 @@ async fn exchange(
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Handling, Reading, Responding};
+    use super::State::{Handling, Reading, Responding, Uploading};
     use super::*;
 
     #[test]
@@ -262,6 +265,8 @@ mod tests {
         assert_eq!(select_victim([Responding(early), Responding(start)], late, Duration::ZERO), Some(1));
         assert_eq!(select_victim([Responding(start), Reading(late), Reading(early)], late, Duration::ZERO), Some(2));
         assert_eq!(select_victim([Reading(late), Responding(start)], late, EVICTION_GRACE), Some(1));
+        assert_eq!(select_victim([Uploading(start), Responding(early)], late, EVICTION_GRACE), Some(1));
+        assert_eq!(select_victim([Uploading(start), Responding(late)], late, EVICTION_GRACE), Some(0));
         assert_eq!(select_victim([Handling(start)], late, Duration::ZERO), None);
     }
 }

@@ -41,6 +41,9 @@ const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 /// Limit on the threads for methods other than GET, so that a queue of slow writes does not hold up look-ups.
 const WRITERS_MAX: usize = REQUESTS_MAX * 3 / 4;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Limit on the delay of a shutdown by writes in progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY: &str = "The server is busy. Try again shortly.";
 
 /// Handle to the running server. Dropping it closes all sockets.
@@ -115,6 +118,25 @@ impl ServiceServer {
     }
 }
 
+/// Returns a function that makes `servers` refuse further requests, and waits for their writes in progress.
+///
+/// A client cannot safely repeat a write that had no response. It can repeat a read, so those are not awaited.
+pub(crate) fn drainer(servers: &[ServiceServer]) -> impl FnOnce() + Send + use<> {
+    let all_writers: Vec<_> = servers.iter().map(|server| Arc::clone(&server.responder.writers)).collect();
+    move || drain(&all_writers, DRAIN_TIMEOUT)
+}
+
+fn drain(all_writers: &[Arc<Semaphore>], timeout: Duration) {
+    for writers in all_writers {
+        writers.close();
+    }
+
+    let deadline = Instant::now() + timeout;
+    while all_writers.iter().any(|writers| writers.available_permits() < WRITERS_MAX) && Instant::now() < deadline {
+        std::thread::sleep(DRAIN_CHECK_INTERVAL);
+    }
+}
+
 fn warn_about_exposure(name: &str, address: SocketAddr, access: &Access, has_tls: bool) {
     match access {
         Access::Anonymous { has_acls: false, .. } => tracing::warn!(
@@ -164,6 +186,7 @@ struct Responder {
     memory: Arc<Semaphore>,
     /// One permit per worker thread. A request that waits here, unlike one in Tokio's queue, ends with its connection.
     workers: Arc<Semaphore>,
+    /// One permit per write in progress. It is closed when the node stops.
     writers: Arc<Semaphore>,
 }
 
@@ -190,7 +213,16 @@ impl Responder {
     async fn respond(self: &Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, (StatusCode, String)> {
         let (mut head, body) = request.into_parts();
         let client: Client = head.extensions.remove().expect("the connection adds it");
-        let body = if body.is_end_stream() { Bytes::new() } else { client.while_reading(self.read_body(body)).await? };
+        let body = if body.is_end_stream() {
+            Bytes::new()
+        } else {
+            let body = client.while_uploading(tokio::time::timeout(REQUEST_TIMEOUT, self.read_body(body))).await;
+            body.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "The request body took too long.".to_owned()))??
+        };
+        if self.writers.is_closed() {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "The broker is stopping.".to_owned()));
+        }
+
         let request = Request::from_parts(head, body);
         let is_read_only = request.method() == Method::GET;
 
@@ -231,10 +263,13 @@ impl Responder {
             if response.status() == StatusCode::UNAUTHORIZED && request.headers().contains_key(header::AUTHORIZATION) {
                 tracing::debug!("{} login from {} failed", responder.dispatcher.info().name, client.address);
             }
-            drop(worker);
-            response
+            (response, worker)
         });
-        response.await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+
+        // The permits are released by the task that sends the response, so that a drain cannot end before it runs.
+        let (response, _worker) =
+            response.await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        Ok(response)
     }
 
     async fn acquire_worker(&self, is_read_only: bool) -> Option<[OwnedSemaphorePermit; 2]> {
@@ -271,4 +306,27 @@ impl Responder {
 
 fn busy() -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, BUSY.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_harness::{WAIT_MAX, wait_until};
+
+    use super::*;
+
+    #[test]
+    fn drain_waits_for_writes_until_its_timeout() {
+        let writers = [Arc::new(Semaphore::new(WRITERS_MAX))];
+        let write = writers[0].try_acquire().unwrap();
+
+        std::thread::scope(|scope| {
+            let patient = scope.spawn(|| drain(&writers, WAIT_MAX * 3));
+            wait_until("further writes are refused", || writers[0].try_acquire().is_err());
+            drain(&writers, DRAIN_CHECK_INTERVAL * 20);
+            assert!(!patient.is_finished());
+
+            drop(write);
+            wait_until("the drain has ended", || patient.is_finished());
+        });
+    }
 }

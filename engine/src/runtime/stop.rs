@@ -31,6 +31,8 @@ struct Signals {
     exit_immediately: bool,
     /// The signal that requested shutdown.
     first: Option<Signal>,
+    /// Runs between that signal and the request.
+    drain: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// Returns the shutdown signals. SIGINT and SIGHUP are omitted if inherited as ignored (`nohup`, background jobs),
@@ -105,6 +107,11 @@ impl Stop {
         done
     }
 
+    /// Has a signal run `drain` before it requests shutdown. Further signals wait meanwhile, so it must be brief.
+    pub(crate) fn drain_on_signal(&self, drain: impl FnOnce() + Send + 'static) {
+        lock(&self.signals).drain = Some(Box::new(drain));
+    }
+
     /// Returns a handle for requesting shutdown.
     pub fn handle(&self) -> StopHandle {
         StopHandle(Arc::clone(&self.event))
@@ -147,6 +154,12 @@ fn signal_loop(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
         if signals.first.is_none() {
             signals.first = Some(signal);
             systemd::report(Phase::Stopping);
+
+            let drain = signals.drain.take();
+            drop(signals);
+            if let Some(drain) = drain {
+                drain();
+            }
             stop.stop();
         }
     }
