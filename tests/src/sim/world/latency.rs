@@ -36,10 +36,10 @@ impl LatencyChecker {
         Self { latency_max, links: BTreeMap::new(), produce_latencies: Vec::new() }
     }
 
-    /// Returns the 99th percentile of the Produce latencies so far.
-    pub(super) fn produce_p99(&mut self) -> Duration {
+    /// Returns a percentile of the Produce latencies so far.
+    pub(super) fn produce_percentile(&mut self, percent: usize) -> Duration {
         self.produce_latencies.sort_unstable();
-        self.produce_latencies.get(self.produce_latencies.len() * 99 / 100).copied().unwrap_or_default()
+        self.produce_latencies.get(self.produce_latencies.len() * percent / 100).copied().unwrap_or_default()
     }
 
     /// Records a request frame without its length prefix.

@@ -9,6 +9,8 @@ use super::World;
 /// The scheduler finds the limit by exceeding it, so some commits wait for a few pieces of 7 ms each. Over 200 seeds, the
 /// p99 is usually near 12 ms, and at most 38 ms.
 const PRODUCE_P99_MAX: Duration = Duration::from_millis(40);
+/// Only few commits wait like that. A scheduler that stays at the limit delays many more, but none for longer.
+const PRODUCE_P90_MAX: Duration = Duration::from_millis(10);
 /// More than the scrubber can read at the scheduler's lowest rate.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
 /// The producers write about twice as much, at a twentieth of the disk's rate.
@@ -29,14 +31,18 @@ impl World {
             compactions += shard.logs().cleaner_stats().cleanings;
         }
 
-        let p99 = self.latencies.as_mut().expect("the plan bounds latency").produce_p99();
+        let latencies = self.latencies.as_mut().expect("the plan bounds latency");
+        let p90 = latencies.produce_percentile(90);
+        let p99 = latencies.produce_percentile(99);
         let progress = format!(
             "{scrubbed} bytes scrubbed, {fetched} bytes fetched, {compactions} compactions, backlog of {backlog} bytes"
         );
-        trace::record(self.now_us, || format!("Produce p99 {p99:?}, {progress}"));
+        trace::record(self.now_us, || format!("Produce p90 {p90:?}, p99 {p99:?}, {progress}"));
 
         if p99 > PRODUCE_P99_MAX {
             self.history.fail(format!("the p99 of Produce is {p99:?}; the bound is {PRODUCE_P99_MAX:?}"));
+        } else if p90 > PRODUCE_P90_MAX {
+            self.history.fail(format!("the p90 of Produce is {p90:?}; the bound is {PRODUCE_P90_MAX:?}"));
         } else if scrubbed < SCRUBBED_BYTES_MIN || fetched == 0 || compactions == 0 || backlog > BACKLOG_BYTES_MAX {
             self.history.fail(format!("background work starved: {progress}"));
         }
