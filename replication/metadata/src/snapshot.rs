@@ -297,6 +297,9 @@ impl Snapshot {
         if self.offset > limits::LOG_NUMBER_MAX || self.term > limits::LOG_NUMBER_MAX {
             return Err(ApplyError::Malformed("the offset or term is out of range"));
         }
+        if self.offset == 0 && self.term != 0 {
+            return Err(ApplyError::Malformed("an image without entries has a term"));
+        }
 
         let mut states = cluster.replica_states.into_iter().map(|(id, index, state)| ((id, index), state)).collect();
         let topics = self.topics.into_iter().map(|topic| topic.into_image(&mut states)).collect::<Result<_, _>>()?;
