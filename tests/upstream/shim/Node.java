@@ -29,6 +29,9 @@ final class Node {
     static final Duration SHUTDOWN_TIME = Duration.ofSeconds(40);
     private static final Duration STARTUP_TIME = Duration.ofSeconds(90);
 
+    /** Exceeds the clients' default reconnect.backoff.max.ms with its jitter. */
+    private static final Duration RECONNECT_TIME = Duration.ofMillis(1300);
+
     /** Added to the id of a combined node's controller when that has a process of its own. */
     private static final int CONTROLLER_ID_OFFSET = 3000;
 
@@ -126,6 +129,9 @@ final class Node {
         Node deferred = cluster.deferredController;
         if (isBroker && deferred != null && !deferred.wasUp) deferred.start();
         if (isBroker || !sharesProcess()) launch();
+
+        // Corelog is ready as soon as it listens. A client that was just refused would fail the test's next request without sending it.
+        if (isBroker && wasUp && cluster.isStandalone()) Thread.sleep(RECONNECT_TIME.toMillis());
         up = true;
         wasUp = true;
     }
