@@ -140,7 +140,7 @@ impl Fault {
             }
             Self::PowerCut => {
                 mounts::enter_namespace().map_err(unavailable)?;
-                let mut machine = Machine::new(seed).map_err(unavailable)?;
+                let mut machine = Machine::new(seed, config.cycles).map_err(unavailable)?;
                 let mut world = World::new(machine.options(world::tiny()).start(), seed);
                 let stats = repeat(self, config, &mut world, |world| machine.cycle(world));
                 println!("power: {:?}", machine.requests());

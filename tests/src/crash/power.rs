@@ -11,7 +11,9 @@ use super::world::{self, World};
 use crate::harness::broker::{Broker, Options};
 use crate::harness::client::Client;
 
-const DISK_BYTES: u64 = 96 << 20;
+const DISK_BASE_BYTES: u64 = 96 << 20;
+/// A cycle uses about 300 KiB: records are never deleted, and no broker runs long enough to shrink its journal.
+const DISK_BYTES_PER_CYCLE: u64 = 512 << 10;
 /// Maximum number of disk writes and flushes before a scheduled cut.
 const REQUESTS_MAX: usize = 600;
 /// Batches acknowledged before the cut when measuring a durability level.
@@ -25,12 +27,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates and mounts an empty disk. Call [`super::mounts::enter_namespace`] first.
+    /// Creates and mounts an empty disk with space for `cycles` cuts. Call [`super::mounts::enter_namespace`] first.
     ///
     /// # Errors
     /// If FUSE or loop mounts are unavailable.
-    pub fn new(seed: u64) -> Result<Self> {
-        let disk = VolatileDisk::new(DISK_BYTES, seed)?;
+    pub fn new(seed: u64, cycles: usize) -> Result<Self> {
+        let disk = VolatileDisk::new(DISK_BASE_BYTES + cycles as u64 * DISK_BYTES_PER_CYCLE, seed)?;
         Mounted::format(&disk.image())?;
         let mounted = Some(Mounted::new(&disk.image())?);
         Ok(Self { mounted, disk })
@@ -95,7 +97,7 @@ impl Machine {
     pub fn losses<const N: usize>(levels: [&'static str; N]) -> Result<[i64; N]> {
         let lose = move || {
             mounts::enter_namespace()?;
-            let mut machine = Self::new(1)?;
+            let mut machine = Self::new(1, N)?;
             let mut broker = machine.options(world::tiny()).start();
             Ok(std::array::from_fn(|cut| machine.loss(&mut broker, &format!("cut-{cut}"), levels[cut])))
         };
