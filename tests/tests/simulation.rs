@@ -187,6 +187,12 @@ fn sick_controller_is_demoted_without_being_measured_anew() {
 }
 
 #[test]
+#[ignore = "full tier"]
+fn reader_does_not_seek_beyond_a_deposed_leader() {
+    check_seeds(&["--cluster"], 2_783_184_588, 1);
+}
+
+#[test]
 fn cluster_runs_are_deterministic() {
     let run = |jobs| simulate(&["--cluster", "--seeds", "2", "--length", by_tier("2", "6", "12"), "--jobs", jobs]);
     assert_eq!(run("1"), run("2"));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_client::consumer::{Position, ReadError, ReadEvent};
+use corelog_metadata::ids::PartitionIndex;
 
 use super::super::history::History;
 use super::WorkloadContext;
@@ -113,9 +114,20 @@ impl Reader {
                 1 => Position::End,
                 _ => Position::Offset(cx.random.below(visible as usize + 1) as i64),
             };
-            self.seek(partition, position, cx);
+
+            // Other clients may have seen the offset at a newer leader. A seek has no epoch by which a deposed one could tell.
+            if !matches!(position, Position::Offset(1..)) || !self.has_stale_leader(partition, cx) {
+                self.seek(partition, position, cx);
+            }
         }
         self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(2 * SEEK_INTERVAL_US) as u64));
+    }
+
+    fn has_stale_leader(&self, partition: i32, cx: &WorkloadContext<'_>) -> bool {
+        let topic = cx.history.metadata.topic_by_name(&self.topic);
+        let Some(current) = topic.and_then(|topic| topic.partition(PartitionIndex(partition))) else { return false };
+        let known = cx.client.metadata().leader(&self.topic, partition);
+        known.is_none_or(|(_, epoch)| epoch < current.leader_epoch.0)
     }
 
     pub(super) fn finish(&mut self) {
