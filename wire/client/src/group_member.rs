@@ -417,7 +417,7 @@ impl GroupMember {
                 coordinator.handle_lookup_response(now, cluster, response)?;
                 Ok(ErrorCode::NONE)
             }
-            RequestKind::OffsetFetch => offsets.handle_fetch_response(cluster, consumer, membership, response),
+            RequestKind::OffsetFetch => offsets.handle_fetch_response(now, cluster, consumer, membership, response),
             RequestKind::OffsetCommit => {
                 offsets.handle_commit_response(membership, classic_protocol.is_leader(), response)
             }

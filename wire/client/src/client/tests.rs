@@ -68,6 +68,9 @@ struct MockCluster {
     versions: Vec<ApiVersion>,
     /// The leader of each partition of the one topic.
     leaders: Vec<i32>,
+    leader_epoch: i32,
+    /// The leader epoch of the offsets in OffsetFetch responses.
+    committed_leader_epoch: i32,
     topic_id: TopicId,
 }
 
@@ -99,6 +102,8 @@ impl MockCluster {
             pending: BTreeMap::new(),
             versions: all_versions(),
             leaders: vec![1],
+            leader_epoch: 3,
+            committed_leader_epoch: -1,
             topic_id: TOPIC_ID,
         }
     }
@@ -250,7 +255,7 @@ impl MockCluster {
             .map(|(index, leader)| MetadataResponsePartition {
                 partition_index: index as i32,
                 leader_id: *leader,
-                leader_epoch: 3,
+                leader_epoch: self.leader_epoch,
                 ..Default::default()
             })
             .collect();

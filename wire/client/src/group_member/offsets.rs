@@ -20,6 +20,10 @@ use crate::connection::Response;
 use crate::consumer::{Consumer, Position};
 use crate::groups::{self, TOPIC_NAME_VERSION_MAX, TopicPartitions, TopicRef};
 
+/// The longest wait for metadata with the leader epoch of a committed offset. The epoch of an offset that was copied from
+/// another cluster may never appear.
+const LEADER_EPOCH_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// A topic name and a partition index.
 type PartitionKey = (Arc<str>, i32);
 
@@ -35,6 +39,8 @@ struct ConsumedOffset {
 struct OwnedPartition {
     /// Whether the committed offset has been fetched and consumption has started.
     has_position: bool,
+    /// The time at which the committed offset was first fetched.
+    first_fetched_at: Option<Duration>,
     consumed: Option<ConsumedOffset>,
     committed: Option<i64>,
     /// The topic id that the offsets belong to, or zero if unknown.
@@ -201,6 +207,7 @@ impl OwnedOffsets {
     /// Starts consuming the partitions whose committed offsets the response has.
     pub(super) fn handle_fetch_response(
         &mut self,
+        now: Duration,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
         membership: &Membership,
@@ -224,6 +231,14 @@ impl OwnedOffsets {
                 continue;
             }
 
+            // A deposed leader may not have the offset, and its OFFSET_OUT_OF_RANGE would reset the position (KIP-320).
+            let known_epoch = cluster.metadata.leader(&topic, entry.partition).map_or(-1, |(_, epoch)| epoch);
+            let wait_until = *owned.first_fetched_at.get_or_insert(now) + LEADER_EPOCH_WAIT_MAX;
+            if known_epoch < entry.leader_epoch && now < wait_until {
+                cluster.metadata.mark_stale();
+                continue;
+            }
+
             owned.has_position = true;
             owned.topic_id = cluster.metadata.topic_id(&topic).unwrap_or_default();
             owned.committed = if entry.offset >= 0 { Some(entry.offset) } else { None };
@@ -232,7 +247,7 @@ impl OwnedOffsets {
         }
 
         if last_error.is_none() && !self.has_all_positions() {
-            // Any retriable error makes the member back off before it asks for the partitions that the response omitted.
+            // Any retriable error makes the member back off before it asks for the remaining partitions.
             last_error = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         }
         if is_unknown_topic(last_error) {

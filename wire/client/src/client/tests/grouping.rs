@@ -120,6 +120,43 @@ fn leader_assigns_and_rejoins_on_metadata_change() {
     assert_eq!(mock.events()[1..], [GroupEvent::Revoked(topic_partitions(&[0, 1]))]);
 }
 
+/// Returns a member that has fetched an offset of a later leader epoch than its metadata has.
+fn member_with_stale_leader() -> MockCluster {
+    let mut mock = MockCluster::joining(1, |_| {});
+    mock.discover_coordinator(1);
+    let (sent, ..) = mock.join();
+    mock.join_as_follower(&sent, 5, "range", &[0]);
+
+    mock.committed_leader_epoch = mock.leader_epoch + 1;
+    mock.respond_offsets(&[(0, 10)]);
+    assert!(mock.sent.is_empty(), "a deposed leader would answer OFFSET_OUT_OF_RANGE");
+    mock
+}
+
+#[test]
+fn committed_offset_waits_for_its_leader_epoch() {
+    let mut mock = member_with_stale_leader();
+    mock.leaders = vec![2];
+    mock.leader_epoch += 1;
+
+    // The first retry refreshes the metadata again, and the second finds the new leader.
+    for _ in 0..2 {
+        mock.advance(SECOND);
+        mock.respond_offsets(&[(0, 10)]);
+    }
+
+    let fetch = mock.next(ApiKey::Fetch);
+    assert_eq!((mock.broker_of(&fetch), mock.client.position(TOPIC, 0)), (2, Some(10)));
+}
+
+#[test]
+fn leader_epoch_that_never_appears_is_ignored() {
+    let mut mock = member_with_stale_leader();
+    mock.advance(11 * SECOND);
+    mock.respond_offsets(&[(0, 10)]);
+    assert_eq!(mock.client.position(TOPIC, 0), Some(10));
+}
+
 #[test]
 fn commits_only_processed_offsets() {
     let mut mock = MockCluster::member(&[0, 1], |_| {});

@@ -117,6 +117,7 @@ impl MockCluster {
             .map(|(partition_index, committed_offset)| OffsetFetchResponsePartitions {
                 partition_index: *partition_index,
                 committed_offset: *committed_offset,
+                committed_leader_epoch: self.committed_leader_epoch,
                 metadata: Some(""),
                 ..Default::default()
             })
@@ -126,6 +127,7 @@ impl MockCluster {
             .map(|(partition_index, committed_offset)| OffsetFetchResponsePartition {
                 partition_index: *partition_index,
                 committed_offset: *committed_offset,
+                committed_leader_epoch: self.committed_leader_epoch,
                 metadata: Some(""),
                 ..Default::default()
             })
