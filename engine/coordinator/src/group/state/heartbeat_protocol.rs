@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - A unit is added to a member's assignment only if [`Protocol::is_available`] allows it. It stays claimed until the
-//!   member has confirmed its revocation or has been removed.
+//!   member has confirmed its revocation or has been removed. A replica also ends when it is promoted.
 //! - Member epoch <= assignment epoch <= group epoch.
 //! - A rejected request changes nothing.
 //! - A heartbeat of a reconciled member costs O(log n) in the number of members, unless it computes an assignment.
@@ -101,6 +101,16 @@ pub trait Protocol: Debug + Default + Sized {
     /// Returns whether a member may be given `unit`. Its own claims are released during the call.
     fn is_available(&self, _: &Self::Unit, _: &Self::Details) -> bool {
         true
+    }
+
+    /// Returns the entry of the sorted `units` that is the same work as `unit` in another role.
+    fn in_other_role<'a>(_unit: &Self::Unit, _units: &'a [Self::Unit]) -> Option<&'a Self::Unit> {
+        None
+    }
+
+    /// Returns whether a unit only replicates the state of another, as a standby task does.
+    fn is_replica(_: &Self::Unit) -> bool {
+        false
     }
 
     /// Notes that a member may be using a unit.

@@ -200,6 +200,16 @@ impl Protocol for Streams {
         })
     }
 
+    fn in_other_role<'a>(task: &Task, tasks: &'a [Task]) -> Option<&'a Task> {
+        let find = |role| tasks.binary_search_by(|it| (it.role, &it.id).cmp(&(role, &task.id))).ok();
+        let position = tasks::ROLES.into_iter().filter(|role| *role != task.role).find_map(find)?;
+        Some(&tasks[position])
+    }
+
+    fn is_replica(task: &Task) -> bool {
+        task.role != Role::Active
+    }
+
     fn claim(&mut self, task: &Task, details: &StreamsDetails) {
         self.claims.entry(task.id.clone()).or_default().push((task.role, Arc::clone(&details.process_id)));
         self.claim_count += 1;

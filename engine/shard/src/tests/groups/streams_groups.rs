@@ -275,7 +275,7 @@ fn tasks_are_handed_over_and_survive_restarts() {
     let mut it = fixture(&[("group.streams.num.standby.replicas", "1")]);
     expect(&mut it, &join("a"), 2, ALL, &[]);
     expect(&mut it, &join("b"), 3, &[], &[0, 1]);
-    expect(&mut it, &beat("a", 2), 2, &[0, 1], &[]);
+    expect(&mut it, &beat("a", 2), 2, &[0, 1], &[2, 3]);
     let before = describe(&mut it);
     assert_eq!(
         (before.group_state, before.assignor_name, before.topology_description_status),
@@ -301,6 +301,54 @@ fn tasks_are_handed_over_and_survive_restarts() {
     assert_eq!((it.delete_offset(), it.delete()), (ErrorCode::NONE, ErrorCode::NONE));
     it.restart();
     expect(&mut it, &join_with("a", &[reading(&["t"])]), 2, ALL, &[]);
+}
+
+/// Returns a stable group in epoch 3. Member `a` runs tasks 0 and 1, `b` the others, and each is the other's standby.
+fn pair_with_standbys() -> Fixture {
+    let mut it = fixture(&[("group.streams.num.standby.replicas", "1")]);
+    expect(&mut it, &join("a"), 2, ALL, &[]);
+    expect(&mut it, &join("b"), 3, &[], &[0, 1]);
+    expect(&mut it, &beat("a", 2), 2, &[0, 1], &[2, 3]);
+    assert!(send(&mut it, &beat("b", 3)).active_tasks.is_none(), "the demotion is unconfirmed");
+
+    assert_eq!(send(&mut it, &owning("a", 2, &[0, 1], &[2, 3])).member_epoch, 3);
+    expect(&mut it, &beat("b", 3), 3, &[2, 3], &[0, 1]);
+    it
+}
+
+/// Kafka 4.4.0.
+#[test]
+fn tasks_change_their_role_in_one_assignment() {
+    let mut it = pair_with_standbys();
+    send(&mut it, &beat("a", -1));
+    expect(&mut it, &beat("b", 3), 4, ALL, &[]);
+    assert_eq!(it.states("streams"), ["Stable"]);
+}
+
+#[test]
+fn member_that_missed_a_promotion_is_not_fenced() {
+    let mut it = pair_with_standbys();
+    send(&mut it, &beat("a", -1));
+    send(&mut it, &beat("b", 3));
+    expect(&mut it, &owning("b", 3, &[2, 3], &[0, 1]), 4, ALL, &[]);
+}
+
+#[test]
+fn standby_is_kept_until_the_active_task_is_released() {
+    let mut it = fixture(&[("group.streams.num.standby.replicas", "2")]);
+    expect(&mut it, &join("a"), 2, ALL, &[]);
+    send(&mut it, &join("b"));
+    let joined = send(&mut it, &join("c"));
+    let standbys: Vec<_> = joined.standby_tasks.unwrap().iter().flat_map(|it| it.partitions).collect();
+    assert_eq!(standbys.len(), 3);
+
+    // One of these standbys is now to become active, but `a` still runs every task.
+    send(&mut it, &beat("b", -1));
+    let waiting = send(&mut it, &owning("c", 4, &[], &standbys));
+    assert_eq!((waiting.member_epoch, waiting.standby_tasks), (5, None));
+
+    assert_eq!(send(&mut it, &owning("a", 2, &[], &[])).member_epoch, 5);
+    expect(&mut it, &beat("c", 5), 5, &[2, 3], &[0, 1]);
 }
 
 #[test]

@@ -10,8 +10,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "revocation-not-awaited",
         breaks: "a partition is released before its owner has confirmed the revocation",
         file: "engine/coordinator/src/group/state/heartbeat_protocol/reconcile.rs",
-        original: "if is_unconfirmed || is_in_use(&revoking) {",
-        mutated: "if !MUTANT && (is_unconfirmed || is_in_use(&revoking)) {",
+        original: "if is_unconfirmed || is_in_use::<P>(&revoking, &kept, owned) {",
+        mutated: "if !MUTANT && (is_unconfirmed || is_in_use::<P>(&revoking, &kept, owned)) {",
     },
     Mutant {
         name: "claims-ignored",

@@ -8,7 +8,7 @@ use corelog_wire::api::consumer_group_heartbeat::{JOIN_EPOCH, LEAVE_EPOCH, STATI
 use corelog_wire::error_code::ErrorCode;
 
 use super::records::RecordKey;
-use super::{GroupContext, HeartbeatGroup, Member, MemberId, MemberState, Profile, Protocol, Rejection, epoch_of};
+use super::{GroupContext, HeartbeatGroup, Member, MemberId, MemberState, Profile, Protocol, Rejection};
 
 /// Upper bound on the heartbeat interval of a member that waits for an assignment, so that it gets it sooner.
 const WAITING_HEARTBEAT_INTERVAL_MS: i32 = 1_000;
@@ -201,7 +201,11 @@ impl<P: Protocol> HeartbeatGroup<P> {
     /// Accepts the member's epoch, or its previous one if it uses nothing beyond its current assignment.
     fn check_epoch(&self, request: &Heartbeat<'_, P::Unit>) -> Result<MemberId, Rejection> {
         let (id, Member { current, .. }) = self.find(request.member_id, request.instance_id)?;
-        let is_subset = |owned: &Vec<P::Unit>| owned.iter().all(|unit| epoch_of(&current.assigned, unit).is_some());
+        let is_subset = |owned: &Vec<P::Unit>| {
+            let assigned: Vec<_> = current.assigned.iter().map(|(unit, _)| unit.clone()).collect();
+            let was_promoted = |unit| P::is_replica(unit) && P::in_other_role(unit, &assigned).is_some();
+            owned.iter().all(|unit| assigned.binary_search(unit).is_ok() || was_promoted(unit))
+        };
         let is_retry = request.epoch == current.previous_epoch
             && request.epoch < current.epoch
             && (!P::REVOKES || request.owned.as_ref().is_some_and(is_subset));

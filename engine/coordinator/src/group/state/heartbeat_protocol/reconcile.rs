@@ -2,6 +2,9 @@
 //!
 //! A member first gives up the units that are not in its target, in its old epoch. Once it has confirmed that, it gets
 //! the assignment epoch, and each unit of its target as soon as no other member claims it.
+//!
+//! A unit that stays with its member in another role changes that role within one assignment, as in Kafka 4.4.0. Kafka
+//! Streams closes a task that is missing from an assignment, and must then restore its in-memory stores.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -15,6 +18,9 @@ use super::{Current, GroupContext, HeartbeatGroup, Member, MemberId, MemberState
 /// even if the assignment interval is shorter.
 const UNPACED_COST_MAX: usize = 2_000;
 const PAUSE_PER_UNIT: Micros = Micros(4);
+
+/// Sorted units, each with the member epoch in which it was assigned.
+type HeldUnits<P> = Vec<(<P as Protocol>::Unit, i32)>;
 
 impl<P: Protocol> HeartbeatGroup<P> {
     /// Computes the target assignment if it is out of date, the assignment interval has passed and the event loop
@@ -110,19 +116,14 @@ impl<P: Protocol> HeartbeatGroup<P> {
 /// Returns a member's next assignment on the way to its target of assignment epoch `epoch`.
 fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: Option<&[P::Unit]>) -> Current<P::Unit> {
     let Member { current, target, profile, .. } = member;
-    // A member that reports no change may still be using anything that it was given.
-    let is_in_use = |units: &[(P::Unit, i32)]| {
-        P::REVOKES && units.iter().any(|(unit, _)| owned.is_none_or(|owned| owned.binary_search(unit).is_ok()))
-    };
-    let is_unconfirmed = is_in_use(&current.revoking);
+    let is_unconfirmed = is_in_use::<P>(&current.revoking, &current.assigned, owned);
     if is_unconfirmed && !member.is_target_trimmed {
         return current.clone();
     }
 
     // The member stays in its epoch until it has given up everything outside its target.
-    let (kept, mut revoking): (Vec<_>, Vec<_>) =
-        current.assigned.iter().cloned().partition(|(unit, _)| target.binary_search(unit).is_ok());
-    if is_unconfirmed || is_in_use(&revoking) {
+    let (kept, mut revoking) = split_assignment(protocol, member);
+    if is_unconfirmed || is_in_use::<P>(&revoking, &kept, owned) {
         if is_unconfirmed {
             revoking.extend(current.revoking.iter().cloned());
             revoking.sort_unstable();
@@ -140,8 +141,54 @@ fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: O
             assigned.push((unit.clone(), epoch));
         }
     }
-
     let state = if assigned.len() == target.len() { MemberState::Stable } else { MemberState::Unreleased };
+
+    // A replica stays for as long as its promotion has to wait.
+    let is_waiting =
+        |unit: &P::Unit| P::in_other_role(unit, target).is_some_and(|it| epoch_of(&assigned, it).is_none());
+    let waiting: Vec<_> =
+        kept.into_iter().filter(|(unit, _)| epoch_of(&assigned, unit).is_none() && is_waiting(unit)).collect();
+    assigned.extend(waiting);
+    assigned.sort_unstable();
+
     let previous_epoch = if epoch == current.epoch { current.previous_epoch } else { current.epoch };
     Current { epoch, previous_epoch, state, assigned, revoking: Vec::new() }
+}
+
+/// Returns the units that a member holds while it revokes, and those that it must revoke.
+fn split_assignment<P: Protocol>(protocol: &P, member: &Member<P>) -> (HeldUnits<P>, HeldUnits<P>) {
+    let Member { current, target, profile, .. } = member;
+    let mut kept = Vec::new();
+    let mut revoking = Vec::new();
+    for held @ (unit, _) in &current.assigned {
+        let successor = P::in_other_role(unit, target);
+        let awaits_promotion = P::is_replica(unit) && successor.is_some();
+        if awaits_promotion || target.binary_search(unit).is_ok() {
+            kept.push(held.clone());
+            continue;
+        }
+
+        // A demoted unit is revoked like any other, because its next owner waits for the confirmation.
+        revoking.push(held.clone());
+        if let Some(replica) = successor.filter(|it| protocol.is_available(it, &profile.details)) {
+            kept.push((replica.clone(), current.epoch));
+        }
+    }
+
+    kept.sort_unstable();
+    (kept, revoking)
+}
+
+/// Returns whether a member that reports `owned` and may keep `kept` still uses any unit of `revoking`.
+fn is_in_use<P: Protocol>(revoking: &[(P::Unit, i32)], kept: &[(P::Unit, i32)], owned: Option<&[P::Unit]>) -> bool {
+    if !P::REVOKES {
+        return false;
+    }
+    // A member that reports no change may still be using anything that it was given.
+    let Some(owned) = owned else { return !revoking.is_empty() };
+
+    revoking.iter().any(|(unit, _)| {
+        let has_missed_promotion = P::in_other_role(unit, owned).is_some_and(|it| epoch_of(kept, it).is_none());
+        has_missed_promotion || owned.binary_search(unit).is_ok()
+    })
 }
