@@ -16,7 +16,9 @@ use corelog_wire::error_code::ErrorCode;
 #[test]
 #[ignore = "full tier"]
 fn large_batches_are_replicated() {
-    let mut cluster = Cluster::new(3, Cluster::small().set("message.max.bytes", "134217728"));
+    // The batches must go to node 1, which a busy machine can slow down enough to be demoted.
+    let options = Cluster::small().set("message.max.bytes", "134217728").set("corelog.demotion.enable", "false");
+    let mut cluster = Cluster::new(3, options);
     for (id, memory) in [(1, "512M"), (2, "512M"), (3, "128M")] {
         cluster.spawn(id, cluster.options(id).cores(2).argument(&format!("--memory={memory}")));
     }

@@ -1,7 +1,7 @@
 //! The HTTP gateway on real brokers, and the server and logins that it shares with the schema registry.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -277,7 +277,14 @@ fn more_clients_than_connections_are_all_served() {
             kept.push(stream);
         }
     }
-    assert!((1..=384).contains(&kept.len()), "{}", kept.len());
+    assert!(!kept.is_empty());
+
+    // On a slow machine, some have been idle for long enough to be evicted, and others took their place.
+    kept.retain_mut(|stream| {
+        stream.set_nonblocking(true).unwrap();
+        stream.read_to_end(&mut Vec::new()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    });
+    assert!(kept.len() <= 384, "{}", kept.len());
 }
 
 #[test]

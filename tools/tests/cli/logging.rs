@@ -125,7 +125,8 @@ fn count_new_leaders(log: &str) -> usize {
 #[test]
 fn failover_of_many_partitions_is_summarized() {
     let partitions: usize = by_tier(600, 10_000, 10_000);
-    let (mut nodes, cli) = start_nodes_with(3, small().metrics());
+    // On a busy machine, a demotion would move more leaders than the fail-over does.
+    let (mut nodes, cli) = start_nodes_with(3, small().metrics().set("corelog.demotion.enable", "false"));
     create_topic(&cli, "wide", partitions as i32, 3);
     let status = await_status(&cli, |status| status["underReplicated"] == serde_json::json!([]));
     let led = status["nodes"][0]["leaders"].as_u64().unwrap() as usize;
