@@ -7,6 +7,7 @@ use corelog_tests::harness::cluster::Cluster;
 use nix::sys::signal::Signal;
 use procfs::process::Process;
 
+use crate::latency::Latencies;
 use crate::run_control::RunControl;
 
 /// The node that is sampled. It is only ever paused, since a restart would hide a leak.
@@ -32,11 +33,15 @@ const ROTATION: [(Fault, i32); 6] = [
     (Fault::Pause, 3),
 ];
 
-/// Injects faults until the run ends. Returns their number.
-pub(crate) fn inject(control: &RunControl, cluster: &mut Cluster) -> Result<u64, String> {
+/// Injects faults until the run ends, and prints the maximum latency between each and the next. Returns their number.
+pub(crate) fn inject(control: &RunControl, cluster: &mut Cluster, latencies: &Latencies) -> Result<u64, String> {
+    // Latencies during the start of the load are not due to a fault.
+    control.pause(INTERVAL);
+    latencies.take_max();
+
     let mut faults = 0;
     for (fault, id) in ROTATION.into_iter().cycle() {
-        if !control.pause(INTERVAL) {
+        if control.is_over() {
             break;
         }
 
@@ -57,6 +62,14 @@ pub(crate) fn inject(control: &RunControl, cluster: &mut Cluster) -> Result<u64,
             Fault::Pause => node.signal(Signal::SIGCONT),
         }
         faults += 1;
+
+        // The node's return moves leaders too, so the interval belongs to this fault.
+        if control.pause(INTERVAL) {
+            match latencies.take_max() {
+                Some(max) => println!("{fault:?} of node {id}: maximum latency {} ms", max.as_millis()),
+                None => println!("{fault:?} of node {id}: no record was acknowledged"),
+            }
+        }
     }
     Ok(faults)
 }

@@ -195,7 +195,7 @@ fn load(
         });
         spawn_worker(scope, control, move || latencies.measure(control, bootstrap));
         spawn_worker(scope, control, move || {
-            let total = faults::inject(control, cluster)?;
+            let total = faults::inject(control, cluster, latencies)?;
             count(&|counts| counts.faults = total);
             Ok(())
         });
@@ -216,7 +216,7 @@ fn spawn_worker<'scope>(
     });
 }
 
-/// Samples the broker until the run ends, printing one row per minute.
+/// Samples the broker until the run ends, printing one sample per minute.
 fn collect_samples(control: &RunControl, sampler: &Sampler<'_>) -> Vec<(f64, Sample)> {
     let mut samples = Vec::new();
     println!("minute{}", METRICS.iter().map(|metric| format!("{:>14}", metric.name)).collect::<String>());
