@@ -27,6 +27,8 @@ use crate::topic_name;
 
 /// The peer version of release 0.4.0.
 const PEER_VERSION_0_4: u16 = 4;
+/// The peer protocol version of release 0.5.0.
+const PEER_VERSION_0_5: u16 = 5;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -161,6 +163,12 @@ impl MetadataImage {
     #[must_use]
     pub fn supports_0_4_extensions(&self) -> bool {
         self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_4)
+    }
+
+    /// Returns whether every node has the records, messages and election rules of release 0.5.0.
+    #[must_use]
+    pub fn supports_0_5_extensions(&self) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_5)
     }
 
     /// The total partition count across all topics.
