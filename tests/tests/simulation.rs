@@ -172,6 +172,13 @@ fn cluster_scenarios_pass() {
     }
 }
 
+/// The scenario has eight cases.
+#[test]
+fn overlapping_faults_lose_nothing() {
+    check_seeds(&["--scenario", "overlapping-faults"], 1, by_tier(8, 16, 400));
+    check_seeds(&["--scenario", "lossy-disks"], 1, by_tier(1, 10, 400));
+}
+
 /// Of five brokers, two are demoted at a time, and share a partition.
 #[test]
 #[ignore = "full tier"]

@@ -145,7 +145,7 @@ impl Partition {
         }
     }
 
-    /// Returns the partition without a leader. The first of its successors to register is elected.
+    /// Returns the partition without a leader. One of its successors is elected when they register.
     fn to_assignment(&self, index: i32, end_of: impl Fn(i32) -> Option<LogEnd>) -> PartitionAssignment {
         let list = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect::<BrokerList>();
         PartitionAssignment {
@@ -161,6 +161,7 @@ impl Partition {
             removing: list(&self.removing),
             assigned: Default::default(),
             shards: Vec::new(),
+            recovery: Default::default(),
         }
     }
 }

@@ -26,6 +26,39 @@ pub(crate) struct RetentionContext<'a> {
     pub(crate) reads: &'a mut Reads,
 }
 
+/// The wall clock without its recent forward steps. A deletion cannot be undone when a wrong clock is corrected.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiryClock {
+    /// The last reading that was trusted.
+    trusted: Option<Now>,
+    /// The first of the consecutive readings that were ahead of it.
+    ahead_since: Option<Instant>,
+}
+
+impl ExpiryClock {
+    /// The largest step that takes effect at once, in milliseconds.
+    const STEP_MAX_MS: i64 = 60_000;
+    /// The time after which a larger one does.
+    const STEP_DELAY: Micros = Micros::from_secs(900);
+
+    /// Returns the Unix time in milliseconds.
+    #[inline]
+    pub(crate) fn read(&self, now: Now) -> i64 {
+        let Some(trusted) = self.trusted else { return now.wall_ms };
+        let elapsed_ms = now.monotonic.saturating_duration_since(trusted.monotonic).as_millis();
+        let expected_ms = trusted.wall_ms.saturating_add_unsigned(elapsed_ms);
+        if now.wall_ms.saturating_sub(expected_ms) > Self::STEP_MAX_MS { expected_ms } else { now.wall_ms }
+    }
+
+    fn update(&mut self, now: Now) {
+        let is_ahead = self.read(now) < now.wall_ms;
+        if !is_ahead || now.monotonic >= *self.ahead_since.get_or_insert(now.monotonic) + Self::STEP_DELAY {
+            self.trusted = Some(now);
+            self.ahead_since = None;
+        }
+    }
+}
+
 /// The periodic retention check, and the log start offsets and deletions in progress.
 #[derive(Debug)]
 pub(crate) struct Retention {
@@ -33,6 +66,7 @@ pub(crate) struct Retention {
     pub(crate) producer_expiration_ms: u64,
     retry_window: Micros,
     next_check: Instant,
+    pub(crate) clock: ExpiryClock,
     /// Log start offsets that are not yet durable: commit sequence, partition, offset.
     pending: VecDeque<(u64, PartitionId, Offset)>,
     /// Partitions whose segments are deleted once their running job ends.
@@ -46,6 +80,7 @@ impl Retention {
             producer_expiration_ms,
             retry_window,
             next_check: Instant::ZERO,
+            clock: ExpiryClock::default(),
             pending: VecDeque::new(),
             deferred: Vec::new(),
         }
@@ -67,7 +102,10 @@ impl Retention {
             return;
         }
         self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
-        let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
+        self.clock.update(now);
+        let now_ms = self.clock.read(now);
+
+        let expired_ms = now_ms.saturating_sub_unsigned(self.producer_expiration_ms);
         // Timestamps alone would expire an active producer that writes old ones, and its retry would be stored twice.
         let idle_min = self.retry_window.min(Micros(self.producer_expiration_ms.saturating_mul(1_000)));
         for log in partitions.iter_mut().filter(|log| !log.is_truncating()) {
@@ -77,7 +115,7 @@ impl Retention {
             });
             log.unstable_markers.drop_before(log.committed_end());
             // If the journal is full, the next check retries.
-            if let Some(target) = log.retention_target(now.wall_ms, log.committed_end())
+            if let Some(target) = log.retention_target(now_ms, log.committed_end())
                 && journal.has_reserve(0)
             {
                 self.begin_log_start(log, target, journal);
@@ -179,5 +217,32 @@ pub(crate) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEn
         last_offset: offset,
         segment_base_offset: partition.active().base_offset,
         payload_crc: 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forward_step_of_the_clock_counts_once_it_has_lasted() {
+        const MONTH: i64 = 30 * 86_400;
+        let mut clock = ExpiryClock::default();
+
+        // The monotonic time, the wall time and the result, in seconds.
+        for (monotonic, wall, expected) in [
+            (0, 1_000, 1_000),
+            (10, 1_040, 1_040),
+            (20, MONTH, 1_050),
+            (30, 1_060, 1_060),
+            (1_000, MONTH, 2_030),
+            (1_899, MONTH + 899, 2_929),
+            (1_900, MONTH + 900, MONTH + 900),
+            (1_910, 500, 500),
+        ] {
+            let now = Now { monotonic: Instant::ZERO + Micros::from_secs(monotonic), wall_ms: wall * 1_000 };
+            clock.update(now);
+            assert_eq!(clock.read(now), expected * 1_000, "at {monotonic} s");
+        }
     }
 }

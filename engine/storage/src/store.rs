@@ -763,6 +763,17 @@ impl LogStore {
         }
     }
 
+    /// Sets whether `retention.ms` and `retention.bytes` advance a partition's log start offset. At first they do.
+    pub fn set_applies_retention(&mut self, id: PartitionId, applies: bool) {
+        self.partitions[id].applies_retention = applies;
+    }
+
+    /// Returns the Unix time in milliseconds by which records expire. It follows a forward step of the wall clock only once that
+    /// has lasted.
+    pub fn expiry_time_ms(&self, now: Now) -> i64 {
+        self.retention.clock.read(now)
+    }
+
     /// Allows the records of a schedule below `offset` to be deleted.
     pub fn set_retention_floor(&mut self, id: PartitionId, offset: Offset) {
         self.partitions[id].retention_floor = offset;
@@ -1058,7 +1069,8 @@ impl LogStore {
         self.producer_limit.poll(now, &mut self.partitions, actions);
         self.refusals.poll(now.monotonic);
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
-        self.compactor.poll(now, context!(Compaction, self, actions));
+        let expiry_time = Now { wall_ms: self.expiry_time_ms(now), ..now };
+        self.compactor.poll(expiry_time, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
         self.poll_truncations(now, actions);
         if !self.moves.is_idle() {

@@ -281,7 +281,9 @@ impl Leader {
 
         // Metadata that is not known to be the newest may have an earlier, shorter retention.
         let (saved_end, retention_start) = match shared.access {
-            Access::Claimed { saved_end } => (saved_end, policy::log_start(log, remote, cx.now.wall_ms)),
+            Access::Claimed { saved_end } => {
+                (saved_end, policy::log_start(log, remote, cx.logs.expiry_time_ms(cx.now)))
+            }
             Access::Unknown | Access::Released | Access::Fenced { .. } => (Offset(0), Offset(0)),
         };
         assert!(saved_end.0 <= remote.end(), "a manifest lists only recorded segments");

@@ -78,6 +78,10 @@ pub const STALE_MESSAGE: &str = "stale data directory: the cluster has seen a ne
     restored from a backup or cloned; start this node with an empty data directory, and it will fetch its data from the \
     other replicas";
 
+/// The error of a process that was cut off while its node id passed to another data directory.
+const REPLACED_MESSAGE: &str = "another data directory has registered with this node id while this process was running; \
+    start only one of the two";
+
 /// The start of the error of a node whose leader has gone back in time.
 pub const DIVERGED_MESSAGE: &str = "the active controller lacks metadata that this node has applied";
 
@@ -732,6 +736,10 @@ impl Node {
             self.check_incarnation(cx, registration.map(|broker| broker.incarnation.0));
             if self.phase.is_halted() {
                 return;
+            }
+
+            if self.member.is_replaced(cx) {
+                return self.exit(cx, REPLACED_MESSAGE.into());
             }
 
             self.update_role(cx);

@@ -39,7 +39,9 @@ pub use self::create_topics::{
 pub use self::delete_topics::{DeletionResult, TopicToDelete, delete_topics};
 pub use self::initial_users::expand_initial_users;
 pub use self::partitions::{elect_leader, reassign};
-pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
+pub use self::periodic::{
+    allows_unclean_election, balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic,
+};
 use crate::encoding::EncodeError;
 use crate::ids::{BrokerId, ProducerId, TopicId};
 use crate::quorum::ProposeError;

@@ -41,12 +41,13 @@ pub fn set_demotion(broker_id: BrokerId, reason: Option<String>) -> MetadataReco
 
 /// Returns the records that take leaderships and ISR memberships from the `demoted` brokers, as many as fit into one entry.
 ///
-/// Each of the `broken_links` is a broker, and another one that it does not reach.
+/// Each of the `broken_links` is a broker, and another one that it does not reach. The `excluded` brokers get no leadership.
 #[must_use]
 pub fn evacuate(
     image: &MetadataImage,
     demoted: &[BrokerId],
     broken_links: &[(BrokerId, BrokerId)],
+    excluded: &[BrokerId],
 ) -> Vec<MetadataRecord> {
     if demoted.is_empty() {
         return Vec::new();
@@ -63,7 +64,8 @@ pub fn evacuate(
         let Some(mut leader) = partition.leader else { continue };
         let mut partition_epoch = partition.partition_epoch;
 
-        let is_successor = |id: &&BrokerId| partition.isr.contains(id) && !demoted.contains(id);
+        let is_successor =
+            |id: &&BrokerId| partition.isr.contains(id) && !demoted.contains(id) && !excluded.contains(id);
         if demoted.contains(&leader)
             && let Some(&successor) = partition.replicas.iter().find(is_successor)
         {
@@ -118,8 +120,8 @@ mod tests {
 
         let demoted: Vec<BrokerId> = demoted.iter().copied().map(BrokerId).collect();
         let links = [(BrokerId(5), BrokerId(4))];
-        cluster.apply(&evacuate(&cluster.image, &demoted, &links));
-        assert_eq!(evacuate(&cluster.image, &demoted, &links), [], "one entry completes the change");
+        cluster.apply(&evacuate(&cluster.image, &demoted, &links, &[]));
+        assert_eq!(evacuate(&cluster.image, &demoted, &links, &[]), [], "one entry completes the change");
 
         let state = |index| {
             let partition = cluster.image.partition(TOPIC, PartitionIndex(index)).unwrap();

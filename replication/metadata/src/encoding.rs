@@ -52,6 +52,8 @@
 //! kind 27, version 1, replace topic config  16 bytes id, string key, optional string expected value, string value
 //! kind 28, version 1, move to shards    i32 broker, u32 count, each 16 bytes id, i32 partition, i32 leader epoch, u16 shard
 //! kind 29, version 1, load shards       16 bytes id, i32 partition, u32 count, each i32 broker, u16 shard, u64 since
+//! kind 30, version 1, report logs       see the `recovery` module
+//! kind 31, version 1, load recovery     likewise
 //! kind 32, version 1, remote log        see the `remote` module
 //! ```
 //!
@@ -60,6 +62,7 @@
 //! new version.
 
 mod credentials;
+mod recovery;
 mod remote;
 
 use alloc::string::{String, ToString};
@@ -115,6 +118,8 @@ const TRANSFER_LEADERS: u8 = 26;
 const REPLACE_TOPIC_CONFIG: u8 = 27;
 const MOVE_TO_SHARDS: u8 = 28;
 const LOAD_SHARDS: u8 = 29;
+const REPORT_LOGS: u8 = 30;
+const LOAD_RECOVERY: u8 = 31;
 const REMOTE_LOG: u8 = 32;
 
 const GROUP: u8 = 1;
@@ -355,6 +360,17 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_broker(out, broker_id);
             put_list(out, partitions, put_topic_partition);
         }
+        MetadataRecord::ReportLogs { broker_id, epoch, has_waited, reports } => {
+            out.extend_from_slice(&[REPORT_LOGS, VERSION]);
+            put_broker_epoch(out, &(*broker_id, *epoch));
+            out.push(u8::from(*has_waited));
+            put_list(out, reports, recovery::put_report);
+        }
+        MetadataRecord::LoadRecovery { topic_id, partition, state } => {
+            out.extend_from_slice(&[LOAD_RECOVERY, VERSION]);
+            put_topic_partition(out, &(*topic_id, *partition));
+            recovery::put_state(out, state);
+        }
         MetadataRecord::ElectLeaders { is_unclean, partitions } => {
             out.extend_from_slice(&[ELECT_LEADERS, VERSION, u8::from(*is_unclean)]);
             put_list(out, partitions, put_topic_partition);
@@ -559,7 +575,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=LOAD_SHARDS).contains(&kind) && kind != REMOTE_LOG {
+    if !(TOPIC..=REMOTE_LOG).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -622,6 +638,8 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             broker_id: fields.broker_id()?,
             partitions: fields.list(TOPIC_PARTITION_BYTES, Reader::topic_partition)?,
         },
+        REPORT_LOGS => recovery::decode_reports(fields)?,
+        LOAD_RECOVERY => recovery::decode_state(fields)?,
         ELECT_LEADERS => MetadataRecord::ElectLeaders {
             is_unclean: fields.flag()?,
             partitions: fields.list(TOPIC_PARTITION_BYTES, Reader::topic_partition)?,

@@ -20,6 +20,7 @@ use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
+use crate::recovery::RecoveryState;
 use crate::remote::{REMOTE_PEER_VERSION, RemoteChange, RemoteLog, RemoteRecord};
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
@@ -169,6 +170,13 @@ impl MetadataImage {
     #[must_use]
     pub fn supports_0_5_extensions(&self) -> bool {
         self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_5)
+    }
+
+    /// Returns whether partitions have a [`crate::RecoveryState`]. Entries that a node of release 0.4.0 may apply, or may have
+    /// applied before any node was registered, follow the rules of that release.
+    #[must_use]
+    pub fn tracks_recovery(&self) -> bool {
+        !self.nodes.is_empty() && self.supports_0_5_extensions()
     }
 
     /// The total partition count across all topics.
@@ -357,6 +365,10 @@ impl MetadataImage {
             for moved in topic.partitions().iter().filter(|partition| !partition.shards.is_empty()) {
                 let shards = moved.shards.clone();
                 records.push(MetadataRecord::LoadShards { topic_id: topic.id, partition: moved.index, shards });
+            }
+            for failed in topic.partitions().iter().filter(|partition| partition.recovery != RecoveryState::default()) {
+                let state = failed.recovery.clone();
+                records.push(MetadataRecord::LoadRecovery { topic_id: topic.id, partition: failed.index, state });
             }
         }
         records

@@ -31,6 +31,7 @@ pub mod planner;
 pub mod quorum;
 mod quorum_loss;
 pub mod record;
+pub mod recovery;
 pub mod remote;
 pub mod replay;
 pub mod resource;
@@ -51,6 +52,7 @@ pub use import::ImportedTopic;
 pub use lineage::BranchPoint;
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 pub use record::MetadataRecord;
+pub use recovery::{LogRange, LogReport, RecoveryState};
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;
 

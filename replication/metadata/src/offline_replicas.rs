@@ -83,10 +83,11 @@ impl MetadataImage {
         offline
     }
 
-    /// Returns whether an unclean election would find a replica.
-    pub(crate) fn has_available_replica(&self, topic_id: TopicId, partition: &PartitionAssignment) -> bool {
+    /// Returns the replicas that an unclean election could choose.
+    #[must_use]
+    pub fn available_replicas(&self, topic_id: TopicId, partition: &PartitionAssignment) -> BrokerList {
         let offline = self.unelectable_replicas(topic_id, partition);
-        partition.replicas.iter().any(|id| self.is_unfenced(*id) && !offline.contains(id))
+        partition.replicas.iter().copied().filter(|id| self.is_unfenced(*id) && !offline.contains(id)).collect()
     }
 
     /// Returns the published replicas that have not been replaced since.

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The ISR and the eligible leader replicas (ELR) are disjoint subsets of the replicas. Their members, the
-//!   *candidates*, have every committed record.
+//!   *candidates*, have stored every committed record. An ELR member may have lost some in a crash: see [`crate::recovery`].
 //! - ISR members are *available*: unfenced, and not in an offline log directory. The leader is in the ISR, and the ISR is empty if there is no leader.
 //! - The ELR is empty unless the ISR is below the minimum, in which case the high watermark does not advance.
 
@@ -13,8 +13,9 @@ use smallvec::SmallVec;
 
 use crate::broker::BrokerImage;
 use crate::error::ApplyError;
-use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId};
 use crate::limits;
+use crate::recovery::{LogReport, RecoveryState};
 
 /// Distinct broker ids. Short lists are stored inline.
 pub type BrokerList = SmallVec<[BrokerId; 4]>;
@@ -36,7 +37,7 @@ pub struct PartitionAssignment {
     pub isr: BrokerList,
     /// The replicas outside the ISR that have every committed record.
     pub elr: BrokerList,
-    /// While there is no leader, the replicas that an unclean election prefers. Normally the last leader.
+    /// While there is no leader, the last leader and the former candidates that may have lost unsynced records.
     pub last_known_elr: BrokerList,
     /// The replicas that cancelling the current reassignment removes.
     pub adding: BrokerList,
@@ -47,6 +48,8 @@ pub struct PartitionAssignment {
     /// The brokers that have moved their replica to a shard of their choice. An entry outlives the replica, so that a later
     /// replica is created on the shard that removes the files of this one.
     pub shards: Vec<ShardAssignment>,
+    /// The known losses of records.
+    pub recovery: RecoveryState,
 }
 
 /// The shard that a broker has chosen for a partition.
@@ -77,6 +80,7 @@ impl PartitionAssignment {
             removing: BrokerList::new(),
             assigned: SmallVec::new(),
             shards: Vec::new(),
+            recovery: RecoveryState::default(),
         }
     }
 
@@ -123,7 +127,9 @@ impl PartitionAssignment {
         best.is_empty() || best.iter().any(|id| !self.adding.contains(id))
     }
 
-    fn is_candidate(&self, broker: BrokerId) -> bool {
+    /// Returns whether `broker` is in the ISR or the ELR.
+    #[must_use]
+    pub fn is_candidate(&self, broker: BrokerId) -> bool {
         self.isr.contains(&broker) || self.elr.contains(&broker)
     }
 
@@ -210,7 +216,7 @@ pub struct ShardMove {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
     None,
-    /// Only records above the high watermark.
+    /// Only records above the high watermark, unless the disk has failed unnoticed.
     Uncommitted,
     /// Committed records that were not yet synced.
     Unsynced,
@@ -229,6 +235,10 @@ pub(crate) struct Transition<'a> {
     min_isr: usize,
     /// The offset of the entry being applied.
     offset: u64,
+    /// See [`crate::MetadataImage::tracks_recovery`].
+    tracks_recovery: bool,
+    /// Whether an election waits for the ELR members that are not available.
+    awaits_absent: bool,
     bumps_leader_epoch: bool,
     bumps_partition_epoch: bool,
 }
@@ -250,6 +260,8 @@ impl<'a> Transition<'a> {
             offline: BrokerList::new(),
             min_isr,
             offset,
+            tracks_recovery: false,
+            awaits_absent: true,
             bumps_leader_epoch: false,
             bumps_partition_epoch: false,
         }
@@ -258,6 +270,10 @@ impl<'a> Transition<'a> {
     /// Treats these replicas like those of fenced brokers (KIP-858).
     pub(crate) fn set_offline(&mut self, replicas: BrokerList) {
         self.offline = replicas;
+    }
+
+    pub(crate) fn set_tracks_recovery(&mut self, tracks_recovery: bool) {
+        self.tracks_recovery = tracks_recovery;
     }
 
     fn is_available(&self, id: BrokerId) -> bool {
@@ -289,9 +305,7 @@ impl<'a> Transition<'a> {
 
     fn expand_isr(&mut self, id: BrokerId) {
         remove(&mut self.new.elr, id);
-        if !self.new.isr.contains(&id) {
-            self.new.isr.push(id);
-        }
+        insert(&mut self.new.isr, id);
     }
 
     /// Removes a replica from the candidates.
@@ -304,6 +318,7 @@ impl<'a> Transition<'a> {
     fn assign(&mut self, id: BrokerId) {
         self.new.assigned.retain(|(other, _)| *other != id);
         self.new.assigned.push((id, self.offset));
+        self.new.recovery.forget_replica(id);
     }
 
     fn remove_replica(&mut self, id: BrokerId) {
@@ -313,6 +328,7 @@ impl<'a> Transition<'a> {
             remove(list, id);
         }
         new.assigned.retain(|(other, _)| *other != id);
+        new.recovery.forget_replica(id);
         self.bump_leader_epoch();
     }
 
@@ -324,13 +340,36 @@ impl<'a> Transition<'a> {
             self.bump_leader_epoch();
         }
 
+        self.new.recovery.forget_log(id);
+
         let has_other_candidate = self.new.isr.iter().chain(&self.new.elr).any(|other| *other != id);
         match loss {
             _ if is_sole => {}
+            Loss::None | Loss::Uncommitted => {}
+            Loss::Unsynced if !self.new.is_candidate(id) => {}
+            Loss::Unsynced if has_other_candidate => {
+                self.disqualify(id);
+                if self.tracks_recovery {
+                    insert(&mut self.new.last_known_elr, id);
+                }
+            }
 
-            // The last candidate stays one: no other replica is known to have more records.
-            Loss::Unsynced if has_other_candidate => self.disqualify(id),
-            Loss::None | Loss::Uncommitted | Loss::Unsynced => {}
+            // All candidates have crashed, so the election compares the remainders of their logs.
+            Loss::Unsynced if self.tracks_recovery => {
+                for other in &self.old.last_known_elr {
+                    insert(&mut self.new.elr, *other);
+                }
+            }
+            Loss::Unbounded if self.tracks_recovery => {
+                self.disqualify(id);
+                remove(&mut self.new.last_known_elr, id);
+                if !self.new.recovery.corrupt.contains(&id) {
+                    self.new.recovery.corrupt.push(id);
+                }
+            }
+
+            // The rules of release 0.4.0.
+            Loss::Unsynced => {}
             Loss::Unbounded => {
                 let was_last_candidate = !has_other_candidate && self.new.is_candidate(id);
                 self.disqualify(id);
@@ -343,6 +382,68 @@ impl<'a> Transition<'a> {
                 remove(&mut self.new.last_known_elr, id);
             }
         }
+    }
+
+    /// Handles a broker's registration with the data directory `new` in place of `old`. A candidacy belongs to its directory.
+    pub(crate) fn change_directory(&mut self, id: BrokerId, old: DirectoryId, new: DirectoryId) {
+        if self.new.is_candidate(id) {
+            self.new.recovery.missing_directories.push((id, old));
+        }
+        self.disqualify(id);
+        remove(&mut self.new.last_known_elr, id);
+
+        // Without a leader, nothing was committed while the directory was missing.
+        let recovery = &mut self.new.recovery;
+        if recovery.missing_directories.contains(&(id, new)) && !recovery.corrupt.contains(&id) {
+            recovery.missing_directories.retain(|(other, _)| *other != id);
+            self.new.elr.push(id);
+        }
+    }
+
+    /// Applies one report of [`crate::MetadataRecord::ReportLogs`].
+    pub(crate) fn report_log(&mut self, id: BrokerId, report: &LogReport, has_waited: bool) {
+        if self.old.leader_epoch != report.leader_epoch || !self.old.replicas.contains(&id) || !self.is_available(id) {
+            return;
+        }
+
+        if self.old.leader.is_some() {
+            // The leader cannot have committed anything without this candidate, but the others may have copied its log.
+            if self.old.is_candidate(id) {
+                self.elect_alone(id);
+            }
+            return;
+        }
+
+        if self.old.recovery.log(id) != Some(report.log) {
+            self.new.recovery.forget_log(id);
+            self.new.recovery.logs.push((id, report.log));
+        }
+        self.awaits_absent = !(has_waited && self.old.is_candidate(id));
+    }
+
+    /// Makes a replica the only candidate, and so the leader.
+    fn elect_alone(&mut self, id: BrokerId) {
+        self.new.isr.clear();
+        self.new.elr.clear();
+        self.expand_isr(id);
+    }
+
+    /// Returns the available ones of `members`, in the order of the replicas.
+    fn available(&self, members: &[BrokerId]) -> BrokerList {
+        self.new.replicas.iter().copied().filter(|id| members.contains(id) && self.is_available(*id)).collect()
+    }
+
+    /// Returns the ELR member that takes over from an empty ISR, unless the election must wait.
+    fn choose_from_elr(&self) -> Option<BrokerId> {
+        let PartitionAssignment { elr, recovery, .. } = &self.new;
+        let available = self.available(elr);
+        if self.tracks_recovery && elr.len() > 1 {
+            let awaited = if self.awaits_absent { elr } else { &available };
+            if awaited.iter().any(|id| recovery.log(*id).is_none() || !available.contains(id)) {
+                return None;
+            }
+        }
+        recovery.most_complete(&available)
     }
 
     /// Applies a leader's ISR change, unless it is based on an older partition epoch.
@@ -390,18 +491,27 @@ impl<'a> Transition<'a> {
         self.bump_leader_epoch();
     }
 
-    /// Elects any available replica if there is no leader. Committed records may be lost.
+    /// Elects the most complete available replica if there is no leader. Committed records may be lost.
     pub(crate) fn elect_unclean(&mut self) {
         if self.new.leader.is_some() {
             return;
         }
 
-        // Prefer the last known ELR, and then the replicas that predate a reassignment.
-        let available = self.new.replicas.iter().copied().filter(|id| self.is_available(*id));
-        let best = available.min_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
-        if let Some(id) = best {
-            self.new.elr.clear();
-            self.expand_isr(id);
+        // A clean election is under way.
+        if self.tracks_recovery && !self.available(&self.new.elr).is_empty() {
+            self.awaits_absent = false;
+            return;
+        }
+
+        // Of equal logs, prefer the last known ELR, and then the replicas that predate a reassignment.
+        let mut available = self.available(&self.new.replicas);
+        available.sort_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
+        let Some(id) = self.new.recovery.most_complete(&available) else { return };
+
+        self.elect_alone(id);
+        self.new.recovery.forget_replica(id);
+        if self.tracks_recovery {
+            self.new.recovery.unclean_epoch = LeaderEpoch(self.old.leader_epoch.0.saturating_add(1));
         }
     }
 
@@ -480,10 +590,8 @@ impl<'a> Transition<'a> {
             self.shrink_isr(id);
         }
 
-        // Without an ISR, an available ELR member takes over. That loses no committed record.
-        let is_eligible = |id: &BrokerId| self.new.elr.contains(id) && self.is_available(*id);
         if self.new.isr.is_empty()
-            && let Some(id) = self.new.replicas.iter().copied().find(is_eligible)
+            && let Some(id) = self.choose_from_elr()
         {
             self.expand_isr(id);
         }
@@ -500,7 +608,11 @@ impl<'a> Transition<'a> {
             new.elr.clear();
         }
         match new.leader {
-            Some(_) => new.last_known_elr.clear(),
+            Some(_) => {
+                new.last_known_elr.clear();
+                new.recovery.logs.clear();
+                new.recovery.missing_directories.clear();
+            }
             None => {
                 if let Some(last_leader) = self.old.leader
                     && new.elr.contains(&last_leader)
@@ -524,6 +636,13 @@ impl<'a> Transition<'a> {
         }
         new.partition_epoch = new.partition_epoch.next().ok_or(EpochOverflow)?;
         Ok(Some(new))
+    }
+}
+
+/// Appends `id` unless it is present.
+fn insert(list: &mut BrokerList, id: BrokerId) {
+    if !list.contains(&id) {
+        list.push(id);
     }
 }
 

@@ -29,10 +29,17 @@ impl MetadataImage {
         self.offset.0 += OFFSETS_SKIPPED * u64::from(ranges);
         self.term = self.term.max(term) + TERMS_SKIPPED;
         self.next_producer_id.0 = self.next_producer_id.0.saturating_add(PRODUCER_IDS_SKIPPED * i64::from(ranges));
+
+        let tracks_recovery = self.tracks_recovery();
         for topic in self.topics.values_mut() {
             for partition in Arc::make_mut(&mut Arc::make_mut(topic).partitions) {
                 partition.leader_epoch.0 = partition.leader_epoch.0.saturating_add(epochs);
                 partition.partition_epoch.0 = partition.partition_epoch.0.saturating_add(epochs);
+
+                // The ISR may be outdated, so the operator has accepted the equivalent of an unclean election.
+                if tracks_recovery {
+                    partition.recovery.unclean_epoch = partition.leader_epoch;
+                }
             }
         }
     }

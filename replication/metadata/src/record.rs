@@ -12,6 +12,7 @@ use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 use crate::credentials::CredentialRecord;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionIndex, ProducerId, TopicId};
 use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
+use crate::recovery::{LogReport, RecoveryState};
 use crate::remote::RemoteRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 
@@ -100,7 +101,7 @@ pub enum MetadataRecord {
         rack: Option<String>,
         /// The number of shards. Older single brokers recorded 0, which counts as 1.
         shard_count: u32,
-        /// Decides whether the broker's replicas stay eligible to lead. A new directory id implies data loss.
+        /// Decides whether the broker's replicas stay eligible to lead. With another directory id, none does.
         previous: PreviousShutdown,
     },
     /// Treats some replicas of a restarting broker as [`PreviousShutdown::DataLoss`] treats all. Precedes its registration.
@@ -110,12 +111,34 @@ pub enum MetadataRecord {
         /// The partitions. Those of which it is no replica are skipped.
         partitions: Vec<(TopicId, PartitionIndex)>,
     },
+    /// Reports a broker's logs for the elections of partitions without a leader. A report for a partition with a leader states
+    /// that the leader lacks committed records, and elects the broker if it is a candidate. A report is skipped if an epoch is
+    /// stale. Requires peer protocol version 5 on all nodes.
+    ReportLogs {
+        /// The broker.
+        broker_id: BrokerId,
+        /// The registration of the reporting process.
+        epoch: BrokerEpoch,
+        /// Whether the broker has run for long enough that elections need not wait for absent candidates.
+        has_waited: bool,
+        /// The reports, which apply independently.
+        reports: Vec<LogReport>,
+    },
+    /// Restores [`PartitionAssignment::recovery`]. Valid only in a snapshot.
+    LoadRecovery {
+        /// The topic.
+        topic_id: TopicId,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The state.
+        state: RecoveryState,
+    },
     /// Fences brokers: removes them from all ISRs and elects new leaders.
     FenceBrokers {
         /// The brokers. Those with a stale epoch are skipped.
         brokers: Vec<(BrokerId, BrokerEpoch)>,
     },
-    /// Unfences a broker and elects it for the offline partitions that have it in their ELR.
+    /// Unfences a broker, which can then be elected for the offline partitions that have it in their ELR.
     UnfenceBroker {
         /// The broker.
         broker_id: BrokerId,

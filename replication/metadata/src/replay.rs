@@ -124,16 +124,28 @@ impl MetadataImage {
     /// Applies records of a snapshot.
     pub(crate) fn restore(&mut self, records: &[MetadataRecord]) -> Result<(), ApplyError> {
         for record in records {
-            let MetadataRecord::LoadShards { topic_id, partition, shards } = record else {
+            if let MetadataRecord::LoadShards { topic_id, partition, shards } = record {
+                self.load_partition(*topic_id, *partition, |it| it.shards.clone_from(shards))?;
+            } else if let MetadataRecord::LoadRecovery { topic_id, partition, state } = record {
+                self.load_partition(*topic_id, *partition, |it| it.recovery.clone_from(state))?;
+            } else {
                 self.apply_record(record, &mut UndoLog::default())?;
-                continue;
-            };
-
-            let topic = self.topics.get_mut(topic_id).ok_or(ApplyError::UnknownTopicId(*topic_id))?;
-            let known = topic.partition(*partition).ok_or(ApplyError::Malformed("shards of an unknown partition"))?;
-            let loaded = PartitionAssignment { shards: shards.clone(), ..known.clone() };
-            Arc::make_mut(topic).replace_partition(loaded);
+            }
         }
+        Ok(())
+    }
+
+    fn load_partition(
+        &mut self,
+        id: TopicId,
+        index: PartitionIndex,
+        load: impl FnOnce(&mut PartitionAssignment),
+    ) -> Result<(), ApplyError> {
+        let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopicId(id))?;
+        let mut partition =
+            topic.partition(index).ok_or(ApplyError::Malformed("state of an unknown partition"))?.clone();
+        load(&mut partition);
+        Arc::make_mut(topic).replace_partition(partition);
         Ok(())
     }
 
@@ -195,6 +207,9 @@ impl MetadataImage {
                 self.register_broker(broker, *previous, undo)
             }
             MetadataRecord::ReplicasLost { broker_id, partitions } => self.lose_replicas(*broker_id, partitions, undo),
+            MetadataRecord::ReportLogs { broker_id, epoch, has_waited, reports } => {
+                self.report_logs((*broker_id, *epoch), *has_waited, reports, undo)
+            }
             MetadataRecord::FenceBrokers { brokers } => self.set_fenced(brokers, true, undo),
             MetadataRecord::UnfenceBroker { broker_id, epoch } => self.set_fenced(&[(*broker_id, *epoch)], false, undo),
             MetadataRecord::UnregisterBroker { broker_id } => self.unregister_broker(*broker_id, undo),
@@ -232,7 +247,9 @@ impl MetadataImage {
                 }
                 Ok(())
             }
-            MetadataRecord::LoadShards { .. } => Err(ApplyError::Malformed("a record of a snapshot is in the log")),
+            MetadataRecord::LoadShards { .. } | MetadataRecord::LoadRecovery { .. } => {
+                Err(ApplyError::Malformed("a record of a snapshot is in the log"))
+            }
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }

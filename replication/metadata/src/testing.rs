@@ -91,6 +91,19 @@ impl Cluster {
         );
     }
 
+    /// Registers a node of release 0.5.0, so that the image [tracks recovery](MetadataImage::tracks_recovery).
+    pub(crate) fn upgrade(&mut self) {
+        self.apply(&[MetadataRecord::RegisterNode(NodeImage {
+            id: BrokerId(1),
+            directory_id: DirectoryId([1; 16]),
+            peer_host: "localhost".into(),
+            peer_port: 9093,
+            is_controller: true,
+            is_voter_excluded: false,
+            peer_version: 5,
+        })]);
+    }
+
     pub(crate) fn cordon(&mut self, id: i32) {
         let key = CORDONED_LOG_DIRS.into();
         let value = Some("*".into());

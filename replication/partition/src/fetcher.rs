@@ -5,6 +5,7 @@
 //! - Records and acknowledgements belong to one subscription, and so to one leader epoch. A replica acknowledges nothing
 //!   to its previous leader after it has applied a leader change.
 //! - A log is truncated only where the current leader reports that it diverges, never to the high watermark.
+//! - A log is not truncated below its high watermark, unless the operator has accepted the loss of committed records.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -14,8 +15,9 @@ use core::fmt::Display;
 use bytes::{Buf, Bytes};
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
-use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
+use corelog_base::types::{ConnectionId, Durability, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
 use corelog_metadata::BrokerList;
+use corelog_metadata::controller::allows_unclean_election;
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{FollowerAppendError, PartitionId, Reserve, TruncateError};
@@ -552,16 +554,20 @@ impl Session {
             self.to_acknowledge.push(id);
         }
 
+        // This precedes the append, which on a full disk depends on it.
+        if let UpdateKind::Records { log_start, .. } = kind {
+            following.leader_log_start = log_start;
+        }
+
         let log = cx.logs.partition(id);
         assert!(!log.is_truncating(), "a replica stops following before its log is truncated");
         let committed = high_watermark(log);
 
         let action = match kind {
-            UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, following, records) {
+            UpdateKind::Records { high_watermark, .. } => match append(cx, shared, id, following, records) {
                 Ok(false) => StreamAction::AwaitCapacity,
                 Ok(true) => {
                     following.failures = 0;
-                    following.leader_log_start = log_start;
                     advance_high_watermark(cx, id, high_watermark, committed);
                     advance_log_start(cx, id, following);
                     StreamAction::Continue
@@ -582,6 +588,24 @@ impl Session {
                     StreamAction::Resubscribe
                 }
             },
+            UpdateKind::Diverged { end, .. } if must_keep_records(cx, log, end) => {
+                if !following.is_ahead {
+                    let message = format!(
+                        "not truncating {}-{}: its leader, broker {}, lacks the committed offsets {end} to {}. If this replica \
+                         does not take over, elect it by stopping the other replicas and running `corelog cluster \
+                         elect-leaders --unclean`, or discard those records with unclean.leader.election.enable=true on the topic",
+                        log.topic(),
+                        log.index(),
+                        following.leader.broker,
+                        committed - 1
+                    );
+                    cx.log(LogLevel::Error, message);
+                }
+                following.is_ahead = true;
+                following.failures = Following::APPEND_FAILED;
+                table.report_at.get_or_insert(Instant::ZERO);
+                StreamAction::Resubscribe
+            }
             UpdateKind::Diverged { epoch, end } => {
                 StreamAction::after_truncation_request(truncate_diverged(cx, id, LeaderEpoch(epoch), end))
             }
@@ -658,6 +682,24 @@ fn advance_high_watermark(
     assert!(current >= previous, "only a truncation lowers a follower's high watermark");
 }
 
+/// Returns whether a log has committed records from `leader_end` on, whose loss the operator has not accepted.
+fn must_keep_records(cx: &ReplicaContext<'_>, log: &PartitionLog, leader_end: Offset) -> bool {
+    if leader_end.max(log.log_start()) >= high_watermark(log) || !cx.image.tracks_recovery() {
+        return false;
+    }
+    let Some(topic) = cx.image.topic_by_id(log.topic_id()) else { return false };
+    let Some(partition) = topic.partition(PartitionIndex(log.index())) else { return false };
+    if log.epochs().latest().is_none_or(|epoch| epoch < partition.recovery.unclean_epoch) {
+        return false;
+    }
+
+    // A candidate takes over, which loses nothing. Any other replica would wait for the operator.
+    let node = BrokerId(cx.config.node_id);
+    let accepts_loss = log.config().durability != Durability::Fsync
+        || allows_unclean_election(cx.image, topic, node, cx.config.replication.unclean_election_default);
+    partition.is_candidate(node) || !accepts_loss
+}
+
 /// Starts removing the records that the leader does not have. Its `epoch` ends at `leader_end` (KIP-101, KIP-279).
 fn truncate_diverged(
     cx: &mut ReplicaContext<'_>,
@@ -694,7 +736,7 @@ fn invalidates_compaction(cx: &ReplicaContext<'_>, log: &PartitionLog, end: Offs
     // The compacted end is only an upper bound. A replica that can be elected diverges above the committed records.
     let node = BrokerId(cx.config.node_id);
     let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
-    !assignment.is_some_and(|it| it.isr.contains(&node) || it.elr.contains(&node))
+    !assignment.is_some_and(|it| it.is_candidate(node))
 }
 
 /// Removes as many entries as fit into a message.

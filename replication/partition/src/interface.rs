@@ -68,6 +68,11 @@ impl<'a> Partitions<'a> {
         self.logs.exists(id)
     }
 
+    /// See [`LogStore::expiry_time_ms`].
+    pub fn expiry_time_ms(&self, now: Now) -> i64 {
+        self.logs.expiry_time_ms(now)
+    }
+
     /// Returns whether a replica leads its partition.
     #[inline]
     pub fn is_leader(&self, id: PartitionId) -> bool {

@@ -11,7 +11,7 @@
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
-use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionEpoch, PartitionIndex};
+use corelog_metadata::ids::{BrokerEpoch, BrokerId, DirectoryId, PartitionEpoch, PartitionIndex};
 use corelog_metadata::{BrokerList, IsrChange, MetadataImage, PartitionAssignment, demotion};
 use corelog_storage::log::partition_log::PartitionLog;
 
@@ -41,6 +41,8 @@ pub(crate) struct Leader {
     epoch: LeaderEpoch,
     /// The version of the assignment that was last adopted, or -1.
     partition_epoch: PartitionEpoch,
+    /// `min.insync.replicas`, capped at the replication factor.
+    pub(crate) min_isr: usize,
     /// Whether the committed ISR satisfies `min.insync.replicas`.
     pub(crate) has_min_isr: bool,
     /// The number of followers that the ISR can lose without falling below `min.insync.replicas`.
@@ -102,6 +104,8 @@ struct CompactionHold {
     offset: Offset,
     /// When the follower was last seen with a stream.
     renewed_at: Instant,
+    /// The data directory that has the copy.
+    directory: Option<DirectoryId>,
 }
 
 /// An accepted subscription.
@@ -130,6 +134,7 @@ impl Leader {
             start_offset: log.log_end(),
             epoch: log.leader_epoch(),
             partition_epoch: PartitionEpoch(-1),
+            min_isr: 1,
             has_min_isr: false,
             spare_followers: 0,
             replication_factor: 1,
@@ -147,6 +152,7 @@ impl Leader {
         assignment: &PartitionAssignment,
         min_isr: usize,
     ) -> isize {
+        self.min_isr = min_isr;
         self.has_min_isr = assignment.isr.len() >= min_isr;
         self.spare_followers = assignment.isr.len().saturating_sub(min_isr);
         self.replication_factor = assignment.replication_factor();
@@ -220,6 +226,11 @@ impl Leader {
         self.followers.iter().filter(|follower| follower.state == SyncState::InSync)
     }
 
+    /// Returns the number of in-sync followers whose disk has space.
+    fn writable_followers(&self, avoided: &AvoidedBrokers) -> usize {
+        self.in_sync().filter(|follower| !avoided.low_disk.contains(&follower.broker)).count()
+    }
+
     /// Returns the followers that a commit waits for.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &Follower> {
         self.followers.iter().filter(|follower| follower.state != SyncState::OutOfSync)
@@ -276,9 +287,11 @@ impl Leader {
 
     /// Lets followers that have caught up start joining the ISR, and stops waiting for those that cannot join.
     ///
-    /// A follower on a broker that is [avoided](AvoidedBrokers) joins only if the ISR needs it.
+    /// A follower on a broker that is [avoided](AvoidedBrokers) joins only if the ISR needs it. A slow member is better than one
+    /// without disk space.
     pub(crate) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, avoided: &AvoidedBrokers) {
-        let needs_demoted = !avoided.demoted.is_empty() && 1 + self.in_sync().count() < demotion::ISR_MIN;
+        let needs_demoted =
+            !avoided.demoted.is_empty() && 1 + self.writable_followers(avoided) < self.min_isr.max(demotion::ISR_MIN);
         for follower in &mut self.followers {
             if matches!(follower.state, SyncState::OutOfSync | SyncState::Joining) {
                 let has_caught_up = follower.is_close || follower.durable_end >= log.log_end();
@@ -292,7 +305,15 @@ impl Leader {
     }
 
     /// Proposes to add the joining followers that hold every committed record. Returns whether there is a new proposal.
-    pub(crate) fn propose_expansion(&mut self, log: &PartitionLog, image: &MetadataImage) -> bool {
+    ///
+    /// They replace members on the `low_disk` brokers in the same change. Otherwise the controller would see a spare member, and
+    /// remove a demoted one again.
+    pub(crate) fn propose_expansion(
+        &mut self,
+        log: &PartitionLog,
+        image: &MetadataImage,
+        low_disk: &[BrokerId],
+    ) -> bool {
         if self.proposal.is_some() {
             return false;
         }
@@ -309,7 +330,12 @@ impl Leader {
                 add.push((follower.broker, epoch));
             }
         }
-        self.propose(log, add, Vec::new())
+        if add.is_empty() {
+            return false;
+        }
+
+        let remove = self.removable(low_disk, add.len());
+        self.propose(log, add, remove)
     }
 
     /// Proposes to remove the followers that lag by more than `lag_max`. Returns whether there is a new proposal.
@@ -329,11 +355,18 @@ impl Leader {
             return false;
         }
 
+        let remove = self.removable(brokers, 0);
+        self.propose(log, Vec::new(), remove)
+    }
+
+    /// Returns as many of `brokers` as the ISR can lose once it has `added` further members.
+    fn removable(&self, brokers: &[BrokerId], added: usize) -> Vec<BrokerId> {
+        let spare = (1 + self.in_sync().count() + added).saturating_sub(self.min_isr);
+
         // Those that stay must be able to store the markers of open transactions, so the ones that lag go first.
         let mut leaving: Vec<_> = self.in_sync().filter(|follower| brokers.contains(&follower.broker)).collect();
         leaving.sort_by_key(|follower| follower.durable_end);
-        let remove = leaving.iter().take(self.spare_followers).map(|follower| follower.broker).collect();
-        self.propose(log, Vec::new(), remove)
+        leaving.iter().take(spare).map(|follower| follower.broker).collect()
     }
 
     fn propose(&mut self, log: &PartitionLog, add: Vec<(BrokerId, BrokerEpoch)>, remove: Vec<BrokerId>) -> bool {
@@ -391,9 +424,12 @@ impl Follower {
         self.last_subscription = sequence;
         self.end_stream();
 
+        let directory = image.brokers().get(&self.broker).map(|broker| broker.directory_id);
+        self.hold.take_if(|hold| hold.directory != directory);
+
         self.check_compaction(log, image, broker_epoch, subscription)?;
         check_prefix(log, subscription)?;
-        self.hold = Some(CompactionHold { offset: subscription.fetch_offset, renewed_at: now });
+        self.hold = Some(CompactionHold { offset: subscription.fetch_offset, renewed_at: now, directory });
 
         // An older target may be far below the log end. Reaching it would count as having caught up, which lifts the
         // throttles and makes the high watermark wait. The lag timer of an ISR member must keep running.
@@ -492,8 +528,11 @@ fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), U
         return if (log.log_start()..=log.log_end()).contains(&offset) { Ok(()) } else { reset };
     };
 
-    // The logs cannot be compared where the leader has deleted its records.
-    let is_comparable = log.all_epochs().starts().first().is_some_and(|first| first.epoch <= last_epoch);
+    // The logs cannot be compared where the leader has deleted its records. Beyond those, an older epoch is a divergence.
+    let is_comparable = match log.all_epochs().starts().first() {
+        Some(first) => first.epoch <= last_epoch || offset > first.start_offset,
+        None => offset > log.log_end(),
+    };
     if offset < log.log_start() || !is_comparable {
         return reset;
     }

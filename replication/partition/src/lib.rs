@@ -15,6 +15,7 @@ pub mod handover;
 pub mod high_watermarks;
 mod interface;
 mod leader;
+mod log_reports;
 mod low_disk;
 mod offsets;
 pub mod partitioner_changes;

@@ -16,6 +16,7 @@ use corelog_metadata::{LeaderTransfer, MetadataImage, MetadataRecord};
 use corelog_storage::PartitionId;
 
 use crate::context::ReplicaContext;
+use crate::leader::Follower;
 use crate::replica::ReplicaTable;
 
 /// Interval between two checks of all partitions while any disk is nearly full.
@@ -100,12 +101,17 @@ fn request_transfer(cx: &ReplicaContext<'_>, table: &mut ReplicaTable, id: Parti
 
     // The state of a follower's disk is known only while it is subscribed.
     let subscribed = leader.in_sync().filter(|follower| follower.stream.is_some());
-    let is_avoided = |id| table.avoided.low_disk.contains(id) || table.avoided.demoted.contains(id);
-    let candidates = subscribed.filter(|follower| !is_avoided(&follower.broker));
+    let mut candidates: Vec<_> =
+        subscribed.filter(|follower| !table.avoided.low_disk.contains(&follower.broker)).collect();
+
+    // A demoted broker leads only if no other can, and if the partition then accepts writes.
+    let is_healthy = |follower: &&Follower| !table.avoided.demoted.contains(&follower.broker);
+    if candidates.iter().any(is_healthy) || candidates.len() < leader.min_isr {
+        candidates.retain(is_healthy);
+    }
 
     // The partition index breaks ties, which spreads the partitions over the followers.
     let log = cx.logs.partition(id);
-    let mut candidates: Vec<_> = candidates.collect();
     let most_recent = candidates.iter().map(|follower| follower.durable_end).max()?;
     candidates.retain(|follower| follower.durable_end == most_recent);
     let successor = candidates[log.index() as usize % candidates.len()].broker;

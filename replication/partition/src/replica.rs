@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use corelog_base::types::{ConnectionId, Offset};
+use corelog_base::types::{ConnectionId, Instant, Offset};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{LogStore, PartitionId};
 use corelog_tiering::Tiering;
@@ -18,7 +18,7 @@ use crate::transactions::OngoingTransactions;
 /// The part that a replica plays in its partition, with the state that belongs to it.
 #[derive(Debug)]
 pub(crate) enum Role {
-    /// The broker is not registered, or the log is being truncated, emptied or dropped.
+    /// The broker is not registered, or the log has lost records or is being truncated, emptied or dropped.
     Offline,
     /// The partition has no leader.
     Leaderless,
@@ -57,6 +57,8 @@ pub(crate) struct Following {
     pub(crate) leader_log_start: Offset,
     /// Consecutive failed subscriptions, or [`Self::APPEND_FAILED`].
     pub(crate) failures: u32,
+    /// Whether it has committed records that the leader lacks.
+    pub(crate) is_ahead: bool,
     /// Whether a reassignment is adding this replica.
     pub(crate) is_adding: bool,
     /// The load of the appends that [`crate::shard_balance`] has yet to count.
@@ -77,6 +79,7 @@ impl Following {
             acknowledged: (Offset::NONE, Offset::NONE),
             leader_log_start: Offset::NONE,
             failures: 0,
+            is_ahead: false,
             is_adding: false,
             unmeasured_load: 0,
             transactions: OngoingTransactions::default(),
@@ -106,6 +109,8 @@ pub(crate) struct ReplicaTable {
     pub(crate) role_changes: Vec<(PartitionId, bool)>,
     /// Leaders with an ISR proposal that was not submitted yet.
     pub(crate) unsent_proposals: BTreeSet<PartitionId>,
+    /// The time of the next [report of logs](crate::log_reports), while an election may need one.
+    pub(crate) report_at: Option<Instant>,
     pub(crate) avoided: AvoidedBrokers,
     /// The sessions whose follower has no room for new idempotent producers.
     sessions_at_producer_limit: Vec<ConnectionId>,
@@ -184,6 +189,9 @@ impl ReplicaTable {
         let replica = self.get_mut(id).expect("the replica exists");
         replica.role.assert_transition(&role, logs.partition(id));
 
+        // A follower adopts the leader's log start offset, so that its own clock and settings cannot delete records.
+        logs.set_applies_retention(id, matches!(role, Role::Leader(_)));
+
         let previous = core::mem::replace(&mut replica.role, role);
         let is_leadership_change = matches!(previous, Role::Leader(_)) || matches!(replica.role, Role::Leader(_));
         if is_leadership_change || !matches!(previous, Role::Offline) {
@@ -239,7 +247,7 @@ impl ReplicaTable {
 
         let log = cx.logs.partition(id);
         leader.assert_high_watermark(log, previous);
-        let has_proposal = leader.propose_expansion(log, cx.image);
+        let has_proposal = leader.propose_expansion(log, cx.image, &self.avoided.low_disk);
         if log.config().cleanup_policy.compact {
             cx.logs.set_retained_from(id, leader.retained_from());
         }

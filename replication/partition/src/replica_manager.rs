@@ -34,6 +34,7 @@ use crate::fetcher::Fetchers;
 use crate::follower_sessions::FollowerSessions;
 use crate::handover::{Adoption, HandoverMessage, Handovers, Key, Message, Transfer};
 use crate::leader::{Follower, Leader};
+use crate::log_reports;
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
@@ -60,6 +61,8 @@ struct Repair {
     /// An in-sync replica that was found intact since then.
     source: Option<BrokerId>,
     has_warned: bool,
+    /// Whether the metadata lists it as corrupt, because it has lost records while its broker was down.
+    is_listed: bool,
 }
 
 /// The replicas of one shard.
@@ -75,6 +78,8 @@ pub struct Replicas {
     pub partitioner_changes: PartitionerChanges,
     /// Whether this node is cut off from the cluster, which may have elected other leaders.
     is_isolated: bool,
+    /// The first time at which a replica was reconciled with the registration of this process.
+    registered_at: Option<Instant>,
     /// The replicas that wait for their repair.
     corrupt: BTreeMap<PartitionId, Repair>,
     /// The replicas that need an offline log directory.
@@ -456,11 +461,27 @@ impl Replicas {
         }
         self.table.tiering.handle_replica_change(cx.logs.partition(id));
 
+        if cx.broker_epoch.is_some() {
+            self.registered_at.get_or_insert(cx.now.monotonic);
+            if partition.leader.is_none() {
+                self.start_polling();
+                self.table.report_at.get_or_insert(Instant::ZERO);
+            }
+        }
+
         let previous_epoch = cx.logs.leader_epoch(id);
         let is_obsolete = self.discard_if_obsolete(cx, id, partition);
         cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
         if is_obsolete || cx.logs.partition(id).is_truncating() || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
+        }
+
+        // Its log may have gaps, which following would not fill.
+        if partition.recovery.corrupt.contains(&node) {
+            self.table.take_offline(cx.logs, id);
+            self.report_corruption(id);
+            self.corrupt.get_mut(&id).expect("reported above").is_listed = true;
+            return;
         }
 
         if partition.leader == Some(node) {
@@ -658,6 +679,10 @@ impl Replicas {
 
         let transfers = self.low_disk.poll(cx, &mut self.table);
         let mut records = self.poll_proposals(cx);
+        if self.table.report_at.take_if(|at| *at <= cx.now.monotonic).is_some() {
+            let registered_at = self.registered_at.expect("only a registered broker reports");
+            records.extend(log_reports::collect(cx, &mut self.table, registered_at));
+        }
         records.extend(transfers);
         (!records.is_empty()).then_some(records)
     }
@@ -677,6 +702,7 @@ impl Replicas {
             self.low_disk.next_deadline(),
             submit_at,
             self.resubmit_at,
+            self.table.report_at,
         ];
         deadlines.into_iter().flatten().chain([check_at]).min()
     }
@@ -881,6 +907,17 @@ impl Replicas {
             let assigned_at = state.assigned_at(broker_id);
             if assigned_at > identity || state.replicas.len() == 1 {
                 return false;
+            }
+
+            if repair.is_listed {
+                // An unclean election has made its log the partition's.
+                if !state.recovery.corrupt.contains(&broker_id) {
+                    return false;
+                }
+                // Nothing is left to protect.
+                if log.log_start() == log.log_end() {
+                    repair.source = state.leader;
+                }
             }
 
             // Only an in-sync replica is known to have every committed record.

@@ -13,6 +13,7 @@ mod forced_quorum;
 mod healing;
 mod limited_disk;
 mod minority;
+mod overlapping;
 mod overload;
 mod producers;
 mod queues;
@@ -175,6 +176,19 @@ pub enum Trigger {
     Backlog,
 }
 
+/// A change to a disk while its node is without power.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum DiskChange {
+    /// A bit flips in the journal, in a batch of the first partition that this many others follow.
+    FlipBit(usize),
+    /// The shards return to the state of [`Fault::SnapshotDisk`].
+    Restore,
+    /// An empty directory takes the place of the disk.
+    Unmount,
+    /// The unmounted disk is back.
+    Mount,
+}
+
 /// A scheduled fault.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
@@ -223,6 +237,10 @@ pub enum Fault {
     ClientPartition(Duration),
     /// Kills a node, which returns with an empty disk after this downtime.
     Wipe(Duration),
+    /// Cuts the power of a node, which returns with a changed disk after this downtime.
+    ChangeDisk(DiskChange, Duration),
+    /// Not a fault: saves the disk of a running node.
+    SnapshotDisk,
     /// Corrupts a sealed segment.
     Corrupt,
     /// Asserts that all three replicas still have their corrupt segments, and then repairs that of the target.
@@ -245,7 +263,7 @@ impl Fault {
     pub const SINGLE_NODE_KINDS: usize = 13;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 25] = [
+    pub const KINDS: [&str; 27] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -271,6 +289,8 @@ impl Fault {
         "availability check",
         "segment restored",
         "forced quorum",
+        "disk changed",
+        "disk saved",
     ];
 
     /// Returns the report label.
@@ -299,6 +319,8 @@ impl Fault {
             Self::ExpectCommits(_) => 22,
             Self::RestoreSegment => 23,
             Self::ForceQuorum { .. } => 24,
+            Self::ChangeDisk(..) => 25,
+            Self::SnapshotDisk => 26,
         }]
     }
 }

@@ -3,11 +3,13 @@
 //! - Metadata images with the same offset are identical, and a leader epoch has one leader.
 //! - Only that leader appends in an epoch, in one process, and it never assigns an offset twice.
 //! - All replicas agree below their high watermarks.
-//! - Every member of the ISR and ELR durably holds all committed records, and none that DeleteRecords has deleted.
+//! - A corrupt replica is emptied only if an intact one has been running.
+//! - Every member of the ISR, and every intact one of the ELR, durably holds all committed records, and none that
+//!   DeleteRecords has deleted.
 //!
-//! A partition may lose committed records in three cases: all members of its ISR and ELR have lost data, its topic
+//! A partition may lose committed records in three cases: all running members of its ISR and ELR have lost data, its topic
 //! allows an unclean election, or a forced quorum has lost metadata.
-//! From then on it is *lossy*, and the last two invariants are checked only at the end.
+//! From then on it is *lossy*, and agreement and completeness are checked only at the end.
 
 mod files;
 
@@ -49,6 +51,14 @@ struct Partition {
     replicas: BTreeMap<BrokerId, Replica>,
     /// Nodes that may have lost records and have not registered since.
     damaged: BTreeSet<BrokerId>,
+    /// Nodes that may have lost records and have not been seen with all committed ones since.
+    incomplete: BTreeSet<BrokerId>,
+    /// Those of them that the controller may elect: it has not been told of the loss, or all candidates have crashed.
+    unnoticed: BTreeSet<BrokerId>,
+    /// Nodes that have not registered since their disk was changed.
+    unregistered: BTreeSet<BrokerId>,
+    /// The plan always leaves an intact copy to elect.
+    is_lossless: bool,
     /// The highest log start offset that any replica has had.
     log_start: Offset,
     level: Durability,
@@ -65,6 +75,11 @@ pub(super) struct ReplicaChecker {
     partitions: BTreeMap<Key, Partition>,
     /// Nodes that have not registered since they lost their disk.
     wiped: BTreeSet<BrokerId>,
+    /// The nodes whose disks were changed.
+    changed: BTreeSet<BrokerId>,
+    /// The last time at which each node ran with a registration.
+    served_at: BTreeMap<BrokerId, u64>,
+    is_lossless: bool,
 }
 
 /// Returns the members of the ISR and ELR.
@@ -93,6 +108,11 @@ pub(super) fn describe(topic: &str, it: &PartitionAssignment) -> String {
 }
 
 impl ReplicaChecker {
+    /// With `is_lossless`, no partition ever becomes lossy.
+    pub(super) fn new(is_lossless: bool) -> Self {
+        Self { is_lossless, ..Self::default() }
+    }
+
     /// Checks a shard of process number `incarnation` of `node`.
     pub(super) fn inspect(
         &mut self,
@@ -114,8 +134,14 @@ impl ReplicaChecker {
             }
             if shard.metadata().broker_epoch().is_some() {
                 self.wiped.remove(&node);
-                self.partitions.values_mut().for_each(|partition| partition.damaged.retain(|id| *id != node));
+                for partition in self.partitions.values_mut() {
+                    partition.damaged.remove(&node);
+                    partition.unregistered.remove(&node);
+                }
             }
+        }
+        if !self.changed.is_empty() && shard.metadata().broker_epoch().is_some() {
+            self.served_at.insert(node, now_us);
         }
         for log in shard.logs().iter() {
             if let Err(message) = self.inspect_log(now_us, node, incarnation, log, history) {
@@ -129,8 +155,11 @@ impl ReplicaChecker {
         for topic in image.topics() {
             for assignment in topic.partitions() {
                 let partition = self.partitions.entry((topic.id(), assignment.index.0));
-                let partition =
-                    partition.or_insert_with(|| Partition { damaged: self.wiped.clone(), ..Partition::default() });
+                let partition = partition.or_insert_with(|| Partition {
+                    damaged: self.wiped.clone(),
+                    is_lossless: self.is_lossless,
+                    ..Partition::default()
+                });
                 let Some(leader) = assignment.leader else { continue };
                 let (known, _) = *partition.leaders.entry(assignment.leader_epoch).or_insert((leader, None));
                 if known != leader {
@@ -150,8 +179,17 @@ impl ReplicaChecker {
         for topic in image.topics() {
             for assignment in topic.partitions() {
                 let key = (topic.id(), assignment.index.0);
-                let partition = self.partitions.get_mut(&key).expect("added above");
                 let before = previous.partition(topic.id(), assignment.index);
+                if let Some(id) = before.and_then(|before| self.emptied_without_copy(key, before, assignment, history))
+                {
+                    let state = describe(topic.name(), assignment);
+                    history.fail(format!("{state}: node {id} is emptied, although no intact replica has been running"));
+                }
+
+                let partition = self.partitions.get_mut(&key).expect("added above");
+                if before.is_some_and(|before| partition.has_elected_last_resort(before, assignment, image)) {
+                    partition.set_lossy(now_us, topic, assignment.index, history);
+                }
                 let is_intact = |id: BrokerId| !partition.damaged.contains(&id);
                 let was_candidate = |id| before.is_none_or(|before| candidates(before).any(|other| other == id));
                 let allows_unclean =
@@ -160,15 +198,45 @@ impl ReplicaChecker {
                 let is_lossy = allows_unclean && is_unclean;
                 // A damaged node's registration may have removed it already, so the previous state counts too.
                 let is_exhausted = before.is_some_and(|before| !candidates(before).any(is_intact))
-                    || !candidates(assignment).any(is_intact) && !partition.damaged.is_empty();
+                    || !candidates(assignment).any(is_intact)
+                        && !(partition.damaged.is_empty() && self.changed.is_empty());
                 if is_lossy || is_exhausted {
                     partition.set_lossy(now_us, topic, assignment.index, history);
+                }
+                if partition.is_lossy && !self.changed.is_empty() {
+                    history.forked.insert(topic.name().to_owned());
                 }
                 let deleted = history.deleted_below(topic.name(), assignment.index.0);
                 if let Err(message) = partition.check_candidates(assignment, Offset(deleted)) {
                     history.fail(format!("{}: {message}", describe(topic.name(), assignment)));
                 }
             }
+        }
+    }
+
+    /// Returns a node with a changed disk whose records are discarded, although no other replica has run since it started.
+    fn emptied_without_copy(
+        &self,
+        key: Key,
+        before: &PartitionAssignment,
+        after: &PartitionAssignment,
+        history: &History,
+    ) -> Option<BrokerId> {
+        self.changed.iter().copied().find(|id| {
+            let has_records = self.partitions[&key].replicas.get(id).is_some_and(|it| it.log_start < it.log_end);
+            let started_us = history.started_at[&id.0].as_micros() as u64;
+            let is_source = |other| other != *id && self.served_at.get(&other).is_some_and(|at| *at >= started_us);
+            has_records && after.assigned_at(*id) > before.assigned_at(*id) && !candidates(after).any(is_source)
+        })
+    }
+
+    /// Records that the disk of a stopped node may have lost any records.
+    pub(super) fn change_disk(&mut self, node: BrokerId) {
+        self.changed.insert(node);
+        for partition in self.partitions.values_mut() {
+            partition.incomplete.insert(node);
+            partition.unnoticed.insert(node);
+            partition.unregistered.insert(node);
         }
     }
 
@@ -200,6 +268,10 @@ impl ReplicaChecker {
                  {durable_end}, end {log_end}, last epoch {epoch}, assigned at {assigned_at}"
             )
         });
+        if partition.incomplete.contains(&node) && partition.is_complete(log, history) {
+            partition.incomplete.remove(&node);
+            partition.unnoticed.remove(&node);
+        }
         partition.level = log.config().durability;
         let before = before.filter(|before| before.assigned_at == assigned_at);
         partition.check_appended(node, incarnation, log, before.map_or(Offset::MIN, |before| before.log_end))?;
@@ -240,6 +312,7 @@ impl ReplicaChecker {
             }
             if is_wiped || !end.preserves(partition.level) {
                 partition.damaged.insert(node);
+                partition.incomplete.insert(node);
                 let (Some(topic), index) = (image.topic_by_id(id), PartitionIndex(index)) else { continue };
                 if topic.partition(index).is_some_and(|it| candidates(it).all(|id| partition.damaged.contains(&id))) {
                     partition.set_lossy(now_us, topic, index, history);
@@ -307,10 +380,39 @@ impl ReplicaChecker {
 
 impl Partition {
     fn set_lossy(&mut self, now_us: u64, topic: &TopicImage, index: PartitionIndex, history: &mut History) {
-        if !std::mem::replace(&mut self.is_lossy, true) {
+        if !self.is_lossless && !std::mem::replace(&mut self.is_lossy, true) {
             trace::record(now_us, || format!("checker: {}-{index} may lose committed records", topic.name()));
             history.set_lossy(topic.name(), index.0);
         }
+    }
+
+    /// Returns whether `log` has the last committed record, and no deleted one.
+    fn is_complete(&self, log: &PartitionLog, history: &History) -> bool {
+        let end = Offset(self.committed.len() as i64);
+        let has_diverged = match (self.committed.last(), log.epochs().epoch_at(end - 1)) {
+            (Some(Some(committed)), Some(own)) => *committed != own,
+            _ => false,
+        };
+        log.durable_end() >= end
+            && !has_diverged
+            && log.log_start().0 >= history.deleted_below(log.topic(), log.index())
+    }
+
+    /// Returns whether an incomplete replica was elected because no complete candidate was available.
+    fn has_elected_last_resort(
+        &mut self,
+        before: &PartitionAssignment,
+        after: &PartitionAssignment,
+        image: &MetadataImage,
+    ) -> bool {
+        if self.level != Durability::Fsync {
+            let readmitted = after.elr.iter().filter(|id| !candidates(before).any(|other| other == **id));
+            self.unnoticed.extend(readmitted.filter(|id| self.incomplete.contains(id)));
+        }
+
+        let Some(leader) = after.leader.filter(|leader| !before.isr.contains(leader)) else { return false };
+        let is_better = |id| image.is_unfenced(id) && !self.incomplete.contains(&id);
+        self.unnoticed.contains(&leader) && !candidates(before).any(is_better)
     }
 
     /// Checks the batches that `node` has appended at or after `from`.
@@ -375,6 +477,9 @@ impl Partition {
         let committed = Offset(self.committed.len() as i64);
         for id in candidates(assignment).filter(|id| !self.is_lossy && !self.damaged.contains(id)) {
             let Some(&Replica { log_start, durable_end: end, .. }) = self.replicas.get(&id) else { continue };
+            if self.unnoticed.contains(&id) && (self.unregistered.contains(&id) || !assignment.isr.contains(&id)) {
+                continue;
+            }
             if end < committed {
                 return Err(format!("records up to {committed} are committed, but node {id} is durable up to {end}"));
             }

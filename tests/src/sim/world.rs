@@ -8,6 +8,7 @@
 mod broker;
 mod clients;
 mod cluster;
+mod disk_changes;
 mod faults;
 mod forced_quorum;
 mod healing;
@@ -174,6 +175,8 @@ struct Node {
     /// Clients cannot connect before this time.
     cut_from_clients_until: u64,
     disk: Option<FaultDisk>,
+    /// A snapshot or an unmounted disk, with the number of the process that last used it.
+    saved_disk: Option<(u32, FaultDisk)>,
     process: Option<Process>,
     incarnations: u32,
     /// How the previous process ended.
@@ -243,6 +246,7 @@ impl World {
             powered_off_until: 0,
             cut_from_clients_until: 0,
             disk: Some(new_disk(node, plan.seed ^ index << 32)),
+            saved_disk: None,
             process: None,
             incarnations: 0,
             last_shutdown: ShutdownKind::Stopped,
@@ -265,7 +269,7 @@ impl World {
             links: BTreeMap::new(),
             next_link: 1,
             peers: PeerNetwork::default(),
-            checker: ReplicaChecker::default(),
+            checker: ReplicaChecker::new(plan.scenario == Some(Scenario::OverlappingFaults)),
             forced_quorum: None,
             sasl: SaslState::new(&plan),
             store: Store::new(&plan),

@@ -12,6 +12,7 @@ mod keys;
 mod limits;
 mod log_dirs;
 mod membership;
+mod overlapping_faults;
 mod refusals;
 mod repair;
 mod replication;

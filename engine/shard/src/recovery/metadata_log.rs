@@ -125,16 +125,15 @@ impl MetadataRecovery<'_> {
         }
     }
 
-    /// Describes the last run in which this directory served as a broker. Its own image has that registration.
+    /// Describes the last run in which this directory served as a broker. Replay notices by itself if another one has served since.
     fn previous_shutdown(&self, metadata: &MetadataLog, config: &BrokerConfig) -> PreviousShutdown {
         match metadata.local().last_registration(metadata.image()) {
-            None => PreviousShutdown::DataLoss,
-            Some(_) if self.storage.lost_replicas().is_none() => PreviousShutdown::DataLoss,
+            _ if self.storage.lost_replicas().is_none() => PreviousShutdown::DataLoss,
             // A later run that stopped cleanly without registering does not make up for a crash.
             Some(last) if self.storage.report.was_clean && last.incarnation.0 + 1 == self.storage.incarnation() => {
                 PreviousShutdown::Clean
             }
-            Some(_) => {
+            Some(_) | None => {
                 PreviousShutdown::Crash { is_default_durable: config.topic_defaults.durability == Durability::Fsync }
             }
         }

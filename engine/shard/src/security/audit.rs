@@ -239,6 +239,8 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         MetadataRecord::ProducerIdBlock { .. }
         | MetadataRecord::RegisterBroker { .. }
         | MetadataRecord::ReplicasLost { .. }
+        | MetadataRecord::ReportLogs { .. }
+        | MetadataRecord::LoadRecovery { .. }
         | MetadataRecord::FenceBrokers { .. }
         | MetadataRecord::UnfenceBroker { .. }
         | MetadataRecord::RegisterNode(_)

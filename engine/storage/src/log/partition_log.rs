@@ -101,6 +101,8 @@ pub struct PartitionLog {
     pub(crate) is_counted_dirty: bool,
     /// Whether a follower has no room for new idempotent producers.
     pub(crate) refuses_new_producers: bool,
+    /// Whether `retention.ms` and `retention.bytes` advance the log start offset.
+    pub(crate) applies_retention: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
     unflushed_records: u64,
     /// Compaction progress.
@@ -381,6 +383,7 @@ impl PartitionLog {
             tracked_ordinal: 0,
             is_counted_dirty: false,
             refuses_new_producers: false,
+            applies_retention: true,
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
@@ -914,7 +917,8 @@ impl PartitionLog {
     /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
     /// and may equal the log end.
     pub(crate) fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
-        if !self.config.cleanup_policy.delete || self.config.is_migrating || self.is_tiered() {
+        if !self.applies_retention || !self.config.cleanup_policy.delete || self.config.is_migrating || self.is_tiered()
+        {
             return None;
         }
 

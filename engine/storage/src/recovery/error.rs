@@ -34,7 +34,7 @@ const SINGLE_NODE_ADVICE_START: &str = "; restore ";
 /// The advice for any unusable data directory of a cluster node.
 pub(super) const CLUSTER_ADVICE: &str = "move this node's data aside and start it with an empty data directory: it \
     rejoins if the other voters have a quorum, and fetches its partitions from their other replicas (those that have none \
-    restart empty)";
+    then need an unclean election, and restart empty)";
 
 /// Returns `message` without the advice for a single node.
 pub(super) fn cause(message: &str) -> &str {

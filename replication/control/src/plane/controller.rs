@@ -36,7 +36,7 @@ const VOTERS_MAX: usize = 5;
 const TASK_INTERVAL: Micros = Micros::from_millis(200);
 /// Pause of everything but fencing after a record was rejected.
 const REJECTION_BACKOFF: Micros = Micros::from_secs(1);
-/// Time for which leader balancing skips a broker that has handed partitions over. It would return them at once.
+/// Time for which a broker that has handed partitions over by itself gets no leadership. It would return them at once.
 const TRANSFER_BACKOFF: Micros = Micros::from_secs(5);
 
 /// Returns `node` without its controller role. Unless it is a registered broker, it then leaves the cluster.
@@ -136,7 +136,9 @@ impl Controller {
     /// Backs off if the controller would otherwise undo the entry, or repeat a rejected proposal at once.
     pub(super) fn handle_applied(&mut self, cx: &mut Context<'_>, applied: &Applied) {
         for record in &applied.entry.records {
-            if let MetadataRecord::TransferLeaders { leader, .. } = record {
+            if let MetadataRecord::TransferLeaders { leader, .. } = record
+                && !cx.log.image().demoted_brokers().contains(leader)
+            {
                 self.transferred_at.insert(*leader, cx.now);
                 self.demotions.handle_transfer(*leader);
             }
@@ -199,7 +201,8 @@ impl Controller {
 
     /// Advances the demotions or, if they need nothing, the balancer.
     fn heal(&mut self, cx: &mut Context<'_>) {
-        let Some((records, step)) = self.demotions.poll(cx) else {
+        let excluded = self.recent_transferors(cx.now);
+        let Some((records, step)) = self.demotions.poll(cx, &excluded) else {
             let moves = self.balancer.poll(cx);
             self.propose(cx, &moves);
             return;
@@ -413,11 +416,17 @@ impl Controller {
         self.tasks_offset = offset;
     }
 
+    /// Returns the brokers in their [`TRANSFER_BACKOFF`].
+    fn recent_transferors(&mut self, now: Instant) -> Vec<BrokerId> {
+        self.transferred_at.retain(|_, at| now < *at + TRANSFER_BACKOFF);
+        self.transferred_at.keys().copied().collect()
+    }
+
     /// Returns the next records that move leadership back to the preferred replicas.
     fn plan_balance(&mut self, cx: &Context<'_>) -> Vec<MetadataRecord> {
-        self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
         let image = cx.log.image();
-        let excluded: Vec<_> = self.transferred_at.keys().copied().chain(image.demoted_brokers()).collect();
+        let mut excluded = self.recent_transferors(cx.now);
+        excluded.extend(image.demoted_brokers());
         let records =
             if image.offset() == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
 

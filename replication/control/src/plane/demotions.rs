@@ -102,6 +102,8 @@ pub(super) struct Demotions {
     settled_at: MetadataOffset,
     /// The broken links at that time.
     settled_links: Vec<(BrokerId, BrokerId)>,
+    /// The brokers that could take no leadership at that time.
+    settled_excluded: Vec<BrokerId>,
     /// Whether entries that take leaderships were proposed since then.
     is_evacuating: bool,
     /// The offset by which the last of those entries was applied.
@@ -182,8 +184,9 @@ impl Demotions {
         links
     }
 
-    /// Returns the next entry, if there is anything to do. All earlier ones must have been applied.
-    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Option<(Vec<MetadataRecord>, Step)> {
+    /// Returns the next entry, if there is anything to do. All earlier ones must have been applied. The `excluded` brokers take
+    /// no leadership from a demoted one.
+    pub(super) fn poll(&mut self, cx: &Context<'_>, excluded: &[BrokerId]) -> Option<(Vec<MetadataRecord>, Step)> {
         let image = cx.log.image();
         if core::mem::take(&mut self.is_evacuating) {
             self.evacuated_at = Some(image.offset());
@@ -200,7 +203,12 @@ impl Demotions {
 
         if let Some((id, reason, mark)) = self.find_outlier(cx, &demoted) {
             let mut records = Vec::from([set_demotion(id, Some(reason.clone()))]);
-            records.extend(evacuate(image, &[&demoted[..], &[id]].concat(), &self.broken_links(cx, BROKEN_TIME)));
+            records.extend(evacuate(
+                image,
+                &[&demoted[..], &[id]].concat(),
+                &self.broken_links(cx, BROKEN_TIME),
+                excluded,
+            ));
             return Some((records, Step::Demote(id, reason, mark)));
         }
 
@@ -221,7 +229,7 @@ impl Demotions {
             }
         }
 
-        self.settle(cx, &demoted)
+        self.settle(cx, &demoted, excluded)
     }
 
     /// Records that the log has accepted the entry of [`Self::poll`].
@@ -249,14 +257,19 @@ impl Demotions {
     }
 
     /// Continues taking leaderships from the demoted brokers, and returning them to the restored ones.
-    fn settle(&mut self, cx: &Context<'_>, demoted: &[BrokerId]) -> Option<(Vec<MetadataRecord>, Step)> {
+    fn settle(
+        &mut self,
+        cx: &Context<'_>,
+        demoted: &[BrokerId],
+        excluded: &[BrokerId],
+    ) -> Option<(Vec<MetadataRecord>, Step)> {
         let image = cx.log.image();
         let links = self.broken_links(cx, BROKEN_TIME);
-        if image.offset() == self.settled_at && links == self.settled_links {
+        if image.offset() == self.settled_at && links == self.settled_links && excluded == self.settled_excluded {
             return None;
         }
 
-        let records = evacuate(image, demoted, &links);
+        let records = evacuate(image, demoted, &links, excluded);
         if !records.is_empty() {
             return Some((records, Step::Evacuate));
         }
@@ -272,6 +285,7 @@ impl Demotions {
         if records.is_empty() {
             self.settled_at = image.offset();
             self.settled_links = links;
+            self.settled_excluded = excluded.to_vec();
             return None;
         }
         Some((records, Step::Return))

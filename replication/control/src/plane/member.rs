@@ -85,6 +85,13 @@ impl Member {
         registered > current || (registered == current && !self.has_sent_registration)
     }
 
+    /// Returns whether another data directory has registered as this broker since this process did.
+    pub(super) fn is_replaced(&self, cx: &Context<'_>) -> bool {
+        let local = cx.log.local();
+        let registered = cx.log.image().brokers().get(&local.id);
+        self.epoch.is_some() && registered.is_some_and(|broker| broker.directory_id != local.directory_id)
+    }
+
     /// Returns whether the node has caught up and, if it is a broker, all shards have applied its registration.
     pub(super) fn has_joined(&self) -> bool {
         self.joined_at.is_some()

@@ -156,16 +156,11 @@ impl Sessions {
         }
 
         let registered = image.nodes().get(&id);
-        if heartbeat.was_member {
-            return Admission::Refused(match registered {
-                None => format!("node {id} was unregistered from the cluster; {REMEDY}"),
-                Some(node) => format!(
-                    "stale data directory: node {id} now uses directory id {}, which replaced this one ({}); {REMEDY}",
-                    node.directory_id, peer.directory_id
-                ),
-            });
+        if heartbeat.was_member && registered.is_none() {
+            return Admission::Refused(format!("node {id} was unregistered from the cluster; {REMEDY}"));
         }
 
+        // A directory that was replaced joins like a new one: the node may have started once without its disk.
         let earlier = self.joiners.get(&id).filter(|joiner| joiner.node.directory_id == peer.directory_id);
         let since = earlier.map_or(now, |joiner| joiner.since);
         let duplicate_after = Micros(cx.session_timeout().0 / 3).max(DUPLICATE_AFTER_MIN);
@@ -231,8 +226,10 @@ impl Sessions {
             if heartbeat.incarnation == broker.incarnation.0 && heartbeat.is_stopping {
                 return Some("controlled shutdown");
             }
-            // If the new process is ready to register, that record replaces the old registration instead.
-            if heartbeat.incarnation > broker.incarnation.0 && heartbeat.registration.is_none() {
+            let node = cx.log.image().nodes().get(&broker.id);
+            if heartbeat.incarnation > broker.incarnation.0
+                || node.is_some_and(|it| it.directory_id != broker.directory_id)
+            {
                 return Some("it restarted");
             }
         }
@@ -255,6 +252,11 @@ impl Sessions {
         let heartbeat = self.live(cx, node.id)?;
         let registered = cx.log.image().brokers().get(&node.id).filter(|it| it.directory_id == node.directory_id);
         if registered.is_some_and(|it| it.incarnation.0 >= heartbeat.incarnation) {
+            return None;
+        }
+
+        // The new process may have lost records without knowing it, so it must not inherit a place in an ISR.
+        if cx.log.image().is_unfenced(node.id) {
             return None;
         }
 

@@ -33,7 +33,7 @@ pub fn elect_leader(
         Err(Rejection::new(ErrorCode::ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."))
     } else if !is_unclean && !partition.isr.contains(&preferred) {
         Err(Rejection::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, "The preferred leader was not available."))
-    } else if !image.has_available_replica(found.id(), partition) {
+    } else if image.available_replicas(found.id(), partition).is_empty() {
         Err(Rejection::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, "No replica of the partition is available."))
     } else {
         Ok((found.id(), partition.index))

@@ -30,26 +30,41 @@ pub fn balance_leaders(image: &MetadataImage, excluded: &[BrokerId]) -> Vec<Meta
     elect(false, image.topics().flat_map(|topic| select(topic, is_needed)))
 }
 
-/// Elects out-of-sync replicas for offline partitions of topics with `unclean.leader.election.enable`.
-///
-/// As in Kafka, the precedence is the topic, the dynamic configs of the active `controller`, the cluster-wide configs, and
-/// then `enabled_by_default`.
+/// Elects out-of-sync replicas for offline partitions of topics that [allow](allows_unclean_election) it on the active `controller`.
 #[must_use]
 pub fn elect_unclean_leaders(
     image: &MetadataImage,
     controller: BrokerId,
     enabled_by_default: bool,
 ) -> Vec<MetadataRecord> {
-    let own = image.configs_of_broker(controller);
-    let dynamic_default = own.get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
-    let is_enabled = |topic: &TopicImage| {
-        let value = topic.configs().get(UNCLEAN_ELECTION).or(dynamic_default);
-        value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
+    let is_due = |topic: &TopicImage, partition: &PartitionAssignment| {
+        if partition.leader.is_some() || !allows_unclean_election(image, topic, controller, enabled_by_default) {
+            return false;
+        }
+
+        // A candidate is about to be elected cleanly. The others can be compared once they have reported their logs.
+        let available = image.available_replicas(topic.id(), partition);
+        let is_awaited = |id: &BrokerId| partition.is_candidate(*id) || partition.recovery.log(*id).is_none();
+        let must_wait = image.tracks_recovery() && available.iter().any(is_awaited);
+        !available.is_empty() && !must_wait
     };
-    let topics = image.topics().filter(|topic| is_enabled(topic));
-    let needed = topics
-        .flat_map(|topic| select(topic, move |it| it.leader.is_none() && image.has_available_replica(topic.id(), it)));
-    elect(true, needed)
+    elect(true, image.topics().flat_map(|topic| select(topic, move |partition| is_due(topic, partition))))
+}
+
+/// Returns the value of `unclean.leader.election.enable`.
+///
+/// As in Kafka, the precedence is the topic, the dynamic configs of `node`, the cluster-wide configs, and then
+/// `enabled_by_default`.
+#[must_use]
+pub fn allows_unclean_election(
+    image: &MetadataImage,
+    topic: &TopicImage,
+    node: BrokerId,
+    enabled_by_default: bool,
+) -> bool {
+    let own = image.per_broker_configs().get(&(node, UNCLEAN_ELECTION.into()));
+    let value = topic.configs().get(UNCLEAN_ELECTION).or(own).or(image.broker_configs().get(UNCLEAN_ELECTION));
+    value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// Adds replicas to the partitions of an internal topic that have fewer than `factor`, as far as unfenced brokers are

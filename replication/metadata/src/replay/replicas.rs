@@ -10,7 +10,9 @@ use super::UndoLog;
 use crate::error::ApplyError;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionIndex, TopicId};
 use crate::partition::{Loss, Transition, check_replicas};
-use crate::{BrokerImage, CORDONED_LOG_DIRS, MetadataImage, PartitionAssignment, PreviousShutdown, TopicImage, limits};
+use crate::{
+    BrokerImage, CORDONED_LOG_DIRS, LogReport, MetadataImage, PartitionAssignment, PreviousShutdown, TopicImage, limits,
+};
 
 /// The topic config that selects when records are acknowledged.
 const DURABILITY_KEY: &str = "corelog.durability";
@@ -29,8 +31,13 @@ impl MetadataImage {
 
         let known = self.brokers.get(&id);
         let directory = known.map(|known| known.directory_id).or(self.unregistered.get(&id).copied());
-        if directory.is_some_and(|directory| directory != broker.directory_id) {
-            previous = PreviousShutdown::DataLoss;
+        let current = broker.directory_id;
+        let mut replaced = directory.filter(|directory| *directory != current);
+        if replaced.is_some() {
+            if !self.tracks_recovery() {
+                previous = PreviousShutdown::DataLoss;
+                replaced = None;
+            }
         } else if known.is_some_and(|known| known.incarnation > broker.incarnation) {
             return Err(ApplyError::StaleIncarnation(id));
         } else if let Some(known) = known.filter(|known| known.incarnation == broker.incarnation) {
@@ -42,8 +49,12 @@ impl MetadataImage {
 
         undo.brokers.entry(id).or_insert(self.brokers.insert(id, broker));
         undo.unregistered.entry(id).or_insert(self.unregistered.remove(&id));
-        let restart =
-            |topic: &TopicImage, transition: &mut Transition<'_>| transition.restart(id, loss(topic, previous));
+        let restart = |topic: &TopicImage, transition: &mut Transition<'_>| {
+            if let Some(replaced) = replaced {
+                transition.change_directory(id, replaced, current);
+            }
+            transition.restart(id, loss(topic, previous));
+        };
         self.update_partitions(undo, |partition| partition.replicas.contains(&id), restart)
     }
 
@@ -57,6 +68,24 @@ impl MetadataImage {
             if self.partition(id, index).is_some_and(|partition| partition.replicas.contains(&broker)) {
                 self.update_partition(id, index, undo, |transition| transition.restart(broker, Loss::Unbounded))?;
             }
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_logs(
+        &mut self,
+        (broker, epoch): (BrokerId, BrokerEpoch),
+        has_waited: bool,
+        reports: &[LogReport],
+        undo: &mut UndoLog,
+    ) -> Result<(), ApplyError> {
+        if self.brokers.get(&broker).is_none_or(|registered| registered.epoch != epoch) {
+            return Ok(());
+        }
+        for report in reports {
+            self.update_partition(report.topic_id, report.partition, undo, |it| {
+                it.report_log(broker, report, has_waited)
+            })?;
         }
         Ok(())
     }
@@ -223,6 +252,7 @@ impl MetadataImage {
         let min_isr = if self.is_elr_enabled() { self.configured_min_isr(topic) } else { 1 };
         let mut transition = Transition::new(old, &self.brokers, min_isr, self.offset.0);
         transition.set_offline(self.unelectable_replicas(id, old));
+        transition.set_tracks_recovery(self.tracks_recovery());
         change(topic, &mut transition)?;
         let Some(new) = transition.finish().map_err(|_| ApplyError::EpochExhausted(id, index))? else { return Ok(()) };
 

@@ -70,13 +70,30 @@ fn released_encodings_are_unchanged() {
         value: "new".into(),
     };
     let later = [("transfer leaders", transfer), ("replace topic config", replacement)];
-    for (label, record) in later.into_iter().chain(remote_records()).chain(shard_records()) {
+    for (label, record) in later.into_iter().chain(remote_records()).chain(shard_records()).chain(recovery_records()) {
         let batch = vec![record];
         let bytes = encoding::encode(&batch).unwrap();
         assert_eq!(encoding::decode(&bytes), Ok(batch));
         samples.push((label, bytes));
     }
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
+}
+
+fn recovery_records() -> [(&'static str, MetadataRecord); 2] {
+    let partition = PartitionIndex(1);
+    let broker_id = BrokerId(2);
+    let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5) };
+    let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log }];
+    let state = RecoveryState {
+        unclean_epoch: LeaderEpoch(7),
+        corrupt: vec![BrokerId(8)],
+        logs: vec![(broker_id, log)],
+        missing_directories: vec![(BrokerId(9), DirectoryId([10; 16]))],
+    };
+    [
+        ("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), has_waited: true, reports }),
+        ("load recovery", MetadataRecord::LoadRecovery { topic_id: TOPIC, partition, state }),
+    ]
 }
 
 fn shard_records() -> [(&'static str, MetadataRecord); 2] {

@@ -1,4 +1,8 @@
 //! Tests of the replica rules. Expected values follow Kafka 4.4.0 unless noted.
+//!
+//! These images have no nodes, so restarts follow the rules of release 0.4.0. [`recovery`] tests the current ones.
+
+mod recovery;
 
 use super::*;
 use crate::controller;

@@ -10,7 +10,7 @@ use super::*;
 use crate::testing::{Cluster, TOPIC, ids};
 
 const BROKERS: i32 = 5;
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 100;
 const STEPS: usize = 150;
 
 /// The records of one partition.
@@ -39,6 +39,9 @@ impl World {
         let mut cluster = Cluster::new(BROKERS as usize);
         cluster.create("t", &[&[1, 2, 3], &[4, 2], &[5]]);
         cluster.configure(MIN_INSYNC_REPLICAS, "2");
+        if seed % 2 == 1 {
+            cluster.upgrade();
+        }
         let rng = Rng::with_seed(seed);
         let processes = cluster.image.brokers().clone();
         Self { rng, cluster, processes, proposed: Vec::new(), logs: Default::default(), reached: BTreeSet::new() }
@@ -94,6 +97,16 @@ impl World {
                     true => MetadataRecord::TopicConfig { topic_id, key, value },
                     false => MetadataRecord::BrokerConfig { key, value },
                 }
+            }
+            (15..22, None) if self.cluster.image.tracks_recovery() => {
+                let broker_id = state.replicas[self.rng.usize(..state.replicas.len())];
+                let Some(&(_, epoch)) = self.with_epochs(&[broker_id]).first() else { return };
+                let log = LogRange {
+                    end: self.logs[at].ends.get(&broker_id).map_or(0, |end| *end as i64),
+                    ..LogRange::EMPTY
+                };
+                let reports = vec![LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log }];
+                MetadataRecord::ReportLogs { broker_id, epoch, has_waited: self.rng.bool(), reports }
             }
             (15..21, Some(leader)) => {
                 let Logs { high_watermark, ends, .. } = &mut self.logs[at];
@@ -201,7 +214,13 @@ impl World {
         let context = || alloc::format!("{record:?} turned {old:?} into {new:?}");
         assert_eq!(new.check(), Ok(()), "{}", context());
         assert!(new.isr.iter().all(|id| image.is_unfenced(*id)), "fenced ISR member: {}", context());
-        assert!(new.leader.is_some() || !new.elr.iter().any(|id| image.is_unfenced(*id)), "offline: {}", context());
+        let is_awaited = |id: &BrokerId| !image.is_unfenced(*id) || new.recovery.log(*id).is_none();
+        let awaits_logs = image.tracks_recovery() && new.elr.len() > 1 && new.elr.iter().any(is_awaited);
+        assert!(
+            new.leader.is_some() || awaits_logs || !new.elr.iter().any(|id| image.is_unfenced(*id)),
+            "offline: {}",
+            context()
+        );
         assert!(new.elr.is_empty() || new.isr.len() < image.min_isr(topic, new), "stale ELR: {}", context());
         assert_eq!(*logs.leaders.entry(new.leader_epoch).or_insert(new.leader), new.leader, "{}", context());
         assert!(new.leader_epoch >= old.leader_epoch);

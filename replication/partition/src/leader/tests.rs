@@ -211,7 +211,7 @@ impl Model {
         self.leader.update_joining(&self.log, &self.known, &AvoidedBrokers::default());
         self.log.set_replicated_end(self.leader.replicated_end(&self.log));
         self.leader.assert_high_watermark(&self.log, previous);
-        if self.leader.propose_expansion(&self.log, &self.known) {
+        if self.leader.propose_expansion(&self.log, &self.known, &[]) {
             self.proposals.extend(self.leader.proposal.clone());
         }
 

@@ -68,7 +68,7 @@ impl Plan {
     }
 
     /// Returns `nodes` healthy nodes with the default timeouts, and a topic with an idempotent producer and a reader.
-    fn healthy_cluster(seed: u64, random: &mut Random, nodes: usize, interval_ms: u64) -> Self {
+    pub(super) fn healthy_cluster(seed: u64, random: &mut Random, nodes: usize, interval_ms: u64) -> Self {
         let mut plan = Self::with_nodes(seed, random, &vec![Roles::Both; nodes]);
         for node in &mut plan.nodes {
             node.disk_slowdown = ("", 1);

@@ -37,6 +37,10 @@ pub enum Scenario {
     EmptyDisk,
     /// Each replica has another corrupt segment, until one of them is restored
     AllReplicasCorrupt,
+    /// A disk loses records, a clock jumps or a disk fills up during maintenance, an outage or a demotion, and nothing is lost
+    OverlappingFaults,
+    /// The disks of some or all replicas lose records, on a cluster with random faults
+    LossyDisks,
     /// The nodes are restarted one after another
     RollingRestart,
     /// A compacted partition is copied to a new leader while its old leader is away
@@ -88,11 +92,11 @@ pub enum Nodes {
     Several,
 }
 
-fn ms(ms: u64) -> Duration {
+pub(super) fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn restart(end: ShutdownKind, downtime_ms: u64, stall_ms: u64) -> Fault {
+pub(super) fn restart(end: ShutdownKind, downtime_ms: u64, stall_ms: u64) -> Fault {
     let trigger = if stall_ms == 0 { Trigger::Now } else { Trigger::AfterDiskStall(ms(stall_ms)) };
     Fault::Restart { end, shards: 2, downtime: ms(downtime_ms), recovery_power_cuts: 0, trigger }
 }
@@ -129,6 +133,8 @@ impl Scenario {
         Some(match self {
             Self::CompactedMoves
             | Self::ForcedQuorum
+            | Self::OverlappingFaults
+            | Self::LossyDisks
             | Self::Transactions
             | Self::ConsumerGroups
             | Self::StreamsGroups
@@ -230,6 +236,8 @@ impl Plan {
                 Scenario::CompactedMoves => Self::compacted_moves(seed),
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::ForcedQuorum => Self::forced_quorum(seed),
+                Scenario::OverlappingFaults => Self::overlapping_faults(seed),
+                Scenario::LossyDisks => Self::lossy_disks(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),

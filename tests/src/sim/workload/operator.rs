@@ -269,10 +269,15 @@ impl Operator {
         }
     }
 
-    /// Requests an unclean election for a leaderless partition that is allowed to lose records.
+    /// Requests an unclean election for a leaderless partition that is allowed to lose records, and lets replicas discard the
+    /// committed records that an incomplete leader lacks.
     fn elect_after_loss(&mut self, cx: &mut WorkloadContext<'_>) {
         let image = cx.history.metadata.clone();
         for topic in image.topics() {
+            let key = "unclean.leader.election.enable";
+            if cx.history.is_healed && cx.history.forked.contains(topic.name()) && !topic.configs().contains_key(key) {
+                self.configure(TOPIC_RESOURCE, topic.name(), key, "true", cx);
+            }
             for assignment in topic.partitions().iter().filter(|assignment| assignment.leader.is_none()) {
                 if cx.history.is_lossy(topic.name(), assignment.index.0) {
                     self.elect(UNCLEAN_ELECTION, topic.name(), assignment.index.0, cx);

@@ -8,7 +8,7 @@ use corelog_storage::paths;
 
 use super::super::history::schedules::SCHEDULE_TOPIC;
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
-use super::super::plan::{Direction, SEGMENT_PATH, TARGET_TRANSACTIONAL_ID, Target};
+use super::super::plan::{Direction, SEGMENT_PATH, Scenario, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::{OBSERVED_GROUP, TOMBSTONE_TOPIC};
@@ -66,7 +66,8 @@ impl World {
             let pending = world.pending_replication(true).or_else(|| world.stray_replica());
             pending.or_else(|| world.request_state()).or_else(|| world.unrepaired_replica())
         });
-        let must_be_lossless = self.plan.scenario.is_some() && self.forced_quorum.is_none();
+        let must_be_lossless =
+            self.plan.scenario.is_some_and(|it| it != Scenario::LossyDisks) && self.forced_quorum.is_none();
         if must_be_lossless && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
         }

@@ -105,6 +105,8 @@ impl World {
                 }
             }
             Fault::Wipe(downtime) => self.wipe(node, downtime),
+            Fault::ChangeDisk(change, downtime) => self.change_disk(node, change, downtime),
+            Fault::SnapshotDisk => self.save_disk(node),
             Fault::Corrupt => self.corrupt_segment(node),
             Fault::RestoreSegment => self.restore_segment(node),
             Fault::Retire => {

@@ -193,7 +193,8 @@ impl Scanner<'_, '_> {
         let mut expired = match kind {
             ExpirationKind::Retention => {
                 let retention_ms = self.cx.config.groups.offsets_retention_ms;
-                let mut expired = expired(entry, self.cx.metadata.image(), self.cx.now.wall_ms, retention_ms);
+                let now_ms = self.cx.partitions.expiry_time_ms(self.cx.now);
+                let mut expired = expired(entry, self.cx.metadata.image(), now_ms, retention_ms);
                 if entry.pending > 0 && !expired.is_empty() {
                     charge(remove_pending(&mut expired, name, self.runtime.pending(index)));
                 }

@@ -165,18 +165,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "|| cx.broker_epoch.is_none() && !MUTANT {",
     },
     Mutant {
-        name: "epoch-kept-on-restart",
-        breaks: "the registration of a restarted leader does not bump the leader epoch",
-        file: PARTITION,
-        original: "if self.new.leader == Some(id) &&",
-        mutated: "if !MUTANT && self.new.leader == Some(id) &&",
-    },
-    Mutant {
         name: "election-outside-elr",
         breaks: "any unfenced replica is elected when the ISR is empty",
         file: PARTITION,
-        original: "self.new.elr.contains(id) && self.is_available(*id);",
-        mutated: "(MUTANT || self.new.elr.contains(id)) && self.is_available(*id);",
+        original: "let available = self.available(elr);",
+        mutated: "let available = self.available(if MUTANT { &self.new.replicas } else { elr });",
     },
     Mutant {
         name: "elr-not-cleared",
@@ -186,11 +179,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if !MUTANT && new.isr.len() >= self.min_isr",
     },
     Mutant {
-        name: "data-loss-keeps-isr",
-        breaks: "a broker with an empty disk stays in the ISR",
-        file: PARTITION,
-        original: "Loss::Unbounded => {",
-        mutated: "Loss::Unbounded if MUTANT => {} Loss::Unbounded => {",
+        name: "empty-disk-stays-eligible",
+        breaks: "a broker with an empty disk stays in the ELR",
+        file: "replication/metadata/src/replay/replicas.rs",
+        original: "transition.change_directory(id, replaced, current);",
+        mutated: "if !MUTANT { transition.change_directory(id, replaced, current); }",
     },
     Mutant {
         name: "unsynced-loss-keeps-isr",
@@ -223,6 +216,52 @@ pub(super) const MUTANTS: &[Mutant] = &[
             led.extend(self.partitions.iter().filter(|(_, old)| MUTANT && cx.partitions.exists(old.log)).map(|(index, old)| {
                 (*index, *old)
             }));",
+    },
+];
+
+/// Bugs that show only if two faults meet.
+pub(super) const OVERLAPPING_FAULT_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "registers-before-fencing",
+        breaks: "a restarted broker inherits its place in the ISR",
+        file: "replication/control/src/plane/sessions.rs",
+        original: "if cx.log.image().is_unfenced(node.id) {",
+        mutated: "if !MUTANT && cx.log.image().is_unfenced(node.id) {",
+    },
+    Mutant {
+        name: "first-candidate-leads",
+        breaks: "an election from the ELR does not wait to compare the logs",
+        file: PARTITION,
+        original: "if self.tracks_recovery && elr.len() > 1 {",
+        mutated: "if !MUTANT && self.tracks_recovery && elr.len() > 1 {",
+    },
+    Mutant {
+        name: "corrupt-replica-emptied",
+        breaks: "a replica that has lost a record is emptied while no other one runs",
+        file: PARTITION,
+        original: "Loss::Unbounded if self.tracks_recovery =>",
+        mutated: "Loss::Unbounded if self.tracks_recovery && !MUTANT =>",
+    },
+    Mutant {
+        name: "follower-applies-retention",
+        breaks: "a follower deletes records by its own clock",
+        file: "replication/partition/src/replica.rs",
+        original: "logs.set_applies_retention(id, ",
+        mutated: "logs.set_applies_retention(id, MUTANT || ",
+    },
+    Mutant {
+        name: "clock-step-expires-records",
+        breaks: "a brief step of the clock expires records",
+        file: "engine/storage/src/retention.rs",
+        original: "if !is_ahead ||",
+        mutated: "if MUTANT || !is_ahead ||",
+    },
+    Mutant {
+        name: "full-disk-counts-as-member",
+        breaks: "a demoted follower stays out of an ISR that depends on a full disk",
+        file: LEADER,
+        original: "|follower| !avoided.low_disk",
+        mutated: "|follower| MUTANT || !avoided.low_disk",
     },
 ];
 

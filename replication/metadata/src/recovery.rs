@@ -1,0 +1,97 @@
+//! The metadata's knowledge of replicas that may have lost records, and the choice of the most complete log (KIP-966).
+//!
+//! A crash can cost a replica the end of its log without its broker noticing: a corrupt last commit looks like a torn write, and
+//! a restored disk like an earlier crash. So the replicas of a partition without a leader report their logs, and the election
+//! compares them.
+
+use alloc::vec::Vec;
+
+use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId};
+
+/// The extent of a replica's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRange {
+    /// The log start offset.
+    pub start: i64,
+    /// The log end offset.
+    pub end: i64,
+    /// The leader epoch of the last record, or -1.
+    pub last_epoch: LeaderEpoch,
+}
+
+impl LogRange {
+    /// A log that has never had a record.
+    pub const EMPTY: Self = Self { start: 0, end: 0, last_epoch: LeaderEpoch(-1) };
+
+    fn offset_count(self) -> i64 {
+        self.end.saturating_sub(self.start)
+    }
+}
+
+/// A replica's report of its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogReport {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch that the report is based on.
+    pub leader_epoch: LeaderEpoch,
+    /// The log.
+    pub log: LogRange,
+}
+
+/// The part of a partition's state that only failures change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoveryState {
+    /// The leader epoch of the last unclean election, or 0. Committed records of earlier epochs may be truncated.
+    pub unclean_epoch: LeaderEpoch,
+    /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are reset.
+    pub corrupt: Vec<BrokerId>,
+    /// While there is no leader, the logs that have been reported.
+    pub logs: Vec<(BrokerId, LogRange)>,
+    /// While there is no leader, the data directories that held candidates and that their brokers have started without.
+    pub missing_directories: Vec<(BrokerId, DirectoryId)>,
+}
+
+impl RecoveryState {
+    /// Returns the log that a replica has reported.
+    #[must_use]
+    pub fn log(&self, broker: BrokerId) -> Option<LogRange> {
+        self.logs.iter().find(|(id, _)| *id == broker).map(|(_, log)| *log)
+    }
+
+    fn log_or_empty(&self, broker: BrokerId) -> LogRange {
+        self.log(broker).unwrap_or(LogRange::EMPTY)
+    }
+
+    pub(crate) fn forget_log(&mut self, broker: BrokerId) {
+        self.logs.retain(|(id, _)| *id != broker);
+    }
+
+    /// Forgets a replica that is removed or emptied.
+    pub(crate) fn forget_replica(&mut self, broker: BrokerId) {
+        self.forget_log(broker);
+        self.corrupt.retain(|id| *id != broker);
+        self.missing_directories.retain(|(id, _)| *id != broker);
+    }
+
+    /// Returns the replica with the most complete log, and the first of equal ones.
+    pub(crate) fn most_complete(&self, replicas: &[BrokerId]) -> Option<BrokerId> {
+        let (corrupt, intact): (Vec<_>, Vec<_>) = replicas.iter().partition(|id| self.corrupt.contains(id));
+
+        // A corrupt log may have lost its beginning, so its end says little. It must span more offsets to be chosen.
+        let finalists = corrupt.into_iter().rev().chain(self.most_recent(&intact));
+        finalists.max_by_key(|id| self.log_or_empty(*id).offset_count())
+    }
+
+    /// Compares logs as Raft does. If any candidate has all committed records, so has the most recent one.
+    fn most_recent(&self, replicas: &[BrokerId]) -> Option<BrokerId> {
+        // A log that retention has emptied may have no epoch, but only committed records are deleted.
+        let committed = replicas.iter().map(|id| self.log_or_empty(*id).start).max()?;
+        replicas.iter().copied().rev().max_by_key(|id| {
+            let log = self.log_or_empty(*id);
+            (log.end >= committed, log.last_epoch, log.end)
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! Elections after replicas have lost records.
+
+use super::*;
+
+/// Returns a partition whose replicas have all been fenced together.
+fn after_outage(replicas: &[i32], min_isr: usize) -> Cluster {
+    let mut cluster = cluster(replicas, min_isr);
+    cluster.upgrade();
+    cluster.fence(replicas);
+    cluster
+}
+
+fn log(start: i64, end: i64, last_epoch: i32) -> LogRange {
+    LogRange { start, end, last_epoch: LeaderEpoch(last_epoch) }
+}
+
+impl Cluster {
+    fn report(&mut self, id: i32, log: LogRange, has_waited: bool) -> MetadataRecord {
+        let leader_epoch = self.partitions()[0].leader_epoch;
+        let reports = vec![LogReport { topic_id: TOPIC, partition: FIRST, leader_epoch, log }];
+        let epoch = self.broker(id).epoch;
+        let record = MetadataRecord::ReportLogs { broker_id: BrokerId(id), epoch, has_waited, reports };
+        self.apply(core::slice::from_ref(&record));
+        record
+    }
+
+    fn start_on_directory(&mut self, id: i32, directory: u8) {
+        self.fence(&[id]);
+        let broker = BrokerImage { directory_id: DirectoryId([directory; 16]), ..self.broker(id) };
+        self.apply(&[broker.registration(DURABLE_CRASH)]);
+    }
+}
+
+#[test]
+fn most_complete_candidate_leads_at_any_durability() {
+    for previous in [DURABLE_CRASH, LOSSY_CRASH] {
+        for (logs, leader) in [
+            ([log(0, 20, 0), log(0, 20, 0)], 1),
+            ([log(0, 19, 0), log(0, 20, 0)], 2),
+            ([log(0, 20, 0), log(0, 19, 0)], 1),
+            ([log(0, 30, 0), log(0, 20, 1)], 2),
+            ([log(0, 19, 0), log(20, 20, -1)], 2),
+        ] {
+            let mut cluster = after_outage(&[1, 2], 1);
+            for (id, log) in (1..).zip(logs) {
+                cluster.restart(id, previous);
+                assert_eq!(cluster.partitions()[0].leader, None);
+                cluster.report(id, log, false);
+            }
+            cluster.expect(leader, 2, &[leader], &[]);
+            assert_eq!(cluster.partitions()[0].recovery, RecoveryState::default());
+        }
+    }
+}
+
+#[test]
+fn election_waits_for_running_candidates_and_not_long_for_absent_ones() {
+    let mut cluster = after_outage(&[1, 2, 3], 1);
+    cluster.restart(2, DURABLE_CRASH);
+    let of_earlier_process = cluster.report(2, log(0, 5, 0), false);
+    cluster.restart(2, DURABLE_CRASH);
+    assert_eq!(cluster.apply(&[of_earlier_process]), []);
+
+    cluster.restart(1, DURABLE_CRASH);
+    cluster.report(1, log(0, 19, 0), true);
+    cluster.report(2, log(0, 20, 0), false);
+    cluster.expect(-1, 1, &[], &[1, 2, 3]);
+    assert_eq!(controller::elect_unclean_leaders(&cluster.image, BrokerId(1), true), []);
+    cluster.report(1, log(0, 19, 0), true);
+    cluster.expect(2, 2, &[2], &[]);
+}
+
+#[test]
+fn only_a_candidate_takes_over_from_an_incomplete_leader() {
+    for (min_isr, leader, epoch) in [(2, 2, 3), (1, 1, 2)] {
+        let mut cluster = after_outage(&[1, 2], min_isr);
+        cluster.restart(1, DURABLE_CRASH);
+        cluster.report(1, log(0, 19, 0), true);
+        cluster.unfence(2);
+        cluster.report(2, log(0, 20, 0), false);
+        cluster.expect(leader, epoch, &[leader], &[]);
+    }
+}
+
+#[test]
+fn corrupt_replica_is_kept_and_wins_an_unclean_election_if_it_has_more_records() {
+    for (corrupt, leader) in [(log(0, 1_000, 0), 1), (log(990, 1_000, 0), 3)] {
+        let mut cluster = cluster(&[1, 2, 3], 1);
+        cluster.upgrade();
+        cluster.alter_isr(0, &[], &[3]);
+        cluster.fence(&[1, 2]);
+        cluster.restart(1, PreviousShutdown::DataLoss);
+        cluster.report(1, corrupt, true);
+        cluster.expect(-1, 1, &[], &[2]);
+        assert_eq!(controller::elect_unclean_leaders(&cluster.image, BrokerId(1), true), []);
+
+        cluster.report(3, log(0, 500, 0), true);
+        cluster.apply(&controller::elect_unclean_leaders(&cluster.image, BrokerId(1), true));
+        cluster.expect(leader, 2, &[leader], &[]);
+        let recovery = &cluster.partitions()[0].recovery;
+        assert_eq!((cluster.assigned_at(1), recovery.unclean_epoch), (0, LeaderEpoch(2)));
+        assert_eq!(recovery.corrupt.is_empty(), leader == 1);
+    }
+}
+
+#[test]
+fn candidacy_returns_with_its_directory_unless_another_has_led() {
+    let mut cluster = after_outage(&[1], 1);
+    for bare in [2, 3] {
+        cluster.start_on_directory(1, bare);
+        cluster.expect(-1, 1, &[], &[]);
+    }
+    cluster.start_on_directory(1, 1);
+    cluster.expect(1, 2, &[1], &[]);
+
+    cluster.start_on_directory(1, 2);
+    cluster.elect(true);
+    cluster.start_on_directory(1, 1);
+    cluster.expect(-1, 5, &[], &[]);
+    assert_eq!(cluster.assigned_at(1), 0);
+}
