@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, binary, http_get, new_work_dir, previous_binary};
+use corelog_tests::harness::broker::{Broker, Options, binary, http_get, new_work_dir, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, wait_until};
@@ -130,14 +130,6 @@ impl Upgrade {
         });
     }
 
-    fn check_features_refused(&self) {
-        let mut client = self.client();
-        client.wait_for_brokers(&NODES);
-        for node in NODES {
-            features::check_refused(&mut client, node, self.release(node));
-        }
-    }
-
     /// Replaces the controller until a node of `release` has that role throughout a call of [`Self::exercise`].
     fn exercise_with_controller(&mut self, release: Release) {
         for _ in 0..ELECTIONS_MAX {
@@ -185,6 +177,7 @@ impl Upgrade {
         self.check_commits();
         tiered::append_and_check(&self.cluster.bootstrap(), self.rounds);
         scheduled::consume_and_produce(&self.cluster.bootstrap(), self.rounds);
+        features::check_working(&self.cluster.bootstrap(), 3, self.rounds);
         self.rounds += 1;
 
         let topic = format!("round-{}", self.rounds);
@@ -278,7 +271,6 @@ fn a_cluster_is_upgraded_node_by_node() {
         upgrade.upgrade(node);
         for release in [Release::Previous, Release::Current] {
             upgrade.exercise_with_controller(release);
-            upgrade.check_features_refused();
         }
     }
     upgrade.roll_back(2);
@@ -288,7 +280,6 @@ fn a_cluster_is_upgraded_node_by_node() {
     upgrade.upgrade(3);
     upgrade.exercise();
 
-    features::check_working(&upgrade.cluster.bootstrap(), &NODES);
     upgrade.verify();
 }
 
@@ -311,18 +302,13 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     broker.change_options(|options| options.binary(&binary()));
     broker.restart_at(address);
     workload.wait_for_progress();
-    features::check_working(&broker.bootstrap(), &[1]);
+    features::check_working(&broker.bootstrap(), 1, 0);
     tiered::append_and_check(&broker.bootstrap(), 1);
     scheduled::finish(&broker.bootstrap(), 1);
     workload.verify();
     drop(workload);
     assert!(broker.stop().success());
     assert_no_errors_logged(&broker);
-
-    // The changelog rules out a downgrade.
-    let failure =
-        previous_options(store.path()).try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
-    assert!(failure.stderr.contains("unsupported format version"), "{failure:?}");
 }
 
 #[test]
