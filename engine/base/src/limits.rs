@@ -113,9 +113,6 @@ pub const PRODUCER_STATE_MEMORY_DIVISOR: usize = 8;
 /// Lower bound on the producer state limit.
 pub const PRODUCER_STATE_LIMIT_MIN: usize = 16_384;
 
-/// Remaining producer ids at which the next block is requested.
-pub const PRODUCER_IDS_LOW: i64 = 100;
-
 const _: () = assert!(PIPELINED_REQUESTS_MAX >= 2 && PIPELINED_BYTES_MAX >= 2, "half of each limit must be nonzero");
 // One request can name a group, the largest topic and all its partitions.
 const _: () = assert!(corelog_metadata::limits::PARTITIONS_PER_TOPIC_MAX + 2 <= REQUEST_ENTRIES_MAX);

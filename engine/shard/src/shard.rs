@@ -508,17 +508,24 @@ impl Shard {
         match message {
             ControlMessage::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
+                self.services.producer_ids.handle_records(&entry.records);
                 self.follow(now, delta, actions);
             }
             ControlMessage::MetadataImage(image) => {
                 let delta = self.metadata.replace_image(&image);
+                // The skipped entries may have restored a partition.
+                self.services.producer_ids.discard_below(image.next_producer_id());
                 self.follow(now, Ok(delta), actions);
             }
             ControlMessage::ProposalResult { id, result, status } => {
                 self.metadata.handle_decided(id, status);
                 self.handle_decision(now, id, &result, actions);
             }
-            ControlMessage::Probe => self.report_progress(now, actions),
+            ControlMessage::Probe => {
+                self.report_progress(now, actions);
+                // Probes are periodic, so a failed prefetch needs no timer.
+                self.prefetch_producer_ids(now, actions);
+            }
             ControlMessage::MeasureUsage => self.report_usage(actions),
             ControlMessage::Isolated(is_isolated) => {
                 self.replicas.set_isolated(is_isolated);
@@ -553,6 +560,12 @@ impl Shard {
         for origin in self.topology.others() {
             self.dispatch_deferred(now, origin, actions);
         }
+        self.prefetch_producer_ids(now, actions);
+    }
+
+    fn prefetch_producer_ids(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let (_, _, mut env) = self.split(now, actions);
+        env.services.producer_ids.prefetch(&mut env.cx);
     }
 
     /// Dispatches the requests from `origin` whose metadata has been applied here.

@@ -1,17 +1,18 @@
 //! InitProducerId handler. Transactional producers are passed to their coordinator.
 //!
-//! The metadata shard allocates IDs in blocks through the metadata log and issues them only after the block commits. The
-//! next block is prefetched. The transaction coordinators of all shards take a few IDs at a time from it.
+//! The metadata shard allocates IDs in blocks through the metadata log and issues them only after the block commits. It keeps
+//! a whole block in reserve, so that producers can start while there is no controller.
+//! The transaction coordinators of all shards take a few IDs at a time from it.
 
 use alloc::vec::Vec;
 
-use corelog_base::limits;
 use corelog_base::types::{METADATA_SHARD, ShardId};
 use corelog_coordinator::transaction::state::{Operation, Producer};
-use corelog_metadata::ApplyError;
 use corelog_metadata::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, ProducerId};
 use corelog_metadata::quorum::ProposalId;
+use corelog_metadata::remote::RemoteChange;
+use corelog_metadata::{ApplyError, MetadataRecord};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::error_code::ErrorCode;
@@ -170,6 +171,40 @@ impl ProducerIds {
         Some((shard, ids))
     }
 
+    /// Requests the reserve block if it is missing. A single node is its own controller, so it waits for the first producer.
+    pub(crate) fn prefetch(&mut self, cx: &mut Context<'_>) {
+        if !cx.topology.is_metadata_shard() || self.next.remaining() > 0 {
+            return;
+        }
+
+        let node = BrokerId(cx.config.node_id);
+        let image = cx.metadata.image();
+        let is_active = cx.metadata.broker_epoch().is_some() && image.is_unfenced(node) && !cx.partitions.is_stopping();
+        if is_active && image.nodes().len() > 1 {
+            // The next call repeats a failed request.
+            let _ = self.request_block(cx, node);
+        }
+    }
+
+    /// Discards the IDs that the producers of a restored partition may have had. Their state would reject or drop new records.
+    pub(crate) fn handle_records(&mut self, records: &[MetadataRecord]) {
+        for record in records {
+            if let MetadataRecord::Remote(remote) = record
+                && let RemoteChange::FinishRestore(first_unused) = remote.change
+            {
+                self.discard_below(first_unused);
+            }
+        }
+    }
+
+    /// Ensures that no ID below `first` is issued from the present blocks.
+    pub(crate) fn discard_below(&mut self, first: ProducerId) {
+        let pending = self.pending_block.as_mut().map(|(_, block)| block);
+        for block in [&mut self.current, &mut self.next].into_iter().chain(pending) {
+            block.first = first.0.clamp(block.first, block.end);
+        }
+    }
+
     /// Returns the next ID, or the block proposal to wait for.
     fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<NextId, Rejection> {
         if self.current.remaining() == 0 {
@@ -179,7 +214,7 @@ impl ProducerIds {
             return Ok(NextId::AwaitingBlock(self.request_block(cx, node)?));
         }
 
-        if self.current.remaining() + self.next.remaining() <= limits::PRODUCER_IDS_LOW {
+        if self.next.remaining() == 0 {
             // A failed prefetch is repeated with the next ID.
             let _ = self.request_block(cx, node);
         }

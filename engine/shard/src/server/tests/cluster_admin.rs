@@ -416,8 +416,14 @@ fn unregisters_brokers() {
     assert_eq!((partition.leader, partition.replicas.len()), (Some(BrokerId(3)), 2));
     let request =
         InitProducerIdRequest { transactional_id: None, producer_id: -1, producer_epoch: -1, ..Default::default() };
-    let reply = cluster.call(5, &request);
-    assert!(decode::<InitProducerIdResponse>(ApiKey::InitProducerId, 5, &reply).error_code.is_retriable());
+    let mut init =
+        || decode::<InitProducerIdResponse>(ApiKey::InitProducerId, 5, &cluster.call(5, &request)).error_code;
+
+    // The reserve stays valid, but an unregistered broker gets no further block.
+    for _ in 0..corelog_metadata::controller::PRODUCER_ID_BLOCK_LENGTH {
+        assert!(init().is_none());
+    }
+    assert!(init().is_retriable());
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! InitProducerId handler tests.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec;
 
+use corelog_metadata::ids::{LeaderEpoch, PartitionIndex, TopicId};
+use corelog_metadata::remote::RemoteRecord;
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
@@ -25,7 +28,7 @@ fn ids_wait_for_their_block_and_are_unique() {
         host.send(id, version, &IDEMPOTENT);
     }
     assert_eq!(host.try_reply(id), None, "the block is not committed");
-    assert_eq!(host.apply_metadata(), 1, "one block serves all waiters");
+    assert_eq!(host.apply_metadata(), 2, "one block serves all waiters, and one is the reserve");
     for version in 0..=5 {
         let reply = host.reply(id);
         let (error, producer_id, epoch) = response(version, &reply);
@@ -39,7 +42,7 @@ fn ids_wait_for_their_block_and_are_unique() {
         blocks += host.apply_metadata();
     }
     assert_eq!(blocks, 3);
-    assert_eq!(host.image().next_producer_id().0, 4_000);
+    assert_eq!(host.image().next_producer_id().0, 5_000);
 }
 
 #[test]
@@ -48,14 +51,14 @@ fn waits_for_next_block() {
     let id = host.open(1);
     host.send(id, 5, &IDEMPOTENT);
     host.apply_metadata();
-    for _ in 0..PRODUCER_ID_BLOCK_LENGTH {
+    for _ in 0..2 * PRODUCER_ID_BLOCK_LENGTH {
         host.reply(id);
         host.send(id, 5, &IDEMPOTENT);
     }
     assert_eq!(host.try_reply(id), None);
     host.apply_metadata();
     let reply = host.reply(id);
-    assert_eq!(response(5, &reply), (ErrorCode::NONE, i64::from(PRODUCER_ID_BLOCK_LENGTH), 0));
+    assert_eq!(response(5, &reply), (ErrorCode::NONE, 2 * i64::from(PRODUCER_ID_BLOCK_LENGTH), 0));
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn retries_conflicting_allocation() {
     let other = controller::allocate_producer_ids(host.image(), BrokerId(1), 10).unwrap();
     host.propose(&other.records);
     host.send(id, 5, &IDEMPOTENT);
-    assert_eq!(host.apply_metadata(), 3);
+    assert_eq!(host.apply_metadata(), 4);
     let reply = host.reply(id);
     assert_eq!(response(5, &reply), (ErrorCode::NONE, 10, 0));
 }
@@ -97,4 +100,24 @@ fn rejects_invalid_requests() {
     host.overload_metadata();
     let reply = host.round_trip(id, 5, &IDEMPOTENT);
     assert_eq!(response(5, &reply), (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, -1, -1));
+}
+
+#[test]
+fn reserve_skips_the_ids_of_restored_producers() {
+    let mut host = TestBroker::new();
+    let id = host.open(1);
+    host.send(id, 5, &IDEMPOTENT);
+    host.apply_metadata();
+    host.reply(id);
+
+    host.propose(&[MetadataRecord::Remote(Arc::new(RemoteRecord {
+        topic_id: TopicId([1; 16]),
+        partition: PartitionIndex(0),
+        leader_epoch: LeaderEpoch(0),
+        version: 0,
+        change: RemoteChange::FinishRestore(ProducerId(1_500)),
+    }))]);
+    host.apply_metadata();
+    let reply = host.round_trip(id, 5, &IDEMPOTENT);
+    assert_eq!(response(5, &reply), (ErrorCode::NONE, 1_500, 0));
 }
