@@ -4,8 +4,11 @@
 //! partitions over racks and evening out counts.
 //!
 //! Invariants:
-//! - A partition that is being reassigned, or has no leader, is left alone.
-//! - A [pinned](pin) partition loses only replicas on lost brokers.
+//! - A partition without a leader is left alone.
+//! - A running reassignment counts as complete, so it blocks no other. Its target changes only if it names a lost broker.
+//! - No move reduces the number of racks of a partition, unless no broker of the rack is registered any more.
+//! - A [pinned](pin) partition moves only from a lost broker, or to gain a rack.
+//! - A [vacated] broker gets no replica for the sake of racks or counts.
 //! - A broker that is fenced, demoted, cordoned or short of space gets no new replica.
 //! - While a broker that is not yet lost is down or demoted, as in a rolling restart, only lost replicas are replaced.
 
@@ -14,11 +17,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use crate::ids::{BrokerId, PartitionIndex, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, PartitionIndex, TopicId};
 use crate::planner::{self, Goal};
 use crate::{ACTIVE_CONTROLLER, MetadataImage, MetadataRecord, PartitionAssignment};
 
 /// The start of the facts that mark manually reassigned partitions. The topic id, a dot and the index follow.
+/// The value lists the brokers that the partition was moved from, as `ID:EPOCH` separated by spaces.
 const PIN_PREFIX: &str = "#pinned.";
 
 /// A disk is relieved above this use, in percent, until it is below the next.
@@ -30,6 +34,13 @@ const RELIEF_MARGIN_PERCENT: u64 = 10;
 const RECEIVE_PERCENT: u64 = 70;
 const RECEIVE_ABOVE_MEAN_PERCENT: u64 = 2;
 const RECEIVE_PERCENT_MAX: u64 = 90;
+
+/// Each move briefly interrupts its partition, so only this share of all partitions moves at a time, within the limits below.
+const CONCURRENCY_DIVISOR: usize = 50;
+const CONCURRENCY_MIN: usize = 2;
+const CONCURRENCY_MAX: usize = 100;
+/// With this multiple of the [`concurrency`] in unfinished reassignments, only lost replicas are replaced.
+const UNFINISHED_FACTOR_MAX: usize = 4;
 
 /// A partition.
 pub type Key = (TopicId, PartitionIndex);
@@ -98,7 +109,7 @@ impl core::fmt::Display for Reason {
 pub struct Move {
     /// The partition.
     pub key: Key,
-    /// The replicas that the plan is based on.
+    /// The replicas that the plan is based on, or the target of the running reassignment.
     pub from: Vec<BrokerId>,
     /// The new replicas, preferred leader first.
     pub to: Vec<BrokerId>,
@@ -112,23 +123,64 @@ fn pin_key((topic_id, index): Key) -> String {
     format!("{PIN_PREFIX}{topic_id}.{}", index.0)
 }
 
-/// Returns the record that keeps the balancer from undoing an operator's reassignment.
+/// Returns the record that keeps the balancer from undoing an operator's reassignment to `target`, or its cancellation.
 #[must_use]
-pub fn pin(key: Key) -> MetadataRecord {
-    MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: pin_key(key), value: Some(String::new()) }
+pub fn pin(image: &MetadataImage, key: Key, target: Option<&[BrokerId]>) -> MetadataRecord {
+    let fact = pin_key(key);
+    let mut sources: BTreeSet<BrokerId> =
+        pin_sources(image, image.fact(ACTIVE_CONTROLLER, &fact).unwrap_or_default()).collect();
+
+    if let Some(partition) = image.partition(key.0, key.1) {
+        match target {
+            Some(target) => {
+                // A broker that is drained takes replicas again as soon as its cordon is lifted.
+                sources.extend(partition.target().filter(|id| image.is_unfenced(*id) && !image.is_cordoned(*id)));
+                sources.retain(|id| !target.contains(id));
+            }
+            None => sources.retain(|id| !partition.removing.contains(id)),
+        }
+    }
+
+    let entries: Vec<String> = sources.iter().map(|id| format!("{id}:{}", image.brokers()[id].epoch)).collect();
+    MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: fact, value: Some(entries.join(" ")) }
+}
+
+/// Returns the brokers in the value of a pin that have not restarted since.
+fn pin_sources(image: &MetadataImage, value: &str) -> impl Iterator<Item = BrokerId> {
+    value.split(' ').filter_map(|entry| {
+        let (id, epoch) = entry.split_once(':')?;
+        let broker = image.brokers().get(&BrokerId(id.parse().ok()?))?;
+        (broker.epoch == BrokerEpoch(epoch.parse().ok()?)).then_some(broker.id)
+    })
+}
+
+/// Returns the key of each pin without its prefix, and the value.
+fn pins(image: &MetadataImage) -> impl Iterator<Item = (&str, &str)> {
+    let facts = image.per_broker_configs.range((ACTIVE_CONTROLLER, String::from(PIN_PREFIX))..);
+    let own = facts.take_while(|((id, _), _)| *id == ACTIVE_CONTROLLER);
+    own.map_while(|((_, key), value)| Some((key.strip_prefix(PIN_PREFIX)?, value.as_str())))
 }
 
 /// Returns the pinned partitions, which may have been deleted.
 #[must_use]
 pub fn pinned(image: &MetadataImage) -> BTreeSet<Key> {
-    let facts = image.per_broker_configs.range((ACTIVE_CONTROLLER, String::from(PIN_PREFIX))..);
-    let names =
-        facts.map_while(|((id, key), _)| if *id == ACTIVE_CONTROLLER { key.strip_prefix(PIN_PREFIX) } else { None });
     let parse = |name: &str| {
         let (topic_id, index) = name.split_once('.')?;
         Some((topic_id.parse().ok()?, PartitionIndex(index.parse().ok()?)))
     };
-    names.filter_map(parse).collect()
+    pins(image).filter_map(|(name, _)| parse(name)).collect()
+}
+
+/// Returns the brokers from which an operator has moved a replica since their last start.
+#[must_use]
+pub fn vacated(image: &MetadataImage) -> BTreeSet<BrokerId> {
+    pins(image).flat_map(|(_, value)| pin_sources(image, value)).collect()
+}
+
+/// Returns the number of moves that start together.
+#[must_use]
+pub fn concurrency(image: &MetadataImage) -> usize {
+    (image.partition_count() / CONCURRENCY_DIVISOR).clamp(CONCURRENCY_MIN, CONCURRENCY_MAX)
 }
 
 /// Returns records that remove the pins of deleted partitions, or all pins, as many as fit into one entry.
@@ -161,6 +213,9 @@ struct Cluster<'a> {
     image: &'a MetadataImage,
     observed: &'a Observations,
     pinned: BTreeSet<Key>,
+    vacated: BTreeSet<BrokerId>,
+    /// The vacated brokers without any replica. They get one only to replace a lost one that no other broker can take.
+    emptied: BTreeSet<BrokerId>,
     demoted: crate::BrokerList,
     disks: BTreeMap<BrokerId, DiskUse>,
     /// The use in percent up to which a disk takes replicas that need not move.
@@ -172,7 +227,30 @@ impl<'a> Cluster<'a> {
         let disks = observed.disks.clone();
         let mean = disks.values().map(|disk| disk.percent()).sum::<u64>() / disks.len().max(1) as u64;
         let receive_percent = (mean + RECEIVE_ABOVE_MEAN_PERCENT).clamp(RECEIVE_PERCENT, RECEIVE_PERCENT_MAX);
-        Self { image, observed, pinned: pinned(image), demoted: image.demoted_brokers(), disks, receive_percent }
+        let vacated = vacated(image);
+        let mut cluster = Self {
+            image,
+            observed,
+            pinned: pinned(image),
+            emptied: vacated.clone(),
+            vacated,
+            demoted: image.demoted_brokers(),
+            disks,
+            receive_percent,
+        };
+
+        for (key, partition) in cluster.partitions() {
+            for id in partition.target() {
+                cluster.emptied.remove(&id);
+            }
+
+            // A running move may still take all of its space, and may never free any.
+            for id in &partition.adding {
+                let size = cluster.size(key);
+                cluster.disks.entry(*id).and_modify(|disk| *disk = disk.plus(size));
+            }
+        }
+        cluster
     }
 
     fn partitions(&self) -> impl Iterator<Item = (Key, &'a PartitionAssignment)> + use<'a> {
@@ -184,11 +262,12 @@ impl<'a> Cluster<'a> {
         self.observed.sizes.get(&key).copied().unwrap_or(0)
     }
 
-    /// Returns whether every broker is either lost or healthy, and no reassignment is running. One without a leader may never end.
+    /// Returns whether every broker is either lost or healthy, and few reassignments are copying.
     fn is_stable(&self) -> bool {
+        let copying = self.partitions().filter(|(_, it)| it.is_reassigning() && it.leader.is_some()).count();
         let mut brokers = self.image.brokers().values().filter(|broker| !self.observed.lost.contains(&broker.id));
         brokers.all(|broker| !broker.is_fenced && !self.demoted.contains(&broker.id))
-            && self.partitions().all(|(_, partition)| !partition.is_reassigning() || partition.leader.is_none())
+            && copying < UNFINISHED_FACTOR_MAX * concurrency(self.image)
     }
 
     /// Returns whether a broker may get a replica of `bytes`, if its disk may then be filled to `percent`.
@@ -197,9 +276,43 @@ impl<'a> Cluster<'a> {
         has_space && self.image.is_unfenced(id) && !self.demoted.contains(&id) && !self.image.is_cordoned(id)
     }
 
+    /// Returns whether a broker may get a replica of `bytes` for the sake of racks or counts.
+    fn accepts_for_balance(&self, id: BrokerId, bytes: u64) -> bool {
+        let was_unloaded = self.observed.relieved.contains(&id) || self.vacated.contains(&id);
+        !was_unloaded && self.accepts(id, bytes, self.receive_percent)
+    }
+
+    fn rack(&self, id: BrokerId) -> Option<&'a str> {
+        self.image.brokers().get(&id)?.rack.as_deref()
+    }
+
     fn shares_rack(&self, id: BrokerId, replicas: &[BrokerId], except: BrokerId) -> bool {
-        let rack = |id: &BrokerId| self.image.brokers().get(id).and_then(|broker| broker.rack.as_deref());
-        rack(&id).is_some() && replicas.iter().any(|other| *other != except && rack(other) == rack(&id))
+        let rack = self.rack(id);
+        rack.is_some() && replicas.iter().any(|other| *other != except && self.rack(*other) == rack)
+    }
+
+    /// Returns the number of replicas that are in the rack of an earlier one.
+    fn rack_duplicates(&self, replicas: &[BrokerId]) -> usize {
+        replicas.iter().enumerate().filter(|(at, id)| self.shares_rack(**id, &replicas[..*at], **id)).count()
+    }
+
+    /// Returns whether the racks allow `to` to replace `from`. A rack counts while any of its brokers is registered, because two
+    /// replicas in one of the others could satisfy `min.insync.replicas` on their own.
+    fn keeps_racks(&self, replicas: &[BrokerId], from: BrokerId, to: BrokerId) -> bool {
+        let is_in_unused_rack = |id: &BrokerId| self.rack(*id).is_some() && !self.shares_rack(*id, replicas, from);
+        !self.shares_rack(to, replicas, from)
+            || self.shares_rack(from, replicas, from)
+            || !self.image.brokers().keys().any(is_in_unused_rack)
+    }
+
+    /// Returns whether two replicas share a rack, and a broker in an unused rack can take one.
+    fn can_gain_rack(&self, key: Key, replicas: &[BrokerId]) -> bool {
+        let is_usable = |id: &BrokerId| {
+            !replicas.contains(id)
+                && !self.shares_rack(*id, replicas, *id)
+                && self.accepts_for_balance(*id, self.size(key))
+        };
+        self.rack_duplicates(replicas) > 0 && self.image.brokers().keys().any(is_usable)
     }
 
     /// Returns a move, and accounts for the space that it takes and frees.
@@ -226,29 +339,33 @@ impl<'a> Cluster<'a> {
         }
 
         let mut counts: BTreeMap<BrokerId, usize> = self.image.brokers().keys().map(|id| (*id, 0)).collect();
-        for id in self.partitions().flat_map(|(_, partition)| &partition.replicas) {
-            counts.entry(*id).and_modify(|count| *count += 1);
+        for id in self.partitions().flat_map(|(_, partition)| partition.target()) {
+            counts.entry(id).and_modify(|count| *count += 1);
         }
 
         let mut moves = Vec::new();
-        for (key, partition) in self.partitions().filter(|(_, it)| it.leader.is_some() && !it.is_reassigning()) {
-            let Some(first) = partition.replicas.iter().find(|id| lost.contains(id)) else { continue };
+        for (key, partition) in self.partitions().filter(|(_, it)| it.leader.is_some()) {
+            let Some(first) = partition.target().find(|id| lost.contains(id)) else { continue };
 
-            let mut to = partition.replicas.to_vec();
-            for at in (0..to.len()).filter(|at| lost.contains(&partition.replicas[*at])) {
-                let is_usable =
-                    |id: &&BrokerId| !to.contains(id) && self.accepts(**id, self.size(key), RECEIVE_PERCENT_MAX);
-                let best =
-                    counts.keys().filter(is_usable).min_by_key(|id| (self.shares_rack(**id, &to, to[at]), counts[id]));
-                if let Some(&best) = best {
+            let from: Vec<BrokerId> = partition.target().collect();
+            let mut to = from.clone();
+            for at in (0..to.len()).filter(|at| lost.contains(&from[*at])) {
+                let is_usable = |id: &&BrokerId| {
+                    !to.contains(id)
+                        && self.accepts(**id, self.size(key), RECEIVE_PERCENT_MAX)
+                        && self.keeps_racks(&to, to[at], **id)
+                };
+                let rank =
+                    |id: &&BrokerId| (self.emptied.contains(id), self.shares_rack(**id, &to, to[at]), counts[id]);
+                if let Some(&best) = counts.keys().filter(is_usable).min_by_key(rank) {
                     to[at] = best;
                     counts.entry(best).and_modify(|count| *count += 1);
                 }
             }
 
             // A target cannot name an unregistered broker, and the replication factor must not fall.
-            if to[..] != partition.replicas[..] && to.iter().all(|id| self.image.brokers().contains_key(id)) {
-                moves.push(self.record(key, &partition.replicas, to, Reason::Lost(*first)));
+            if to != from && to.iter().all(|id| self.image.brokers().contains_key(id)) {
+                moves.push(self.record(key, &from, to, Reason::Lost(first)));
             }
             if moves.len() >= moves_max {
                 break;
@@ -259,7 +376,8 @@ impl<'a> Cluster<'a> {
 
     /// Moves the largest replicas from the fullest disk that can be relieved.
     fn relieve_disks(&mut self, moves_max: usize) -> Vec<Move> {
-        let mut filling: Vec<(u64, BrokerId)> = self.disks.iter().map(|(id, disk)| (disk.percent(), *id)).collect();
+        let mut filling: Vec<(u64, BrokerId)> =
+            self.observed.disks.iter().map(|(id, disk)| (disk.percent(), *id)).collect();
         filling.retain(|(percent, _)| *percent > RELIEF_START_PERCENT);
         filling.sort_unstable();
 
@@ -267,8 +385,9 @@ impl<'a> Cluster<'a> {
         while moves.is_empty()
             && let Some((percent, source)) = filling.pop()
         {
-            let is_candidate =
-                |key, it: &PartitionAssignment| it.replicas.contains(&source) && self.is_movable(key, it);
+            let is_candidate = |key, it: &PartitionAssignment| {
+                it.replicas.contains(&source) && is_settled(it) && !self.pinned.contains(&key)
+            };
             let mut candidates: Vec<_> = self.partitions().filter(|(key, it)| is_candidate(*key, it)).collect();
             candidates.sort_by_key(|(key, _)| core::cmp::Reverse(self.size(*key)));
 
@@ -282,9 +401,10 @@ impl<'a> Cluster<'a> {
                 let percent_max = disk.percent().saturating_sub(RELIEF_MARGIN_PERCENT).min(RELIEF_END_PERCENT);
                 let replicas = &partition.replicas;
                 let is_usable = |id: &&BrokerId| {
-                    let keeps_racks =
-                        !self.shares_rack(**id, replicas, source) || self.shares_rack(source, replicas, source);
-                    !replicas.contains(id) && keeps_racks && self.accepts(**id, size, percent_max)
+                    !replicas.contains(id)
+                        && !self.emptied.contains(id)
+                        && self.accepts(**id, size, percent_max)
+                        && self.keeps_racks(replicas, source, **id)
                 };
                 let Some(&best) = self.disks.keys().filter(is_usable).min_by_key(|id| self.disks[id].percent()) else {
                     continue;
@@ -297,21 +417,14 @@ impl<'a> Cluster<'a> {
         moves
     }
 
-    fn is_movable(&self, key: Key, partition: &PartitionAssignment) -> bool {
-        let is_complete = partition.isr.len() == partition.replicas.len();
-        is_complete && !partition.is_reassigning() && !self.pinned.contains(&key)
-    }
-
     fn even_out(&mut self, moves_max: usize) -> Vec<Move> {
         let mut brokers = Vec::new();
         for broker in self.image.brokers().values() {
-            let accepts =
-                self.accepts(broker.id, 0, self.receive_percent) && !self.observed.relieved.contains(&broker.id);
             brokers.push(planner::Broker {
                 id: broker.id.0,
                 rack: broker.rack.clone(),
                 is_fenced: broker.is_fenced,
-                is_full: !accepts,
+                is_full: !self.accepts_for_balance(broker.id, 0),
             });
         }
 
@@ -321,36 +434,41 @@ impl<'a> Cluster<'a> {
         let mut topics = BTreeMap::new();
         let mut inputs = Vec::with_capacity(partitions.len());
         for (key, partition) in &partitions {
+            let is_pinned = self.pinned.contains(key) && !self.can_gain_rack(*key, &partition.replicas);
             let next = topics.len();
             inputs.push(planner::Partition {
                 topic: *topics.entry(key.0).or_insert(next),
-                replicas: partition.replicas.iter().map(|id| id.0).collect(),
-                factor: partition.replicas.len(),
+                replicas: partition.target().map(|id| id.0).collect(),
+                factor: partition.target().count(),
                 bytes: self.size(*key),
-                is_pinned: !self.is_movable(*key, partition),
+                is_pinned: is_pinned || !is_settled(partition),
             });
         }
         let targets = planner::plan(&brokers, &inputs, Goal::Counts(moves_max)).expect("no broker is vacated");
 
         let mut moves = vec![];
         for ((key, partition), target) in partitions.into_iter().zip(targets) {
-            let from = &partition.replicas;
+            let from: crate::BrokerList = partition.target().collect();
             let to: Vec<BrokerId> = target.into_iter().map(BrokerId).collect();
             let mut added = to.iter().filter(|id| !from.contains(id));
-            if to[..] == from[..] || !added.clone().all(|id| self.accepts(*id, self.size(key), self.receive_percent)) {
+            if to[..] == from[..] || !added.clone().all(|id| self.accepts_for_balance(*id, self.size(key))) {
                 continue;
             }
 
-            let sharing = |ids: &[BrokerId]| ids.iter().filter(|id| self.shares_rack(**id, ids, **id)).count();
             let reason = match added.next() {
-                Some(_) if sharing(&to) < sharing(from) => Reason::SharedRack,
+                Some(_) if self.rack_duplicates(&to) < self.rack_duplicates(&from) => Reason::SharedRack,
                 Some(_) => Reason::ReplicaCounts,
                 None => Reason::LeaderCounts,
             };
-            moves.push(self.record(key, from, to, reason));
+            moves.push(self.record(key, &from, to, reason));
         }
         moves
     }
+}
+
+/// Returns whether all replicas are in sync, and none is being moved.
+fn is_settled(partition: &PartitionAssignment) -> bool {
+    partition.isr.len() == partition.replicas.len() && !partition.is_reassigning()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The continuous balancer: collects what [`corelog_metadata::balancer`] needs to plan, and starts its moves a few at a time.
 //!
-//! Its state is soft. A new controller waits for fresh reports and for the running moves, and plans again. It also restarts the
+//! Its state is soft. A new controller waits for fresh reports, and plans again. It also restarts the
 //! timeout of the fenced brokers.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use corelog_base::config::BalancerMode;
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::types::{Instant, Micros};
-use corelog_metadata::balancer::{self, DiskUse, Key, Move, Observations, Reason};
+use corelog_metadata::balancer::{self, DiskUse, Key, Move, Observations, Reason, concurrency};
 use corelog_metadata::ids::{BrokerId, MetadataOffset, PartitionIndex, TopicId};
 use corelog_metadata::{MetadataImage, MetadataRecord, limits};
 
@@ -25,16 +25,23 @@ const SETTLE_TIME: Micros = Micros::from_secs(5);
 const REVIEW_INTERVAL: Micros = Micros::from_secs(30);
 /// A broker whose disk was relieved gets no replicas for this long, unless a lost one must be replaced.
 const RELIEF_MEMORY: Micros = Micros::from_secs(3_600);
-/// Each move briefly interrupts its partition, so only this share of all partitions moves at a time, within the limits below.
-const CONCURRENCY_DIVISOR: usize = 50;
-const CONCURRENCY_MIN: usize = 2;
-const CONCURRENCY_MAX: usize = 100;
-/// No further move starts while the running ones copy this many bytes.
+/// A move delays the next ones for this long, plus the time to copy it at the rate below, up to the limit. It is then *overdue*.
+const MOVE_TIME_MIN: Micros = Micros::from_secs(20);
+const MOVE_BYTES_PER_SECOND: u64 = 2 << 20;
+const MOVE_TIME_MAX: Micros = Micros::from_secs(600);
+/// No further move starts while those that are not overdue copy this many bytes.
 const BYTES_IN_FLIGHT_MAX: u64 = 4 << 30;
 /// The steps that one plan lasts for, at most.
 const STEPS_PER_PLAN: usize = 8;
 /// Planning takes time proportional to the product of moves and partitions, which this bounds.
 const PLAN_WORK_MAX: usize = 2_000_000;
+const MOVES_PER_PLAN_MIN: usize = 2;
+
+/// A move that delays the next ones.
+struct Awaited {
+    bytes: u64,
+    overdue_at: Instant,
+}
 
 #[derive(Default)]
 pub(super) struct Balancer {
@@ -47,10 +54,14 @@ pub(super) struct Balancer {
     relieved_at: BTreeMap<BrokerId, Instant>,
     /// The brokers that take part, and when they last changed.
     running: (Vec<BrokerId>, Option<Instant>),
+    /// The result of [`balancer::vacated`] that the plan is based on.
+    vacated: BTreeSet<BrokerId>,
     planned: VecDeque<Move>,
     /// The started moves, until their preferred leader leads.
-    started: BTreeMap<Key, u64>,
-    /// The last time at which a move was running. Earlier reports do not show its effect.
+    started: BTreeSet<Key>,
+    /// Those among them that are not overdue.
+    awaited: BTreeMap<Key, Awaited>,
+    /// The last time at which a move ended. Earlier reports do not show its effect.
     moved_at: Instant,
     next_step: Instant,
     /// The image for which there was nothing to do, and the time of the next review.
@@ -117,6 +128,12 @@ impl Balancer {
             self.planned.clear();
         }
         self.usage.retain(|id, _| image.is_unfenced(*id));
+
+        let vacated = balancer::vacated(image);
+        if vacated != self.vacated {
+            self.vacated = vacated;
+            self.planned.clear();
+        }
     }
 
     fn update_lost(&mut self, cx: &Context<'_>) {
@@ -127,7 +144,7 @@ impl Balancer {
         // Replacements must not wait for earlier moves, which may be throttled or have lost their only source.
         if !lost.is_subset(&self.lost) {
             self.planned.clear();
-            self.started.clear();
+            self.awaited.clear();
         }
         self.lost = lost;
     }
@@ -137,17 +154,26 @@ impl Balancer {
         let image = cx.log.image();
         let demoted = image.demoted_brokers();
         let mut elections = Vec::new();
-        self.started.retain(|&(topic_id, index), _| {
+        self.started.retain(|&(topic_id, index)| {
             let Some(partition) = image.partition(topic_id, index) else { return false };
+            if partition.is_reassigning() {
+                return true;
+            }
             self.moved_at = cx.now;
 
             let preferred = partition.replicas[0];
             let may_lead = partition.isr.contains(&preferred) && !demoted.contains(&preferred);
-            if !partition.is_reassigning() && may_lead && partition.leader != Some(preferred) {
+            if may_lead && partition.leader != Some(preferred) {
                 elections.push((topic_id, index));
             }
-            partition.is_reassigning()
+            false
         });
+        self.awaited.retain(|key, _| self.started.contains(key));
+
+        // The next plan takes overdue moves into account, and limits their number.
+        if self.awaited.extract_if(.., |_, it| cx.now >= it.overdue_at).count() > 0 {
+            self.planned.clear();
+        }
 
         let mut records = Vec::new();
         if !elections.is_empty() {
@@ -176,11 +202,11 @@ impl Balancer {
         records
     }
 
-    /// Makes a new plan once the last one is complete, and all brokers have reported its effect.
+    /// Makes a new plan once the last one is complete or overdue, and all brokers have reported its effect.
     fn plan(&mut self, cx: &Context<'_>) {
         let image = cx.log.image();
         let has_reported = |id: &BrokerId| self.usage.get(id).is_some_and(|(_, at)| *at > self.moved_at);
-        if !self.planned.is_empty() || !self.started.is_empty() || !self.running.0.iter().all(has_reported) {
+        if !self.planned.is_empty() || !self.awaited.is_empty() || !self.running.0.iter().all(has_reported) {
             return;
         }
 
@@ -198,7 +224,7 @@ impl Balancer {
         }
 
         let moves_max = (STEPS_PER_PLAN * concurrency(image)).min(PLAN_WORK_MAX / image.partition_count().max(1));
-        self.planned = balancer::plan(image, &observed, moves_max.max(CONCURRENCY_MIN)).into();
+        self.planned = balancer::plan(image, &observed, moves_max.max(MOVES_PER_PLAN_MIN)).into();
 
         // A fenced broker may be lost before the next review.
         let timeout = Micros::from_millis(cx.config.replication.balancer_node_timeout_ms);
@@ -210,17 +236,17 @@ impl Balancer {
     fn start_moves(&mut self, cx: &mut Context<'_>) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         let pinned = if self.planned.is_empty() { BTreeSet::new() } else { balancer::pinned(cx.log.image()) };
-        while self.started.len() < concurrency(cx.log.image())
-            && self.started.values().sum::<u64>() < BYTES_IN_FLIGHT_MAX
+        while self.awaited.len() < concurrency(cx.log.image())
+            && self.awaited.values().map(|it| it.bytes).sum::<u64>() < BYTES_IN_FLIGHT_MAX
             && let Some(Move { key, from, to, bytes, reason }) = self.planned.pop_front()
         {
             // An operator may have changed the partition since the plan.
             let (topic_id, index) = key;
             let image = cx.log.image();
             let Some(topic) = image.topic_by_id(topic_id) else { continue };
-            let is_unchanged =
-                topic.partition(index).is_some_and(|it| it.replicas[..] == from[..] && !it.is_reassigning());
-            let is_allowed = matches!(reason, Reason::Lost(_)) || !pinned.contains(&key);
+            let Some(partition) = topic.partition(index) else { continue };
+            let is_unchanged = partition.target().eq(from.iter().copied());
+            let is_allowed = matches!(reason, Reason::Lost(_) | Reason::SharedRack) || !pinned.contains(&key);
             if !is_unchanged || !is_allowed || !to.iter().all(|id| image.brokers().contains_key(id)) {
                 continue;
             }
@@ -235,15 +261,12 @@ impl Balancer {
             if let Reason::FillingDisk(id, _) = reason {
                 self.relieved_at.insert(id, cx.now);
             }
-            self.started.insert(key, bytes);
+            let copied_at = cx.now + MOVE_TIME_MIN + Micros::from_secs(bytes / MOVE_BYTES_PER_SECOND);
+            self.awaited.insert(key, Awaited { bytes, overdue_at: copied_at.min(cx.now + MOVE_TIME_MAX) });
+            self.started.insert(key);
             self.moves += 1;
             records.push(MetadataRecord::Reassign { topic_id, partition: index, target: Some(to) });
         }
         records
     }
-}
-
-/// Returns the number of moves that may run at a time.
-fn concurrency(image: &MetadataImage) -> usize {
-    (image.partition_count() / CONCURRENCY_DIVISOR).clamp(CONCURRENCY_MIN, CONCURRENCY_MAX)
 }

@@ -202,7 +202,9 @@ fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, OperationOu
     // The balancer's own reassignments do not pass through here.
     if cx.balancer_mode() != BalancerMode::Off {
         let pin = |record: &MetadataRecord| match record {
-            MetadataRecord::Reassign { topic_id, partition, .. } => Some(balancer::pin((*topic_id, *partition))),
+            MetadataRecord::Reassign { topic_id, partition, target } => {
+                Some(balancer::pin(image, (*topic_id, *partition), target.as_deref()))
+            }
             _ => None,
         };
         let pins: Vec<MetadataRecord> = records.iter().filter_map(pin).collect();

@@ -1,6 +1,6 @@
 use super::*;
-use crate::testing::{Cluster, TOPIC};
-use crate::{CORDONED_LOG_DIRS, IsrChange};
+use crate::testing::{Cluster, TOPIC, ids};
+use crate::{CORDONED_LOG_DIRS, IsrChange, PreviousShutdown};
 
 const GB: u64 = 1 << 30;
 
@@ -15,7 +15,11 @@ struct World {
 impl World {
     /// Places three replicas of each partition on brokers 1 to 3.
     fn new(brokers: i32, partitions: usize) -> Self {
-        let mut cluster = Cluster::new(brokers as usize);
+        Self::with_racks(&vec!["rack"; brokers as usize], partitions)
+    }
+
+    fn with_racks(racks: &[&str], partitions: usize) -> Self {
+        let mut cluster = Cluster::with_racks(racks, 1);
         let rotations: [&[i32]; 3] = [&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
         cluster.create("t", &(0..partitions).map(|index| rotations[index % 3]).collect::<Vec<_>>());
 
@@ -34,6 +38,28 @@ impl World {
     fn fence(&mut self, id: i32) {
         let broker = &self.cluster.image.brokers()[&BrokerId(id)];
         self.cluster.apply(&[MetadataRecord::FenceBrokers { brokers: vec![(broker.id, broker.epoch)] }]);
+    }
+
+    fn lose(&mut self, id: i32) {
+        self.fence(id);
+        self.observed.lost.insert(BrokerId(id));
+    }
+
+    /// Starts a reassignment as an operator.
+    fn reassign(&mut self, index: i32, target: &[i32]) {
+        let partition = PartitionIndex(index);
+        let pin = pin(&self.cluster.image, (TOPIC, partition), Some(&ids(target)));
+        self.cluster.apply(&[MetadataRecord::Reassign { topic_id: TOPIC, partition, target: Some(ids(target)) }, pin]);
+    }
+
+    /// Moves the replicas of a broker away as an operator, and lets the balancer run after each.
+    fn empty(&mut self, id: i32) {
+        for _ in 0..self.replicas(id) {
+            let index = self.partitions().iter().find(|it| it.replicas.contains(&BrokerId(id))).unwrap().index;
+            self.reassign(index.0, &[1, 2, 3]);
+            self.catch_up(index);
+            self.settle();
+        }
     }
 
     /// Completes the planned moves until there are none, and returns their reasons.
@@ -126,7 +152,7 @@ fn cordons_and_pins_are_respected() {
     let mut world = World::new(5, 12);
     let key = CORDONED_LOG_DIRS.into();
     world.cluster.apply(&[MetadataRecord::PerBrokerConfig { broker_id: BrokerId(5), key, value: Some("*".into()) }]);
-    let pins: Vec<_> = (0..6).map(|index| pin((TOPIC, PartitionIndex(index)))).collect();
+    let pins: Vec<_> = (0..6).map(|index| pin(&world.cluster.image, (TOPIC, PartitionIndex(index)), None)).collect();
     world.cluster.apply(&pins);
 
     let before = world.partitions()[..6].to_vec();
@@ -175,4 +201,105 @@ fn move_that_has_lost_its_only_source_stops_no_others() {
     world.observed.lost.insert(BrokerId(5));
     world.settle();
     assert_eq!(world.replicas(4), 9);
+}
+
+#[test]
+fn lost_replicas_stay_in_their_rack_while_it_has_a_registered_broker() {
+    let mut world = World::with_racks(&["a", "b", "c", "a", "b", "c"], 6);
+    world.lose(3);
+    world.settle();
+    assert_eq!(world.replicas(6), 6);
+
+    world.lose(6);
+    assert_eq!(world.settle(), []);
+    world.cluster.apply(&[MetadataRecord::UnregisterBroker { broker_id: BrokerId(6) }]);
+    assert_eq!(world.settle(), []);
+
+    world.cluster.apply(&[MetadataRecord::UnregisterBroker { broker_id: BrokerId(3) }]);
+    world.settle();
+    assert_eq!(world.replicas(6), 0);
+}
+
+#[test]
+fn lost_rack_keeps_one_of_its_two_replicas() {
+    let mut world = World::with_racks(&["a", "a", "b", "b", "b"], 6);
+    world.lose(1);
+    world.lose(2);
+    world.settle();
+    assert_eq!(world.replicas(1) + world.replicas(2), 6);
+    assert!(world.partitions().iter().all(|partition| partition.isr.len() == 2));
+}
+
+#[test]
+fn partition_that_was_pinned_during_an_outage_returns_to_the_rack() {
+    let mut world = World::with_racks(&["a", "b", "c", "a"], 1);
+    world.fence(3);
+    world.reassign(0, &[1, 2, 4]);
+    world.catch_up(PartitionIndex(0));
+
+    world.cluster.unfence(3);
+    assert_eq!(world.settle(), [Reason::SharedRack]);
+    assert_eq!(world.replicas(3), 1);
+}
+
+#[test]
+fn emptied_broker_stays_empty_until_it_restarts() {
+    let mut world = World::new(6, 24);
+    world.settle();
+    world.empty(6);
+    assert_eq!(world.replicas(6), 0);
+
+    world.lose(5);
+    world.ballast.insert(BrokerId(4), 75 * GB);
+    world.settle();
+    assert_eq!((world.replicas(5), world.replicas(6)), (0, 0));
+
+    world.cluster.restart(6, PreviousShutdown::Clean);
+    world.settle();
+    assert!(world.replicas(6) > 0);
+}
+
+#[test]
+fn emptied_broker_replaces_a_lost_one_if_no_other_can() {
+    let mut world = World::new(4, 12);
+    world.settle();
+    world.empty(4);
+    world.lose(3);
+    world.settle();
+    assert_eq!(world.replicas(4), 12);
+}
+
+#[test]
+fn drains_and_cancelled_moves_vacate_no_broker() {
+    let mut world = World::new(4, 2);
+    world.cluster.cordon(3);
+    world.reassign(0, &[1, 2, 4]);
+    world.reassign(1, &[4, 3, 1]);
+    assert_eq!(vacated(&world.cluster.image), [BrokerId(2)].into());
+
+    world.cluster.apply(&[pin(&world.cluster.image, (TOPIC, PartitionIndex(1)), None)]);
+    assert!(vacated(&world.cluster.image).is_empty());
+}
+
+#[test]
+fn unfinished_moves_stop_the_others_only_if_there_are_many() {
+    for (unfinished, expected) in [(1, 18), (7, 18), (8, 8)] {
+        let mut world = World::new(4, 24);
+        for index in 0..unfinished {
+            world.reassign(index, &[1 + index % 3, 1 + (index + 1) % 3, 4]);
+        }
+        world.settle();
+        assert_eq!(world.replicas(4), expected, "{unfinished} unfinished moves");
+    }
+}
+
+#[test]
+fn unfinished_move_does_not_keep_a_lost_broker_in_its_target() {
+    for lost in [2, 4] {
+        let mut world = World::new(5, 1);
+        world.reassign(0, &[1, 2, 4]);
+        world.lose(lost);
+        assert_eq!(world.settle(), [Reason::Lost(BrokerId(lost))]);
+        assert_eq!([lost, 3, 5].map(|id| world.replicas(id)), [0, 0, 1]);
+    }
 }
