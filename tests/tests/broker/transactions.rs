@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_tests::harness::broker::{Broker, Options, http_get};
+use corelog_tests::harness::broker::{Broker, Options, binary, http_get};
 use corelog_tests::harness::client::{Client, WAIT_MAX, decode};
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use corelog_wire::api::add_partitions_to_txn::*;
@@ -397,6 +398,38 @@ fn metrics_count_only_late_transactions() {
     until(|| has_late(&s, 1), |has_one| *has_one);
     s.end(5, p, ABORT).unwrap();
     until(|| has_late(&s, 0), |has_none| *has_none);
+}
+
+#[test]
+fn health_warns_only_of_transactions_that_no_coordinator_will_end() {
+    let mut s = Session::with(Options::start);
+    let bootstrap = s.broker.bootstrap();
+    let notices = |line: &str| {
+        let output = Command::new(binary()).args(line.split(' ')).args(["-b", &bootstrap]).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    let p = s.init();
+    for (partition, minutes) in [(0, 10), (1, 16)] {
+        s.record_age_ms = minutes * 60_000;
+        assert_eq!(s.produce(12, p, partition, 0), Ok(0));
+    }
+    assert!(!notices("cluster health").contains("hanging"));
+
+    let topic_names = (&["__transaction_state"]).into();
+    let deleted = call!(s, 5, DeleteTopicsRequest { topic_names, timeout_ms: 30_000 }, |it| it
+        .responses
+        .first()
+        .unwrap()
+        .error_code);
+    assert_eq!(deleted, NONE);
+    let remedy = format!("txn abort --topic {} --partition 1 --start-offset 0", s.name);
+    let warnings = until(|| notices("cluster health"), |it| it.contains(&remedy));
+    assert_eq!(warnings.matches("hanging").count(), 1, "{warnings}");
+
+    notices(&remedy);
+    assert!(!notices("cluster health").contains("hanging"));
 }
 
 #[test]

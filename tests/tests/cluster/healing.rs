@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 
-use corelog_client::health;
+use corelog_client::{cluster_admin, health};
 use corelog_tests::crash::mounts::{self, Mounted};
 use corelog_tests::harness::broker::{Broker, Options, binary, http_get, new_work_dir, shard_metrics};
 use corelog_tests::harness::client::{Client, batch_of_size};
@@ -267,6 +268,119 @@ fn stuck_move_does_not_keep_a_lost_node_from_being_replaced() {
     client.wait_for_partitions("t", |it| it.isr.len() == 3 && !it.replicas.contains(&3));
     let slow = client.wait_for_partitions("slow", |_| true);
     assert!(slow.iter().any(|it| it.replicas.len() == 2), "the move has ended: {slow:?}");
+}
+
+/// Starts a node in each of `racks`, with a paused balancer.
+fn start_in_racks(racks: &[&str]) -> (Cluster, ClusterClient) {
+    let options =
+        Cluster::small().set("corelog.balancer.mode", "paused").set("corelog.balancer.node.timeout.ms", "1000");
+    let mut cluster = Cluster::new(3, options.metrics());
+    for (id, rack) in (1..).zip(racks) {
+        cluster.spawn(id, cluster.options(id).set("broker.rack", rack));
+    }
+    cluster.wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_brokers(&cluster.ids());
+    client.wait_for_voters(&[1, 2, 3]);
+    (cluster, client)
+}
+
+fn reassign(client: &mut ClusterClient, topic: &str, partition: i32, target: &[i32]) {
+    let call = cluster_admin::reassign(vec![((topic.to_owned(), partition), Some(target.to_vec()))]);
+    cluster_admin::decode_reassign(&client.0.call(call).unwrap()).unwrap().unwrap();
+}
+
+fn wait_for_health_line(cluster: &Cluster, text: &str) {
+    wait_until(text, || run_through(cluster.node(1), "cluster health --json").contains(text));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn partitions_span_all_zones_after_an_outage() {
+    let (mut cluster, mut client) = start_in_racks(&["a", "b", "c", "a"]);
+    client.create_topic("three", 2, 3);
+    client.create_topic("two", 4, 2);
+    assert!(client.wait_in_sync("two", 2).iter().any(|it| it.replicas.contains(&3)));
+
+    // Only partitions with two replicas have an unused zone.
+    cluster.node_mut(3).kill();
+    run_through(cluster.node(1), "config set broker corelog.balancer.mode=on");
+    client.wait_for_partitions("two", |it| it.isr.len() == 2 && !it.replicas.contains(&3));
+
+    run_through(cluster.node(1), "cluster replicate 3 --topic two --execute");
+    let three = client.wait_for_partitions("three", |_| true);
+    assert!(three.iter().all(|it| it.replicas.contains(&3)), "{three:?}");
+    wait_for_health_line(&cluster, "4 partitions with replicas that share a rack");
+    assert!(http_get(cluster.node(1).metrics(), "/").unwrap().contains("Replicas share a rack"));
+
+    cluster.restart(3);
+    client.wait_for_partitions("two", |it| it.replicas.len() == 3 && it.isr.contains(&2) && it.isr.contains(&3));
+    wait_for_health_line(&cluster, "\"warnings\":[]");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn balancer_does_not_refill_an_emptied_node() {
+    let (cluster, mut client) = start_in_racks(&["a"; 3]);
+    client.create_topic_with_min_isr("t", 12, 1, 1);
+    for partition in client.wait_in_sync("t", 1).iter().filter(|it| it.replicas == [3]) {
+        reassign(&mut client, "t", partition.index, &[1]);
+    }
+    client.wait_for_partitions("t", |it| !it.replicas.contains(&3));
+
+    run_through(cluster.node(1), "config set broker corelog.balancer.mode=on");
+    wait_until("the other nodes are even", || {
+        let partitions = client.wait_for_partitions("t", |_| true);
+        assert!(partitions.iter().all(|it| !it.replicas.contains(&3)), "{partitions:?}");
+        partitions.iter().filter(|it| it.replicas == [2]).count() == 6
+    });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn stuck_moves_are_reported_and_do_not_keep_a_new_node_from_being_filled() {
+    let (mut cluster, mut client) = start_in_racks(&["a"; 3]);
+    client.create_topic_with_min_isr("slow", 9, 1, 1);
+    (0..9).for_each(|partition| client.produce("slow", partition, &values("v", 4_000)));
+    for side in ["leader", "follower"] {
+        run_through(cluster.node(1), &format!("config set topic:slow {side}.replication.throttled.replicas=*"));
+        run_through(cluster.node(1), &format!("config set broker {side}.replication.throttled.rate=1024"));
+    }
+    cluster.add(4);
+    run_through(cluster.node(1), "config set broker corelog.balancer.mode=on");
+    wait_until("a move starts", || (1..=4).any(|id| cluster.node(id).stderr().contains("balancer: moving slow-")));
+
+    client.create_topic_with_min_isr("t", 12, 1, 1);
+    cluster.add(5);
+    wait_until("node 5 is filled", || client.wait_for_partitions("t", |_| true).iter().any(|it| it.replicas == [5]));
+    wait_for_health_line(&cluster, "(the lag of node 4 did not fall");
+    wait_for_health_line(&cluster, "\"healthy\":true");
+
+    run_through(cluster.node(1), "config set broker corelog.balancer.mode=paused");
+    cluster.node_mut(4).kill();
+    wait_for_health_line(&cluster, "(node 4 is fenced)");
+    wait_for_health_line(&cluster, "(waits for node 4)");
+}
+
+#[test]
+fn health_names_a_node_with_a_wrong_clock() {
+    let offset = NamedTempFile::new().unwrap();
+    let set_minutes = |minutes: i64| offset.as_file().write_all_at(&(minutes * 60_000).to_ne_bytes(), 0).unwrap();
+    set_minutes(0);
+    let mut cluster = Cluster::new(1, Cluster::small().metrics());
+    cluster.spawn(1, cluster.options(1));
+    cluster.spawn(2, cluster.options(2).environment("CORELOG_CLOCK_OFFSET", offset.path().to_str().unwrap()));
+    cluster.wait_ready();
+
+    for (minutes, skew) in [(30 * 24 * 60, "30 days ahead of"), (-5, "5 min behind")] {
+        set_minutes(minutes);
+        let expected = format!("the clock of node 2 is {skew} the others\n");
+        wait_until(&expected, || run_through(cluster.node(1), "cluster health") == expected);
+    }
+    wait_until("the console warns", || http_get(cluster.node(1).metrics(), "/").unwrap().contains("clock of node 2"));
+
+    set_minutes(0);
+    wait_until("the cluster is healthy", || run_through(cluster.node(1), "cluster health").starts_with("healthy"));
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn a_restarted_controller_stops_unclean_elections_when_they_are_unset() {
     // The wait gives the controller several rounds in which it could elect the replica.
     await_status(&cli, |status| status["offline"][0]["topic"] == "t");
     let result = cli.run(&words("cluster health --wait 3"));
-    assert!(result.out.contains("1 partition offline"), "{}", result.out);
+    assert!(result.out.contains(&format!("1 partition offline: t-0 (waits for node {second})")), "{}", result.out);
 
     // As in Kafka, the value for the active controller's node counts too.
     let running: Vec<_> = (1..=5).filter(|id| *id != second).map(|id| format!("broker:{id}")).collect();

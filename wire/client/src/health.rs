@@ -1,16 +1,25 @@
-//! The replication state of partitions, for the command line and the console.
+//! The health of partitions and brokers, for the command line and the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
+use corelog_wire::api::describe_topic_partitions::{
+    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicRequest,
+};
+use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::DecodeError;
+use corelog_wire::frame::encode_request;
 
-use crate::admin::{self, PartitionDescription, Resource};
+use crate::admin::{self, BrokerDescription, PartitionDescription, Resource};
 use crate::call::Call;
 use crate::connection::Response;
 
 const DEMOTIONS_KEY: &str = "corelog.demoted";
 const MIN_ISR_KEY: &str = "min.insync.replicas";
+
+/// The tolerated difference between the clocks of brokers.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// The state of a partition, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +49,100 @@ impl PartitionDescription {
             PartitionState::UnderReplicated
         }
     }
+}
+
+/// The racks of the registered brokers.
+pub struct Racks<'a> {
+    by_broker: BTreeMap<i32, &'a str>,
+    count: usize,
+}
+
+impl<'a> Racks<'a> {
+    /// Collects the racks of those `brokers` that have one.
+    pub fn new(brokers: impl IntoIterator<Item = &'a BrokerDescription>) -> Self {
+        let by_broker: BTreeMap<_, _> =
+            brokers.into_iter().filter_map(|it| Some((it.id, it.rack.as_deref()?))).collect();
+        let count = by_broker.values().collect::<BTreeSet<_>>().len();
+        Self { by_broker, count }
+    }
+
+    /// Returns whether two replicas share a rack although another rack has none. A partition that is moving does not count.
+    pub fn is_needlessly_shared(&self, partition: &PartitionDescription) -> bool {
+        let racks = partition.replicas.iter().filter_map(|id| self.by_broker.get(id));
+        let distinct: BTreeSet<_> = racks.clone().collect();
+        partition.adding == 0 && distinct.len() < racks.count().min(self.count)
+    }
+}
+
+/// A broker whose clock is far from the median.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockSkew {
+    /// The broker id.
+    pub broker: i32,
+    /// Negative if the clock is behind.
+    pub ahead_ms: i64,
+}
+
+impl ClockSkew {
+    /// Compares the brokers' `clocks`, which were read since `started`. The time `now` only decides between two medians.
+    pub fn find(clocks: &BTreeMap<i32, i64>, started: SystemTime, now: SystemTime) -> Vec<Self> {
+        let mut sorted: Vec<i64> = clocks.values().copied().collect();
+        sorted.sort_unstable();
+        if sorted.is_empty() {
+            return Vec::new();
+        }
+
+        let now_ms = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+        let lower = sorted[(sorted.len() - 1) / 2];
+        let upper = sorted[sorted.len() / 2];
+        let median = std::cmp::min_by_key(lower, upper, |ms| ms.abs_diff(now_ms));
+
+        let tolerance = CLOCK_SKEW_MAX + now.duration_since(started).unwrap_or_default();
+        let skews = clocks.iter().map(|(id, ms)| Self { broker: *id, ahead_ms: ms.saturating_sub(median) });
+        skews.filter(|skew| Duration::from_millis(skew.ahead_ms.unsigned_abs()) > tolerance).collect()
+    }
+}
+
+impl std::fmt::Display for ClockSkew {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let minutes = (self.ahead_ms.unsigned_abs() + 30_000) / 60_000;
+        let (amount, unit) = match minutes {
+            ..120 => (minutes, "min"),
+            120..2_880 => (minutes / 60, "hours"),
+            2_880.. => (minutes / 1_440, "days"),
+        };
+        let direction = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
+        write!(f, "clock of node {} is {amount} {unit} {direction} the others", self.broker)
+    }
+}
+
+/// The replicas that may become the leader of a partition (KIP-966).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidates {
+    /// The ISR and the ELR, which have every committed record.
+    pub eligible: Vec<i32>,
+    /// The last known ELR.
+    pub last_known: Vec<i32>,
+}
+
+/// Builds a DescribeTopicPartitions request for one partition.
+pub fn describe_candidates(topic: String, partition: i32) -> Call {
+    Call::new(ApiKey::DescribeTopicPartitions, move |header| {
+        let topics = [TopicRequest { name: &topic }];
+        let cursor = Some(Cursor { topic_name: &topic, partition_index: partition });
+        let request = DescribeTopicPartitionsRequest { topics: (&topics).into(), response_partition_limit: 1, cursor };
+        encode_request(header, &request)
+    })
+}
+
+/// Decodes the response to [`describe_candidates`], unless it lacks the partition.
+pub fn decode_candidates(response: &Response) -> Result<Option<Candidates>, DecodeError> {
+    let response: DescribeTopicPartitionsResponse<'_> = response.decode()?;
+    let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+    Ok(partition.map(|it| Candidates {
+        eligible: it.isr_nodes.iter().chain(it.eligible_leader_replicas.into_iter().flatten()).collect(),
+        last_known: it.last_known_elr.into_iter().flatten().collect(),
+    }))
 }
 
 /// Builds a DescribeConfigs request for the `min.insync.replicas` of topics.

@@ -17,6 +17,8 @@ pub struct Load {
     pub samples: Vec<LoadSample>,
     /// Each shard in the latest sample.
     pub shards: Vec<ShardLoad>,
+    /// The broker's wall clock in Unix milliseconds.
+    pub clock_ms: Option<i64>,
 }
 
 /// Builds a request for the samples that `broker` has taken during the last `window`.
@@ -29,5 +31,9 @@ pub fn describe_load(broker: i32, window: Duration) -> Call {
 /// Decodes the response to [`describe_load`].
 pub fn decode_describe_load(response: &Response) -> Result<Load, DecodeError> {
     let response: DescribeClusterResponse<'_> = response.decode()?;
-    Ok(Load { samples: response.load_samples.iter().collect(), shards: response.shard_loads.iter().collect() })
+    Ok(Load {
+        samples: response.load_samples.iter().collect(),
+        shards: response.shard_loads.iter().collect(),
+        clock_ms: (response.clock_ms != 0).then_some(response.clock_ms),
+    })
 }

@@ -2,12 +2,16 @@
 //!
 //! As in [`crate::admin`], each operation is a pure request builder and response decoder.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, ProducerState, TopicRequest,
 };
 use corelog_wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+use corelog_wire::api::list_offsets::{
+    LATEST_TIMESTAMP, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
 use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 use corelog_wire::api::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
@@ -18,6 +22,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use crate::call::{Call, Target};
+use crate::cluster_admin::TopicPartition;
 use crate::connection::Response;
 
 /// Transaction states as spelled in the protocol.
@@ -64,7 +69,16 @@ pub fn list_transactions(broker: i32, states: Vec<String>) -> Call {
     call.to(Target::Broker(broker))
 }
 
-/// Decodes the response to [`list_transactions`].
+/// Builds a ListTransactions request for the transactional ids of some producers.
+pub fn list_transactions_of(broker: i32, producer_ids: Vec<i64>) -> Call {
+    let call = Call::new(ApiKey::ListTransactions, move |header| {
+        let request = ListTransactionsRequest { producer_id_filters: (&producer_ids).into(), ..Default::default() };
+        encode_request(header, &request)
+    });
+    call.to(Target::Broker(broker))
+}
+
+/// Decodes the response to [`list_transactions`] or [`list_transactions_of`].
 pub fn decode_list_transactions(response: &Response) -> Result<Reply<Vec<ListedTransaction>>, DecodeError> {
     let response: ListTransactionsResponse<'_> = response.decode()?;
     let listed = response.transaction_states.iter().map(|entry| ListedTransaction {
@@ -119,6 +133,75 @@ pub fn decode_describe_producers(response: &Response) -> Result<Reply<Vec<Produc
     let response: DescribeProducersResponse<'_> = response.decode()?;
     let partition = response.topics.first().and_then(|topic| topic.partitions.first());
     Ok(reply(partition.map(|it| (it.error_code, it.active_producers.iter().collect()))))
+}
+
+/// Like [`describe_producers`], for several partitions of one leader.
+pub fn describe_producers_on(leader: i32, partitions: &[TopicPartition]) -> Call {
+    let topics = by_topic(partitions, |index| index);
+    let call = Call::new(ApiKey::DescribeProducers, move |header| {
+        let topics: Vec<_> =
+            topics.iter().map(|(name, indexes)| TopicRequest { name, partition_indexes: indexes.into() }).collect();
+        encode_request(header, &DescribeProducersRequest { topics: (&topics).into() })
+    });
+    call.to(Target::Broker(leader))
+}
+
+/// Decodes the response to [`describe_producers_on`] into the open transactions. Skips partitions with a retriable error.
+pub fn decode_open_transactions(
+    response: &Response,
+) -> Result<Reply<Vec<(TopicPartition, ProducerState)>>, DecodeError> {
+    let response: DescribeProducersResponse<'_> = response.decode()?;
+    let mut open = Vec::new();
+    for topic in response.topics {
+        for partition in topic.partitions {
+            if !partition.error_code.is_none() && !partition.error_code.is_retriable() {
+                return Ok(Err(partition.error_code));
+            }
+            for producer in partition.active_producers.iter().filter(|it| it.current_txn_start_offset >= 0) {
+                open.push(((topic.name.to_owned(), partition.partition_index), producer));
+            }
+        }
+    }
+    Ok(Ok(open))
+}
+
+/// Builds a ListOffsets request for high watermarks or, with `read_committed`, last stable offsets.
+pub fn list_end_offsets(leader: i32, partitions: &[TopicPartition], read_committed: bool) -> Call {
+    let latest =
+        |partition_index| ListOffsetsPartition { partition_index, timestamp: LATEST_TIMESTAMP, ..Default::default() };
+    let topics = by_topic(partitions, latest);
+    let call = Call::new(ApiKey::ListOffsets, move |header| {
+        let topics: Vec<_> =
+            topics.iter().map(|(name, entries)| ListOffsetsTopic { name, partitions: entries.into() }).collect();
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            isolation_level: i8::from(read_committed && header.request_api_version >= 2),
+            topics: (&topics).into(),
+            ..Default::default()
+        };
+        encode_request(header, &request)
+    });
+    call.to(Target::Broker(leader))
+}
+
+/// Decodes the response to [`list_end_offsets`]. Skips partitions with an error.
+pub fn decode_end_offsets(response: &Response) -> Result<BTreeMap<TopicPartition, i64>, DecodeError> {
+    let response: ListOffsetsResponse<'_> = response.decode()?;
+    let mut offsets = BTreeMap::new();
+    for topic in response.topics {
+        for partition in topic.partitions.iter().filter(|it| it.error_code.is_none()) {
+            offsets.insert((topic.name.to_owned(), partition.partition_index), partition.offset);
+        }
+    }
+    Ok(offsets)
+}
+
+fn by_topic<T>(partitions: &[TopicPartition], entry: impl Fn(i32) -> T) -> BTreeMap<String, Vec<T>> {
+    let mut topics: BTreeMap<String, Vec<T>> = BTreeMap::new();
+    for (topic, index) in partitions {
+        topics.entry(topic.clone()).or_default().push(entry(*index));
+    }
+    topics
 }
 
 /// Builds a WriteTxnMarkers request that aborts the open transaction of `producer` in one partition, without its coordinator.

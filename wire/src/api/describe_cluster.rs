@@ -3,7 +3,7 @@
 //! - v1: controllers can be requested (KIP-919); may return MISMATCHED_ENDPOINT_TYPE and UNSUPPORTED_ENDPOINT_TYPE.
 //! - v2: fenced brokers can be requested (KIP-1073).
 //!
-//! The fields with tags from 10,000 on are Corelog's extension, through which the web console reads the load of each broker.
+//! The fields with tags from 10,000 on are Corelog's extension, through which tools read the load and the clock of each broker.
 //! Kafka and Corelog 0.2.0 skip them, like any unknown tagged field (KIP-482).
 
 use crate::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
@@ -58,6 +58,8 @@ message! {
         load_samples: Array<'a, LoadSample> [0+, tag 10_000],
         /// The load of each of its shards in the latest sample.
         shard_loads: Array<'a, ShardLoad> [0+, tag 10_001],
+        /// Its wall clock in Unix milliseconds if it returns its load, or else 0.
+        clock_ms: i64 [0+, tag 10_002],
     }
 
     /// The load of a broker during a few seconds.

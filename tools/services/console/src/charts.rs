@@ -193,7 +193,7 @@ mod tests {
         let mut samples: Vec<_> =
             (newest_ms..310_000).step_by(interval_ms).map(|age_ms| LoadSample { age_ms, ..sample }).collect();
         samples.reverse();
-        Load { samples, shards: Vec::new() }
+        Load { samples, ..Load::default() }
     }
 
     /// Returns the latest value of each series, and the lines of the first series of each chart.

@@ -1,12 +1,12 @@
 //! The start page: cluster health, brokers, and their load.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use askama::Template;
 use corelog_client::admin::{BrokerDescription, ClusterDescription, PartitionDescription, TopicDescription};
 use corelog_client::cluster_admin::Quorum;
-use corelog_client::health::{self, PartitionState};
+use corelog_client::health::{self, ClockSkew, PartitionState, Racks};
 use corelog_client::load::{self, Load};
 use corelog_client::{admin, cluster_admin};
 use corelog_wire::api::describe_cluster::LoadSample;
@@ -110,6 +110,16 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
     for (id, reason) in &state.demotions {
         session.warn(format_args!("Broker {id} is demoted: {reason}."));
     }
+    for skew in &state.clock_skews {
+        session.warn(format_args!("The {skew}."));
+    }
+
+    let racks = Racks::new(&state.cluster.brokers);
+    let sharing = state.partitions().filter(|(_, partition)| racks.is_needlessly_shared(partition));
+    let names = format::first_names(sharing.map(|(topic, partition)| format!("{topic}-{}", partition.index)));
+    if !names.is_empty() {
+        session.warn(format_args!("Replicas share a rack although another rack has none: {names}."));
+    }
 
     let nodes = state.nodes();
     let health = Health::of(state.partitions().map(|(_, partition)| partition));
@@ -172,6 +182,7 @@ struct ClusterState {
     disks: BTreeMap<i32, f64>,
     /// The reason for each demoted broker.
     demotions: BTreeMap<i32, String>,
+    clock_skews: Vec<ClockSkew>,
     topics: Vec<TopicDescription>,
     quorum: Option<Quorum>,
 }
@@ -183,6 +194,7 @@ impl ClusterState {
         // Without a controller, a dead broker is not fenced. Only a request shows that it is up.
         let unfenced: Vec<_> = cluster.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect();
         let calls = unfenced.iter().map(|id| load::describe_load(*id, charts.window()));
+        let started = SystemTime::now();
         let responses = session.call_all(calls, load::decode_describe_load);
         let mut loads = BTreeMap::new();
         for (id, response) in unfenced.iter().zip(responses) {
@@ -191,10 +203,13 @@ impl ClusterState {
             }
         }
 
+        let clocks = loads.iter().filter_map(|(id, load)| Some((*id, load.clock_ms?))).collect();
+        let clock_skews = ClockSkew::find(&clocks, started, SystemTime::now());
+
         let disks = if may_describe { disks(session, &unfenced) } else { BTreeMap::new() };
         let topics = session.topics(None).ok_or_else(PageError::no_response)?;
         let demotions = session.call(health::describe_demotions(), health::decode_demotions).unwrap_or_default();
-        let mut state = Self { cluster, may_describe, loads, disks, demotions, topics, quorum: None };
+        let mut state = Self { cluster, may_describe, loads, disks, demotions, clock_skews, topics, quorum: None };
 
         // This request waits for the controller, and would delay later ones on its connection.
         if may_describe {
@@ -282,6 +297,8 @@ impl ClusterState {
             Badge::bad("Disk full")
         } else if !self.demotions.is_empty() {
             Badge::warning("Broker demoted")
+        } else if !self.clock_skews.is_empty() {
+            Badge::warning("Clock skew")
         } else if health.under_replicated > 0 || self.loads.len() < self.cluster.brokers.len() {
             Badge::warning("Degraded")
         } else {

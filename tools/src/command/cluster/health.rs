@@ -1,12 +1,21 @@
 //! `corelog cluster health`. A cluster that cannot be examined completely does not count as healthy.
+//!
+//! A *problem* makes it unsafe to restart a node. Any other lasting fault is a *warning*, which does not hold back `--wait`.
 
-use std::time::{Duration, Instant};
+mod hanging;
+mod stalled;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use corelog_client::health::PartitionState;
+use corelog_client::cluster_admin::TopicPartition;
+use corelog_client::connection::Response;
+use corelog_client::health::{self, ClockSkew, PartitionState, Racks};
+use corelog_client::load;
 use serde_json::json;
 
-use super::admin::{Admin, OPTIONAL_TIMEOUT, single_replica_warning};
+use super::admin::{Admin, OPTIONAL_TIMEOUT, id_list, single_replica_warning};
 use super::survey::Survey;
 use crate::connect::{Connect, seconds};
 use crate::denial::{explain, is_denial};
@@ -21,7 +30,8 @@ const NAMED_MAX: usize = 3;
 #[derive(Debug, Args)]
 #[command(
     after_help = "A cluster is healthy if it has an active controller, all nodes and log directories work and have\n\
-    space, and all replicas are in sync. Replicas that a reassignment is adding do not count.\n\n\
+    space, the clocks agree, and all replicas are in sync. Replicas that a reassignment is adding do not count.\n\
+    Single replicas, shared racks, stalled reassignments and hanging transactions cause only warnings.\n\n\
     Examples:\n  corelog cluster health\n  corelog cluster health --wait 10m && systemctl restart corelog"
 )]
 pub(super) struct Health {
@@ -33,18 +43,21 @@ pub(super) struct Health {
 #[derive(Default)]
 struct Report {
     problems: Vec<String>,
-    /// A risk that does not make the cluster unhealthy.
-    warning: Option<String>,
+    /// The state that the problems were found in, and its client, unless the cluster is unreachable.
+    source: Option<(Survey, Admin)>,
     summary: String,
 }
 
 impl Health {
     pub(super) fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
         let report = self.wait_until_healthy(connect);
+        let warnings = match report.source {
+            Some((survey, mut admin)) => admin.within(OPTIONAL_TIMEOUT, |admin| find_warnings(admin, &survey)),
+            None => Vec::new(),
+        };
         let problems: Vec<_> = report.problems.iter().map(|problem| explain(problem)).collect();
         show(|out| {
             if json {
-                let warnings = report.warning.as_slice();
                 return out
                     .json(&json!({ "healthy": problems.is_empty(), "problems": problems, "warnings": warnings }));
             }
@@ -53,8 +66,8 @@ impl Health {
             }
             problems.iter().try_for_each(|problem| out.line(problem))
         })?;
-        if !json && let Some(warning) = report.warning {
-            notice(warning);
+        if !json {
+            warnings.iter().for_each(notice);
         }
 
         if problems.is_empty() {
@@ -116,15 +129,16 @@ impl Report {
             (PartitionState::UnderMinIsr, "under min ISR, refusing writes with acks=all"),
             (PartitionState::UnderReplicated, "under-replicated"),
         ] {
-            let names: Vec<_> = survey.in_state(state).map(|((topic, index), _)| (topic.as_str(), *index)).collect();
-            if !names.is_empty() {
-                problems.push(format!("{} {label}: {}", count(names.len() as u64, "partition"), first_names(names)));
-            }
+            let partitions = survey.in_state(state).map(|(partition, _)| partition).collect();
+            problems.extend(list_partitions(partitions, label, |partition| {
+                if state == PartitionState::Offline { offline_remedy(&mut admin, partition) } else { None }
+            }));
         }
 
         // A denial would only be repeated.
         if survey.failures.is_empty() {
             check_log_dirs(&mut admin, &mut survey, &mut problems);
+            check_clocks(&mut admin, &mut survey, &mut problems);
         }
         problems.append(&mut survey.failures);
 
@@ -133,16 +147,99 @@ impl Report {
             count(survey.nodes.len() as u64, "node"),
             count(survey.partitions.len() as u64, "partition")
         );
-        let factors = survey.partitions.iter().map(|((topic, _), state)| (topic.as_str(), state.replicas.len()));
-        Ok(Self { problems, warning: single_replica_warning(factors, survey.working_brokers().len()), summary })
+        Ok(Self { problems, source: Some((survey, admin)), summary })
     }
 }
 
-/// Names the first partitions, preferring those that are not internal.
-fn first_names(mut partitions: Vec<(&str, i32)>) -> String {
+fn find_warnings(admin: &mut Admin, survey: &Survey) -> Vec<String> {
+    let factors = survey.partitions.iter().map(|((topic, _), state)| (topic.as_str(), state.replicas.len()));
+    let mut warnings = Vec::from_iter(single_replica_warning(factors, survey.working_brokers().len()));
+
+    let racks = Racks::new(survey.nodes.values().filter_map(|node| node.broker.as_ref()));
+    let sharing = survey.partitions.iter().filter(|(_, state)| racks.is_needlessly_shared(state));
+    let label = "with replicas that share a rack although another rack has none";
+    if let Some(line) = list_partitions(sharing.map(|(partition, _)| partition).collect(), label, |_| None) {
+        warnings.push(format!("{line}; see `corelog cluster balance`"));
+    }
+
+    match stalled::find(admin, survey) {
+        Ok(causes) => {
+            let cause = |partition: &TopicPartition| causes.get(partition).cloned();
+            if let Some(line) = list_partitions(causes.keys().collect(), "with a stalled reassignment", cause) {
+                warnings.push(format!("{line}; `corelog cluster balance --cancel` reverts all reassignments"));
+            }
+        }
+        Err(failure) => warnings.push(format!("stalled reassignments are unknown: {}", failure.message)),
+    }
+
+    match hanging::find(admin, survey) {
+        Ok(transactions) => warnings.extend(transactions.iter().map(ToString::to_string)),
+        Err(failure) => warnings.push(format!("hanging transactions are unknown: {}", failure.message)),
+    }
+    warnings
+}
+
+/// Counts the partitions, if there are any, and names the first with their `detail`. Internal ones come last.
+fn list_partitions(
+    mut partitions: Vec<&TopicPartition>,
+    label: &str,
+    mut detail: impl FnMut(&TopicPartition) -> Option<String>,
+) -> Option<String> {
+    if partitions.is_empty() {
+        return None;
+    }
     partitions.sort_by_key(|(topic, _)| is_internal(topic));
-    let names: Vec<_> = partitions.iter().take(NAMED_MAX).map(|(topic, index)| format!("{topic}-{index}")).collect();
-    names.join(", ") + if partitions.len() > NAMED_MAX { ", ..." } else { "" }
+
+    let mut names = Vec::new();
+    for partition in partitions.iter().take(NAMED_MAX) {
+        let (topic, index) = partition;
+        names.push(match detail(partition) {
+            Some(detail) => format!("{topic}-{index} ({detail})"),
+            None => format!("{topic}-{index}"),
+        });
+    }
+    if partitions.len() > NAMED_MAX {
+        names.push("...".to_owned());
+    }
+    Some(format!("{} {label}: {}", count(partitions.len() as u64, "partition"), names.join(", ")))
+}
+
+/// Says how an offline partition can get a leader, if the broker supports KIP-966.
+fn offline_remedy(admin: &mut Admin, (topic, index): &TopicPartition) -> Option<String> {
+    const UNCLEAN: &str = "`corelog cluster elect-leaders --unclean`";
+
+    let build = || health::describe_candidates(topic.clone(), *index);
+    let decode = |response: &Response| health::decode_candidates(response).map(Ok);
+    let candidates = admin.within(OPTIONAL_TIMEOUT, |admin| admin.attempt(build, decode)).ok()??;
+
+    let nodes = |ids: &[i32]| format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, id_list(ids));
+    Some(if !candidates.eligible.is_empty() {
+        format!("waits for {}", nodes(&candidates.eligible))
+    } else if !candidates.last_known.is_empty() {
+        format!("needs {UNCLEAN}, preferably with {} running", nodes(&candidates.last_known))
+    } else {
+        format!("needs {UNCLEAN}")
+    })
+}
+
+/// Finds wrong clocks. A restart of another node would make such a broker a leader, which applies retention by its clock.
+fn check_clocks(admin: &mut Admin, survey: &mut Survey, problems: &mut Vec<String>) {
+    let started = SystemTime::now();
+    let mut clocks = BTreeMap::new();
+    for id in survey.working_brokers() {
+        let action = format!("read the clock of node {id}");
+        let build = || load::describe_load(id, Duration::from_millis(1));
+        let decode = |response: &Response| load::decode_describe_load(response).map(Ok);
+        if let Some(load) = survey.optional(admin, |admin| admin.request(&action, build, decode))
+            && let Some(clock_ms) = load.clock_ms
+        {
+            clocks.insert(id, clock_ms);
+        }
+    }
+
+    for skew in ClockSkew::find(&clocks, started, SystemTime::now()) {
+        problems.push(format!("the {skew}"));
+    }
 }
 
 /// Finds failed and full log directories, and topics that the metadata omits for lack of an ACL.

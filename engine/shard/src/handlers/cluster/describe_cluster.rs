@@ -77,6 +77,7 @@ pub(crate) fn handle(
         cluster_authorized_operations: operations,
         load_samples: (&load_samples).into(),
         shard_loads: (&shard_loads).into(),
+        clock_ms: if includes_load { cx.now.wall_ms } else { 0 },
         ..DescribeClusterResponse::default()
     }))
 }
