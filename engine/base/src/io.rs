@@ -32,6 +32,7 @@ pub const PEER_VERSION_MIN: u16 = 1;
 /// that nodes publish in the metadata, and the metadata record of tiered storage.
 /// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, the
 /// messages for demotion, and the co-founders in the login.
+/// Version 5 adds the elections that compare logs, and the messages that drain a leader.
 pub const PEER_VERSION_MAX: u16 = 5;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].

@@ -22,7 +22,7 @@ use crate::paths::TOPICS;
 ///
 /// Raise it with every incompatible change to any file. The superblock is read first, so an incompatible directory is
 /// rejected before anything in it is modified.
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
 /// The version of release 0.3.0, whose journals may have references.
 const VERSION_WITH_REFERENCES: u16 = 4;
 /// The oldest version that is read. The first start upgrades it.

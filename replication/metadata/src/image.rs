@@ -29,7 +29,7 @@ use crate::topic_name;
 /// The peer version of release 0.4.0.
 const PEER_VERSION_0_4: u16 = 4;
 /// The peer protocol version of release 0.5.0.
-const PEER_VERSION_0_5: u16 = 5;
+pub const PEER_VERSION_0_5: u16 = 5;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::{BrokerId, DirectoryId};
+use corelog_metadata::image::PEER_VERSION_0_5;
 use corelog_metadata::{BrokerImage, MetadataRecord, NodeImage, encoding};
 
 use super::Context;
@@ -158,6 +159,13 @@ impl Sessions {
         let registered = image.nodes().get(&id);
         if heartbeat.was_member && registered.is_none() {
             return Admission::Refused(format!("node {id} was unregistered from the cluster; {REMEDY}"));
+        }
+
+        // It would derive other leaders from the entries that are already in the log.
+        if image.tracks_recovery() && heartbeat.peer_version < PEER_VERSION_0_5 {
+            return Admission::Refused(format!(
+                "node {id} runs an older release than all members of the cluster; upgrade it"
+            ));
         }
 
         // A directory that was replaced joins like a new one: the node may have started once without its disk.

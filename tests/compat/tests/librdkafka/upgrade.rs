@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use corelog_tests::harness::broker::{Broker, Options, binary, http_get, new_work_dir, previous_binary};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, binary, http_get, new_work_dir, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, wait_until};
@@ -309,6 +309,11 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
     drop(workload);
     assert!(broker.stop().success());
     assert_no_errors_logged(&broker);
+
+    // The changelog rules out a downgrade.
+    let failure =
+        previous_options(store.path()).try_start(broker.copy_data(), ANY_PORT).err().expect("the downgrade is refused");
+    assert!(failure.stderr.contains("unsupported format version"), "{failure:?}");
 }
 
 #[test]

@@ -17,10 +17,12 @@ use crate::journal::world::{BLOCK, batch, tail_chunks};
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
 
-/// The fixture with the current superblock and journal.
+/// The fixture with the current journal.
 const CURRENT: &str = "v5-journal";
+const CURRENT_SUPERBLOCK: &str = "v6-superblock";
 /// The fixtures with a superblock, each with the one that has its journal.
-const FIXTURES: [(&str, &str); 3] = [("v2-journal", "v2-journal"), ("v4-superblock", "v2-journal"), (CURRENT, CURRENT)];
+const FIXTURES: [(&str, &str); 4] =
+    [("v2-journal", "v2-journal"), ("v4-superblock", "v2-journal"), (CURRENT, CURRENT), (CURRENT_SUPERBLOCK, CURRENT)];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
@@ -132,13 +134,14 @@ fn output_matches_fixture() {
     let disk = write();
     for path in FILES {
         let bytes = disk.bytes(path).unwrap();
+        let name = if path.starts_with("superblock") { CURRENT_SUPERBLOCK } else { CURRENT };
         if let Some(dir) = std::env::var_os("CORELOG_WRITE_FORMATS") {
-            let target = Path::new(&dir).join(CURRENT).join(path);
+            let target = Path::new(&dir).join(name).join(path);
             std::fs::create_dir_all(target.parent().unwrap()).unwrap();
             std::fs::write(target, &bytes).unwrap();
         }
 
-        let kept = std::fs::read(fixture(CURRENT).join(path)).unwrap();
+        let kept = std::fs::read(fixture(name).join(path)).unwrap();
         assert!(bytes == kept, "{path} differs from the fixture");
     }
 }

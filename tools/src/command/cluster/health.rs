@@ -218,7 +218,7 @@ fn offline_remedy(admin: &mut Admin, (topic, index): &TopicPartition) -> Option<
     } else if !candidates.last_known.is_empty() {
         format!("needs {UNCLEAN}, preferably with {} running", nodes(&candidates.last_known))
     } else {
-        format!("needs {UNCLEAN}")
+        format!("needs the disk that last held it, or {UNCLEAN}")
     })
 }
 
