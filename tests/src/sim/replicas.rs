@@ -87,6 +87,12 @@ fn candidates(assignment: &PartitionAssignment) -> impl Iterator<Item = BrokerId
     assignment.isr.iter().chain(assignment.elr.iter()).copied()
 }
 
+/// Returns whether recovery has left a gap in a log. It continues in a new segment after lost batches.
+fn has_lost_batches(log: &PartitionLog) -> bool {
+    let ends = std::iter::once(log.log_start()).chain(log.segments().iter().map(|segment| segment.next_offset));
+    !log.config().cleanup_policy.compact && ends.zip(log.segments()).any(|(end, next)| end < next.base_offset)
+}
+
 /// Formats a partition's state for traces and violations.
 pub(super) fn describe(topic: &str, it: &PartitionAssignment) -> String {
     let ids = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
@@ -386,14 +392,15 @@ impl Partition {
         }
     }
 
-    /// Returns whether `log` has the last committed record, and no deleted one.
+    /// Returns whether `log` has all committed records, and no deleted one.
     fn is_complete(&self, log: &PartitionLog, history: &History) -> bool {
         let end = Offset(self.committed.len() as i64);
         let has_diverged = match (self.committed.last(), log.epochs().epoch_at(end - 1)) {
             (Some(Some(committed)), Some(own)) => *committed != own,
             _ => false,
         };
-        log.durable_end() >= end
+        !has_lost_batches(log)
+            && log.durable_end() >= end
             && !has_diverged
             && log.log_start().0 >= history.deleted_below(log.topic(), log.index())
     }

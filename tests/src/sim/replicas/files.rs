@@ -64,12 +64,16 @@ impl ReplicaChecker {
                     }
                 }
 
+                // An unclean election can choose a corrupt replica. A follower then keeps its own copy of the lost batches.
+                let may_have_gaps = self.partitions[&key].is_lossy && !self.changed.is_empty();
+
                 // In this order, each replica is compared with one that has at least its segments.
                 replicas.sort_by_key(|(.., complete_end)| *complete_end);
                 for pair in replicas.windows(2) {
                     let [(a, first, complete_end), (b, second, _)] = pair else { continue };
                     let end = end.min(*complete_end);
-                    let mut entries = first.keys().chain(second.keys()).map(|key| [first.get(key), second.get(key)]);
+                    let entries = first.keys().chain(second.keys()).map(|key| [first.get(key), second.get(key)]);
+                    let mut entries = entries.filter(|it| !(may_have_gaps && it.contains(&None)));
                     if let Some(pair) = entries.find(|it| it[0] != it[1] && it.iter().flatten().all(|it| it.0 < end)) {
                         let [first, second] = pair.map(|it| it.map(|(offset, epoch, _)| (offset, epoch)));
                         return Err(format!(
