@@ -15,6 +15,7 @@ mod limited_disk;
 mod minority;
 mod overlapping;
 mod overload;
+mod planned_moves;
 mod producers;
 mod queues;
 mod scenarios;
@@ -43,7 +44,7 @@ use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, RateLimit, StepKind};
 use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
-use super::workload::{EpochProducerPlan, Operation, ProducerPlan, TopicSpec, TransactionPlan};
+use super::workload::{EpochProducerPlan, Operation, PlainProducerPlan, ProducerPlan, TopicSpec, TransactionPlan};
 
 /// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;
@@ -87,6 +88,8 @@ pub enum ClientPlan {
     EpochProducer(EpochProducerPlan),
     /// Pipelines Produce requests: topic, partition, mean interval and maximum in flight.
     PipelinedProducer(String, i32, Duration, usize),
+    /// Pipelines and retries without idempotence.
+    PlainProducer(PlainProducerPlan),
     /// Reads in a fetch session: topic and partition count.
     SessionReader(String, i32),
     /// Uses topics while they are being created.

@@ -75,6 +75,8 @@ pub enum Scenario {
     Copies,
     /// Scheduled delivery, with random faults
     Schedules,
+    /// Leaders move between shards and brokers without a failure, under producers without idempotence
+    PlannedMoves,
     /// One node has a slow or hung disk, or one link is broken, and the clients must recover while that lasts
     SickNode,
     /// All disks are slow or overloaded for ten minutes, and no node may be demoted
@@ -147,6 +149,7 @@ impl Scenario {
             | Self::Tiering
             | Self::Copies
             | Self::Schedules
+            | Self::PlannedMoves
             | Self::SickNode
             | Self::AllSlow
             | Self::Balancer
@@ -230,6 +233,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::Overload => Self::overload(seed),
+                Scenario::PlannedMoves => Self::planned_moves(seed),
                 Scenario::SickNode => Self::sick_node(seed),
                 Scenario::AllSlow => Self::all_slow(seed),
                 Scenario::Balancer => Self::balancer(seed),

@@ -113,6 +113,11 @@ impl Batch {
 
     /// Builds an `acks=all` request. With `twice`, an `acks=0` copy immediately precedes it.
     pub(super) fn produce(&self, topic: &Arc<str>, partition: i32, twice: bool) -> Call {
+        self.produce_with_acks(topic, partition, -1, twice)
+    }
+
+    /// Like [`Self::produce`], with any `acks` that has a response.
+    pub(super) fn produce_with_acks(&self, topic: &Arc<str>, partition: i32, acks: i16, twice: bool) -> Call {
         let name = topic.clone();
         let bytes = self.bytes.clone();
         let call = Call::new(ApiKey::Produce, move |header| {
@@ -126,7 +131,7 @@ impl Batch {
                 )
             };
             let mut frames = if twice { with(0)? } else { Segments::new() };
-            frames.extend(with(-1)?);
+            frames.extend(with(acks)?);
             Ok(frames)
         });
         let mut call = call.to(Target::Leader(topic.clone(), partition)).mutating();

@@ -17,6 +17,7 @@ mod mover;
 mod observer;
 mod operator;
 mod pipelined_producer;
+mod plain_producer;
 mod producer;
 mod queues;
 mod quota_admin;
@@ -49,6 +50,7 @@ pub use mover::{LOG_DIRS, Mover};
 pub use observer::{OBSERVED_GROUP, Observer};
 pub use operator::{Operation, Operator};
 pub use pipelined_producer::PipelinedProducer;
+pub use plain_producer::{PlainProducer, PlainProducerPlan};
 pub use producer::{Producer, ProducerPlan};
 pub use queues::{QueueMember, QueueObserver};
 pub use quota_admin::QuotaAdmin;
@@ -95,6 +97,8 @@ pub enum Role {
     EpochProducer(EpochProducer),
     /// Pipelines Produce requests.
     PipelinedProducer(PipelinedProducer),
+    /// Pipelines and retries without idempotence.
+    PlainProducer(PlainProducer),
     /// Reads in one fetch session.
     SessionReader(SessionReader),
     /// Tests session expiry and generation fencing.
@@ -146,6 +150,7 @@ impl Role {
             Self::DuplicateProducer(role) => role.step(cx),
             Self::EpochProducer(role) => role.step(cx),
             Self::PipelinedProducer(role) => role.step(cx),
+            Self::PlainProducer(role) => role.step(cx),
             Self::SessionReader(role) => role.step(cx),
             Self::SingleMemberGroup(role) => role.step(cx),
             Self::TopicCreationRacer(role) => role.step(cx),
@@ -190,6 +195,7 @@ impl Role {
             Self::DuplicateProducer(role) => role.next_at(),
             Self::EpochProducer(role) => role.next_at(),
             Self::PipelinedProducer(role) => role.next_at(),
+            Self::PlainProducer(role) => role.next_at(),
             Self::SessionReader(role) => role.next_at(),
             Self::SingleMemberGroup(role) => role.next_at(),
             Self::TopicCreationRacer(role) => role.next_at(),
@@ -210,6 +216,7 @@ impl Role {
             Self::DuplicateProducer(role) => role.finish(),
             Self::EpochProducer(role) => role.finish(),
             Self::PipelinedProducer(role) => role.finish(),
+            Self::PlainProducer(role) => role.finish(),
             Self::SingleMemberGroup(role) => role.finish(),
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
@@ -258,6 +265,7 @@ impl Role {
             Self::DuplicateProducer(role) => role.pending_work(),
             Self::EpochProducer(role) => role.pending_work(),
             Self::PipelinedProducer(role) => role.pending_work(),
+            Self::PlainProducer(role) => role.pending_work(history),
             Self::QuotaAdmin(role) => role.pending_work(),
             Self::SessionReader(role) => role.pending_work(history),
             Self::SingleMemberGroup(_) | Self::TopicCreationRacer(_) | Self::TimestampLookup(_) => None,

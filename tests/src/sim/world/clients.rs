@@ -20,9 +20,10 @@ use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
     AclProber, Admin, ConditionalProducer, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter,
-    Member, Mover, Observer, Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver,
-    QuotaAdmin, Reader, Role, ScheduleAdmin, ScheduleProducer, SessionReader, SingleMemberGroup, TimestampLookup,
-    TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver, TransactionalProducer, WorkloadContext,
+    Member, Mover, Observer, Operator, PROBER, PipelinedProducer, PlainProducer, Producer, ProducerPlan, QueueMember,
+    QueueObserver, QuotaAdmin, Reader, Role, ScheduleAdmin, ScheduleProducer, SessionReader, SingleMemberGroup,
+    TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver, TransactionalProducer,
+    WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -168,6 +169,7 @@ impl World {
             ClientPlan::PipelinedProducer(topic, partition, interval, requests_max) => Role::PipelinedProducer(
                 PipelinedProducer::new(topic, *partition, *interval, *requests_max, self.senders),
             ),
+            ClientPlan::PlainProducer(plan) => Role::PlainProducer(PlainProducer::new(plan.clone(), self.senders)),
             ClientPlan::SessionReader(topic, count) => Role::SessionReader(SessionReader::new(topic, *count)),
             ClientPlan::Operator(operations, pinned, interval) => {
                 Role::Operator(Operator::new(operations.clone(), pinned.clone(), *interval))
