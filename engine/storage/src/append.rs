@@ -153,7 +153,9 @@ impl Appender {
                     return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
                 }
                 Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
-                    // The gap is not the producer's fault if this broker refused the preceding batch.
+                    // The gap is not the producer's fault if this or an earlier leader refused the preceding batch.
+                    let expected = if let AppendError::OutOfOrderSequence(_, expected) = error { expected } else { 0 };
+                    cx.refusals.handle_gap(cx.now.monotonic, partition, producer, expected);
                     cx.refusals.check(cx.now.monotonic, partition, producer)?;
                     return Err(error);
                 }

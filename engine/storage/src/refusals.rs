@@ -6,6 +6,9 @@
 //! - After `OUT_OF_ORDER_SEQUENCE_NUMBER` it raises its epoch and renumbers the unacknowledged batches of *all* partitions,
 //!   so those that were already written are stored twice.
 //! - After a success, which an unknown producer gets at any sequence, it reports the refused batch as written.
+//!
+//! A new leader does not know which batches have failed at its predecessor, and librdkafka can send their successors first
+//! (`findings/librdkafka-gap-after-leader-change.sh`). So a batch that is missing just after a leader change counts as refused.
 
 use alloc::collections::BTreeMap;
 
@@ -142,6 +145,24 @@ impl Refusals {
         self.current.insert(key, refusal);
     }
 
+    /// Records the batch that is missing before `batch` as refused, if it may have been sent to an earlier leader.
+    #[cold]
+    pub(crate) fn handle_gap(&mut self, now: Instant, log: &PartitionLog, batch: ProducerBatch, expected: i32) {
+        if !precedes(expected, batch.base_sequence) || !spans_leader_change(log, batch.producer_id) {
+            return;
+        }
+
+        // Recording it again would restart the count of successors.
+        let [key, _] = Key::both(log, batch.producer_id);
+        match self.get_mut(&key) {
+            Some(refusal) if refusal.epoch == batch.producer_epoch => refusal.include(expected),
+            Some(_) | None => {
+                let missing = ProducerBatch { base_sequence: expected, ..batch };
+                self.record(now, key.topic, key.index, missing, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+        }
+    }
+
     /// Checks a batch that does not continue a known sequence: it leaves a gap, or its producer is unknown.
     ///
     /// # Errors
@@ -217,6 +238,16 @@ impl Refusals {
     fn get_mut(&mut self, key: &Key) -> Option<&mut Refusal> {
         self.current.get_mut(key).or_else(|| self.previous.get_mut(key))
     }
+}
+
+/// Returns whether a producer has written fewer batches in the current leader epoch than it can have in flight.
+fn spans_leader_change(log: &PartitionLog, producer_id: i64) -> bool {
+    let Some(oldest) = log.producers.get(producer_id).and_then(|producer| producer.batches.front()) else {
+        return false;
+    };
+    let epochs = log.all_epochs();
+    let current = epochs.starts().last().filter(|start| start.epoch == log.leader_epoch());
+    log.is_replicated && current.is_none_or(|start| oldest.base_offset < start.start_offset)
 }
 
 #[cfg(test)]
