@@ -13,6 +13,7 @@ mod affinity;
 mod authentication;
 mod connection;
 mod connections;
+mod drains;
 mod isolation;
 mod metadata_writes;
 mod moves;
@@ -38,12 +39,14 @@ use corelog_base::io::{Action, LogLevel, Piece, Pieces, Verified};
 use corelog_base::limits;
 use corelog_base::metrics::ServerStats;
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
+use corelog_control::message::{DrainId, DrainStep};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::ProposalId;
 use corelog_partition::transaction_writes::Verdict;
 use corelog_partition::{Fetched, LogEvents, PartitionId, ReadOwner};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::{ErrorCode, ErrorCounts};
+use drains::Drains;
 use isolation::Isolation;
 use metadata_writes::MetadataWriteQueue;
 use moves::Moves;
@@ -86,6 +89,7 @@ pub(crate) struct KafkaServer {
     /// Scratch buffer, empty between calls.
     watchers: Vec<(RequestId, usize)>,
     moves: Moves,
+    drains: Drains,
     /// Set while the node is cut off from its cluster.
     isolation: Option<Isolation>,
     is_stopping: bool,
@@ -385,9 +389,32 @@ impl KafkaServer {
         self.isolation = if is_isolated { Some(Isolation::new(now)) } else { None };
     }
 
+    /// Begins the next step of a drain.
+    pub(crate) fn handle_drain_step(&mut self, env: &mut Env<'_>, id: DrainId, step: DrainStep) {
+        self.drains.handle_step(&mut env.cx, &mut self.purgatory, &self.scheduler, id, step);
+    }
+
+    /// Whether [`Self::poll_drains`] must be called at the end of the iteration.
+    #[inline]
+    pub(crate) fn has_drains(&self) -> bool {
+        self.drains.is_active()
+    }
+
+    /// Advances the drains, and queues the connections that they no longer hold.
+    #[cold]
+    pub(crate) fn poll_drains(&mut self, env: &mut Env<'_>) {
+        for id in self.drains.poll(env, &mut self.purgatory, &self.scheduler) {
+            if let Some(connection) = self.connections.get_open(id) {
+                connection.block(false);
+                self.flush(env, id);
+            }
+        }
+    }
+
     /// Begins shutdown: ends long polls, drops backlogs, and closes each connection after its last response.
     pub(crate) fn handle_stop(&mut self, env: &mut Env<'_>) {
         self.is_stopping = true;
+        self.drains = Drains::default();
         self.deliver_service_triggers(env);
         for id in self.purgatory.ids() {
             self.trigger(env, id, Trigger::Interrupted(Interrupted));
@@ -451,6 +478,7 @@ impl KafkaServer {
             self.purgatory.next_deadline(),
             self.connections.next_deadline(),
             self.authenticator.next_deadline(),
+            self.drains.metadata_at,
             self.isolation.as_ref().map(|isolation| isolation.check_at),
         ];
         Instant::earliest(deadlines)
@@ -483,6 +511,9 @@ impl KafkaServer {
     fn dispatch_next(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
         if !self.scheduler.admit(&mut env.cx, id, connection, &self.memory, &self.forwarded) {
+            return update_input(&mut env.cx, id, connection);
+        }
+        if self.drains.is_active() && self.drains.hold(&env.cx, id, connection) {
             return update_input(&mut env.cx, id, connection);
         }
 

@@ -306,6 +306,10 @@ impl Shard {
             }
         }
 
+        if self.server.has_drains() {
+            let (server, _, mut env) = self.split(now, actions);
+            server.poll_drains(&mut env);
+        }
         for (id, operation) in self.metadata.take_requests() {
             self.services.outbox.send(self.topology.control_id(), ControlMessage::Operation(id, operation), actions);
         }
@@ -530,6 +534,10 @@ impl Shard {
             ControlMessage::Isolated(is_isolated) => {
                 self.replicas.set_isolated(is_isolated);
                 self.server.set_isolated(now.monotonic, is_isolated);
+            }
+            ControlMessage::Drain(id, step) => {
+                let (server, _, mut env) = self.split(now, actions);
+                server.handle_drain_step(&mut env, id, step);
             }
             ControlMessage::Stop => {
                 let (server, shutdown, mut env) = self.split(now, actions);

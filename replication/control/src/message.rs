@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::Micros;
 use corelog_metadata::controller::Rejection;
+use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::quorum::{Committed, ProposalId};
 use corelog_metadata::{BrokerList, MetadataImage, MetadataRecord};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -49,6 +50,31 @@ impl Usage {
     }
 }
 
+/// Identifies a drain. Part of the peer protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct DrainId {
+    /// The controller's term.
+    pub term: u64,
+    /// Counts the drains of that term.
+    pub number: u64,
+}
+
+/// A shard's steps in a drain, in order. After a timeout, a later step replaces an incomplete one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DrainStep {
+    /// Hold new Produce requests for the partitions, and complete those in flight.
+    Pause(Arc<PlannedChange>),
+    /// Wait until every possible successor has all records.
+    Replicate,
+    /// Wait until the change is applied, and the shard leads the partitions that it should.
+    Apply {
+        /// The metadata offset that includes the change.
+        offset: u64,
+    },
+    /// Dispatch the held requests. There is no response.
+    Resume,
+}
+
 /// A message from or to the control plane.
 #[derive(Debug)]
 pub enum ControlMessage {
@@ -81,6 +107,8 @@ pub enum ControlMessage {
     Usage(Box<Usage>),
     /// From the control plane: whether this node is cut off from the cluster.
     Isolated(bool),
+    /// From the control plane: the next step of a drain. To the control plane: that step is complete.
+    Drain(DrainId, DrainStep),
     /// Shutdown, from the control plane: the controlled shutdown has ended.
     Stop,
     /// Shutdown, to the metadata shard: the sender has finished write-back. From there to the control plane: all have.

@@ -18,9 +18,11 @@ mod clock;
 mod connectivity;
 mod controller;
 mod demotions;
+mod drains;
 mod fencing;
 mod health;
 mod links;
+mod local_drains;
 mod member;
 mod operations;
 mod phase;
@@ -48,7 +50,8 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerAccess, PeerIdentity, Step};
 use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot, RestartStats};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex, TopicId};
+use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
 use corelog_metadata::{
     INTER_BROKER_LISTENER_FACT, MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding,
@@ -56,6 +59,7 @@ use corelog_metadata::{
 use corelog_storage::repair_marker;
 use health::Health;
 use links::{Links, Route, Target};
+use local_drains::LocalDrains;
 use member::{Member, Report};
 use operations::{Operations, Origin};
 use phase::Phase;
@@ -177,6 +181,7 @@ struct Node {
     member: Member,
     requests: Requests,
     operations: Operations,
+    drains: LocalDrains,
     /// Present while this node is the Raft leader and has applied the entries of earlier terms.
     controller: Option<Controller>,
     ids: Ids,
@@ -232,6 +237,7 @@ impl ControlPlane {
             member: Member::new(address, config.is_broker(), registration, is_new),
             requests: Requests::default(),
             operations: Operations::default(),
+            drains: LocalDrains::default(),
             controller: None,
             ids: Ids::owned_by(topology.control_id(), OpOwner::Superblock),
             log_progress: Progress::default(),
@@ -497,6 +503,8 @@ impl Node {
             && !self.has_access_changed
             && !cx.log.has_pending_writes()
             && self.requests.is_empty()
+            && self.drains.is_empty()
+            && self.controller.as_ref().is_some_and(|controller| controller.drains.is_admitting())
             && self.change_log.is_empty()
             && self.controller.as_ref().is_some_and(|controller| controller.has_run_tasks(cx.log.image()))
     }
@@ -528,6 +536,7 @@ impl Node {
                     self.isr_shrinks.push(records);
                 }
             }
+            ControlMessage::Drain(id, step) => self.drains.handle_completed(id, &step),
             ControlMessage::WrittenBack => self.begin_closing_log(cx),
             ControlMessage::Metadata(_)
             | ControlMessage::MetadataImage(_)
@@ -608,6 +617,18 @@ impl Node {
             PeerMessage::Response { id, outcome } => self.requests.handle_response(cx.now, from, id, outcome),
             PeerMessage::Health(report) => self.handle_health(cx, from, peer, report),
             PeerMessage::Demoted { offset } => self.health.handle_demoted(cx.now, offset, self.shards.applied()),
+            PeerMessage::BeginDrain { .. } | PeerMessage::EndDrain { .. } if !self.phase.is_serving() => {}
+            PeerMessage::BeginDrain { id, partitions, is_transfer } => {
+                let partitions = partitions.into_iter().map(|(topic, index)| (TopicId(topic), PartitionIndex(index)));
+                let change = PlannedChange { partitions: partitions.collect(), is_transfer };
+                self.drains.handle_begin(cx, &mut self.shards, from, id, change);
+            }
+            PeerMessage::EndDrain { id, offset } => self.drains.handle_end(cx, &mut self.shards, id, offset),
+            PeerMessage::Drained { id } => {
+                if let Some(controller) = &mut self.controller {
+                    controller.drains.handle_drained(peer.node, id);
+                }
+            }
             PeerMessage::Usage(usage) => {
                 if let Some(controller) = &mut self.controller
                     && cx.is_registered(peer)
@@ -947,13 +968,22 @@ impl Node {
 
         let leader = self.leader_route(cx);
         let applied = self.shards.applied();
+        if let Some(controller) = &mut self.controller {
+            self.has_changed |= controller.drains.advance(cx, &controller.demotions);
+        }
         if core::mem::take(&mut self.has_changed) {
             self.connect(cx, leader.is_none());
             if let Some(controller) = &mut self.controller {
                 controller.poll(cx);
             }
         }
-        self.operations.poll(cx, self.controller.as_ref().map(|controller| &controller.sessions));
+        self.operations.poll(cx, self.controller.as_mut());
+        if let Some(controller) = &mut self.controller {
+            controller.drains.poll(cx);
+        }
+        if self.phase.is_serving() {
+            self.drains.poll(cx, &mut self.shards, self.connectivity.is_isolated());
+        }
 
         self.poll_member(cx, leader, applied);
         self.poll_requests(cx, leader, applied);

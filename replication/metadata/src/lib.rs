@@ -27,6 +27,7 @@ mod lineage;
 mod offline_replicas;
 pub mod partition;
 pub mod placement;
+pub mod planned_change;
 pub mod planner;
 pub mod quorum;
 mod quorum_loss;

@@ -111,6 +111,11 @@ impl<'a> Partitions<'a> {
         if self.is_leader(id) { Some(LeaderHandle::new(self.logs, self.replicas, id)) } else { None }
     }
 
+    /// Returns whether a possible successor lacks a write. Unlike a commit, this does not depend on `min.insync.replicas`.
+    pub fn awaits_followers(&self, point: CommitPoint) -> bool {
+        self.replicas.awaits_followers(self.logs, point)
+    }
+
     /// Reads whole batches from memory, or starts a disk read whose result goes to `request.owner`.
     #[inline]
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {

@@ -228,6 +228,13 @@ impl Replicas {
         if high_watermark(logs.partition(point.partition)) >= point.end { Commit::Committed } else { Commit::Pending }
     }
 
+    /// Returns whether a write of this leader has yet to reach a follower that is in the ISR or joining it.
+    pub(crate) fn awaits_followers(&self, logs: &LogStore, point: CommitPoint) -> bool {
+        let is_behind = |follower: &Follower| follower.durable_end < point.end;
+        self.commit_status(logs, point) == Commit::Pending
+            && self.table.leader(point.partition).is_some_and(|leader| leader.awaited().any(is_behind))
+    }
+
     /// Returns the lowest log start offset of the replicas that may be elected, or `None` unless this replica leads.
     pub(crate) fn low_watermark(&self, log: &PartitionLog) -> Option<Offset> {
         let leader = self.table.leader(log.id())?;

@@ -65,7 +65,7 @@ pub(crate) struct Connection {
     paused: bool,
     /// Whether the connection is in one of the scheduler's queues.
     queued: bool,
-    /// Whether a suspended Produce request blocks the backlog.
+    /// Whether a suspended Produce request or a drain blocks the backlog.
     blocked: bool,
     /// Time at which quota throttling ends; [`Instant::ZERO`] if not throttled.
     pub(super) throttled_until: Instant,

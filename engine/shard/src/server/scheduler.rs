@@ -295,6 +295,10 @@ impl Scheduler {
         !self.ready.is_empty() || !self.blocked_on_budget.is_empty() || self.has_memory
     }
 
+    pub(super) fn suspended(&self) -> impl Iterator<Item = &Request> {
+        self.suspended.values().map(|(request, _)| request)
+    }
+
     pub(super) fn has_suspended(&self) -> bool {
         !self.suspended.is_empty()
     }

@@ -17,13 +17,15 @@ use corelog_metadata::controller::{
     balance_leaders, default_min_isr, elect_unclean_leaders, expand_initial_users, grow_internal_topic,
 };
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
+use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
 use corelog_metadata::quorum::{MembershipChange, ProposalId, Role};
 use corelog_metadata::{BranchPoint, MetadataImage, MetadataRecord, NodeImage};
 
 use super::Context;
 use super::balancer::Balancer;
-use super::demotions::Demotions;
+use super::demotions::{Demotions, Step};
+use super::drains::Drains;
 use super::fencing::PendingFencing;
 use super::links::Route;
 use super::protocol::{Heartbeat, PeerMessage, Status};
@@ -55,6 +57,9 @@ pub(super) struct Controller {
     pub(super) sessions: Sessions,
     pub(super) demotions: Demotions,
     pub(super) balancer: Balancer,
+    pub(super) drains: Drains,
+    /// The controller's entries that wait for a drain, each with its step if it belongs to a demotion.
+    deferred: Vec<(Vec<MetadataRecord>, Option<Step>)>,
     pending_fencing: PendingFencing,
     /// Whether other nodes could have metadata which the disks of the voters lack.
     may_be_restored: bool,
@@ -88,6 +93,8 @@ impl Controller {
             sessions,
             demotions: Demotions::default(),
             balancer: Balancer::default(),
+            drains: Drains::default(),
+            deferred: Vec::new(),
             pending_fencing: PendingFencing::default(),
             may_be_restored,
             has_proposed_branch_points: false,
@@ -177,12 +184,17 @@ impl Controller {
         let fencing = if cx.log.is_sole_member() {
             Vec::new()
         } else {
-            self.sessions.fencing_records(cx, &mut self.pending_fencing)
+            self.sessions.fencing_records(cx, &mut self.pending_fencing, &mut self.drains)
         };
         self.propose(cx, &fencing);
 
-        // Fail-over comes first, and changes the image that the other steps depend on.
-        if !fencing.is_empty() || cx.now < self.paused_until {
+        let has_deferred = !self.deferred.is_empty();
+        for (records, step) in core::mem::take(&mut self.deferred) {
+            self.propose_step(cx, &records, step);
+        }
+
+        // Fail-over and deferred entries come first, and change the image that the other steps depend on.
+        if !fencing.is_empty() || has_deferred || cx.now < self.paused_until {
             return;
         }
 
@@ -207,9 +219,7 @@ impl Controller {
             self.propose(cx, &moves);
             return;
         };
-        if self.propose(cx, &records) {
-            self.demotions.handle_proposed(cx, step);
-        }
+        self.propose_step(cx, &records, Some(step));
     }
 
     /// Returns whether the periodic tasks have seen the current image.
@@ -230,11 +240,23 @@ impl Controller {
 
     /// Proposes `records` as one entry, unless there are none. Returns false if the log did not accept them.
     fn propose(&mut self, cx: &mut Context<'_>, records: &[MetadataRecord]) -> bool {
+        self.propose_step(cx, records, None)
+    }
+
+    /// Like [`Self::propose`], and reports `step` once the entry is in the log. An entry that moves leaders first waits for its drain.
+    fn propose_step(&mut self, cx: &mut Context<'_>, records: &[MetadataRecord], step: Option<Step>) -> bool {
         if records.is_empty() {
+            return true;
+        }
+        if PlannedChange::of(cx.log.image(), records).is_some_and(|change| !self.drains.admit(change)) {
+            self.deferred.push((records.to_vec(), step));
             return true;
         }
 
         let Ok(id) = cx.log.propose(records) else { return false };
+        if let Some(step) = step {
+            self.demotions.handle_proposed(cx, step);
+        }
         self.proposals.push(id);
         self.busy_until = cx.log.quorum.last();
         true

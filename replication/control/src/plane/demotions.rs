@@ -134,6 +134,11 @@ impl Demotions {
         image.fact(broker, DEMOTED_FACT).and(self.evacuated_at)
     }
 
+    /// Returns the latency that a node has last reported.
+    pub(super) fn latency(&self, id: BrokerId) -> Micros {
+        Micros(self.brokers.get(&id).map_or(0, |record| record.report.latency))
+    }
+
     /// Returns whether a node is slow, whether or not its peers are.
     pub(super) fn is_slow(&self, id: BrokerId) -> bool {
         self.brokers.get(&id).is_some_and(|record| record.report.latency >= SLOW_LATENCY.0)

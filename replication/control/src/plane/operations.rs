@@ -12,12 +12,14 @@ use corelog_base::config::BalancerMode;
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::{BrokerId, DirectoryId};
+use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::quorum::{MembershipChange, MembershipError, ProposalId, ProposeError, Role};
 use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage, balancer, encoding};
 use corelog_wire::error_code::ErrorCode;
 
 use super::Context;
-use super::controller::retired;
+use super::controller::{Controller, retired};
+use super::drains::Drains;
 use super::links::Route;
 use super::protocol::{OperationOutcome, PeerMessage};
 use super::requests::NO_RESPONSE;
@@ -59,9 +61,11 @@ pub(super) struct Operations {
     proposed: BTreeMap<ProposalId, Origin>,
     /// In offset order.
     applied: VecDeque<Response>,
-    /// Encoded ISR changes and leader transfers that the log had no room for. Their senders get no response, and would
+    /// Encoded ISR changes and other submissions that the log had no room for. Their senders get no response, and would
     /// wait a second before they repeat them.
     submissions: VecDeque<Vec<u8>>,
+    /// Encoded entries that wait for a drain, in order of arrival.
+    planned: Vec<(Origin, Vec<u8>)>,
 }
 
 impl Operations {
@@ -76,6 +80,7 @@ impl Operations {
 
         // `Ok` is a proposal to wait for, and `Err` an immediate response, which need not be a failure.
         let proposed = match operation {
+            Operation::Propose(batch) if planned_change(cx, &batch).is_some() => return self.defer(origin, batch),
             Operation::Propose(batch) if origin.id == NO_RESPONSE => return self.submit(cx, batch),
             Operation::Propose(batch) => propose(cx, &batch),
             Operation::Barrier => Err(OperationOutcome::decided(cx.log.image().offset().0, Ok(()))),
@@ -90,11 +95,39 @@ impl Operations {
             }
             Operation::UnregisterController { node } => unregister_controller(cx, BrokerId(node)),
         };
+        self.track(cx, origin, proposed);
+    }
+
+    fn track(&mut self, cx: &mut Context<'_>, origin: Origin, proposed: Result<ProposalId, OperationOutcome>) {
         match proposed {
             Ok(proposal) => {
                 self.proposed.insert(proposal, origin);
             }
             Err(outcome) => origin.respond(cx, outcome),
+        }
+    }
+
+    fn defer(&mut self, origin: Origin, batch: Vec<u8>) {
+        // Brokers limit their requests in flight, but repeat their submissions.
+        let has_room = self.planned.len() < QUEUED_SUBMISSIONS_MAX;
+        if origin.id != NO_RESPONSE || has_room && self.planned.iter().all(|(_, queued)| *queued != batch) {
+            self.planned.push((origin, batch));
+        }
+    }
+
+    /// Proposes the planned entries in order, as far as their partitions are drained.
+    fn propose_planned(&mut self, cx: &mut Context<'_>, drains: &mut Drains) {
+        if !drains.is_admitting() {
+            return;
+        }
+        for (origin, batch) in core::mem::take(&mut self.planned) {
+            let is_admitted = planned_change(cx, &batch).is_none_or(|change| drains.admit(change));
+            if is_admitted && self.planned.is_empty() {
+                let proposed = propose(cx, &batch);
+                self.track(cx, origin, proposed);
+            } else {
+                self.planned.push((origin, batch));
+            }
         }
     }
 
@@ -121,12 +154,16 @@ impl Operations {
         self.applied.push_back(Response { origin, offset: entry.offset.0, until: now + PROPAGATION_WAIT, result });
     }
 
-    /// Sends the responses that are due. `sessions` is absent unless this node is the active controller.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, sessions: Option<&Sessions>) {
-        if sessions.is_some() {
+    /// Sends the responses that are due. `controller` is absent unless this node is the active controller.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, mut controller: Option<&mut Controller>) {
+        if let Some(controller) = &mut controller {
             self.propose_submissions(cx);
+            self.propose_planned(cx, &mut controller.drains);
         } else {
             self.submissions.clear();
+            for (origin, _) in self.planned.drain(..) {
+                origin.respond(cx, OperationOutcome::Retry);
+            }
         }
 
         for proposal in cx.log.quorum.take_abandoned() {
@@ -139,7 +176,7 @@ impl Operations {
             return;
         }
 
-        let applied_everywhere = sessions.and_then(|sessions| lowest_applied_offset(cx, sessions));
+        let applied_everywhere = controller.and_then(|controller| lowest_applied_offset(cx, &controller.sessions));
         let now = cx.now;
         let is_due =
             |it: &mut Response| applied_everywhere.is_none_or(|applied| it.offset <= applied) || now >= it.until;
@@ -173,6 +210,10 @@ impl From<MembershipError> for OperationOutcome {
             _ => Self::rejected(ErrorCode::INVALID_REQUEST, error.to_string()),
         }
     }
+}
+
+fn planned_change(cx: &Context<'_>, batch: &[u8]) -> Option<PlannedChange> {
+    PlannedChange::of(cx.log.image(), &encoding::decode(batch).ok()?)
 }
 
 fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, OperationOutcome> {

@@ -17,7 +17,7 @@ use corelog_wire::error_code::ErrorCode;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
-use crate::message::Usage;
+use crate::message::{DrainId, Usage};
 use crate::metadata::{Operation, QuorumStatus};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -47,6 +47,12 @@ pub(super) enum PeerMessage {
     Demoted { offset: u64 },
     /// To the active controller, while the balancer is on.
     Usage(Usage),
+    /// From the active controller: the leaders of these partitions are about to move. Since version 5, like the following ones.
+    BeginDrain { id: DrainId, partitions: Vec<([u8; 16], i32)>, is_transfer: bool },
+    /// The response, once no write to them is in flight.
+    Drained { id: DrainId },
+    /// From the active controller: the moves, if any, are in the entries up to this offset.
+    EndDrain { id: DrainId, offset: u64 },
 }
 
 /// The measurements by which the controller compares a broker with its peers.
@@ -133,7 +139,11 @@ pub(super) enum DecodeError {
 impl PeerMessage {
     /// Returns whether a node with this version of the peer protocol can decode the message.
     pub(super) fn exists_in(&self, version: u16) -> bool {
-        version >= 4 || !matches!(self, Self::Health(_) | Self::Demoted { .. } | Self::Usage(_))
+        match self {
+            Self::BeginDrain { .. } | Self::Drained { .. } | Self::EndDrain { .. } => version >= 5,
+            Self::Health(_) | Self::Demoted { .. } | Self::Usage(_) => version >= 4,
+            _ => true,
+        }
     }
 
     /// Encodes a frame, including its length prefix.
@@ -217,6 +227,7 @@ mod tests {
         let quorum = QuorumStatus { leader: 6, term: 7, committed: 8, members: vec![member] };
         let request = |operation| M::Request { id: 9, operation };
         let response = |outcome| M::Response { id: 9, outcome };
+        let id = DrainId { term: 1, number: 2 };
         let samples = [
             ("hello", M::Hello { registered_incarnation: Some(1) }),
             ("ping", M::Ping),
@@ -241,6 +252,9 @@ mod tests {
                 "health",
                 M::Health(HealthReport { latency: 1, history: vec![(5, 6)], cause: host(), unreachable: vec![3, 4] }),
             ),
+            ("begin drain", M::BeginDrain { id, partitions: vec![(directory_id, 3)], is_transfer: true }),
+            ("drained", M::Drained { id }),
+            ("end drain", M::EndDrain { id, offset: 3 }),
             ("demoted", M::Demoted { offset: 1 }),
             ("usage", M::Usage(Usage { used_bytes: 1, total_bytes: 2, sizes: vec![(directory_id, 4, 5)] })),
         ];
@@ -256,6 +270,9 @@ mod tests {
             | M::Health(_)
             | M::Demoted { .. }
             | M::Usage(_)
+            | M::BeginDrain { .. }
+            | M::Drained { .. }
+            | M::EndDrain { .. }
             | M::Request {
                 operation:
                     Operation::Propose(_)

@@ -9,15 +9,20 @@ use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_metadata::image::PEER_VERSION_0_5;
+use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::{BrokerImage, MetadataRecord, NodeImage, encoding};
 
 use super::Context;
+use super::drains::Drains;
 use super::fencing::PendingFencing;
 use super::protocol::Heartbeat;
 
 /// A registered node that is heard from this long after another node claimed its id is certainly still running. A long
 /// session allows for a slower network, and extends this to a third of the session.
 const DUPLICATE_AFTER_MIN: Micros = Micros::from_secs(1);
+
+/// The only reason for fencing that is no failure.
+const CONTROLLED_SHUTDOWN: &str = "controlled shutdown";
 
 /// The session of a registered node.
 pub(super) struct Session {
@@ -187,7 +192,12 @@ impl Sessions {
     }
 
     /// Returns the records that fence and unfence brokers.
-    pub(super) fn fencing_records(&self, cx: &mut Context<'_>, pending: &mut PendingFencing) -> Vec<MetadataRecord> {
+    pub(super) fn fencing_records(
+        &self,
+        cx: &mut Context<'_>,
+        pending: &mut PendingFencing,
+        drains: &mut Drains,
+    ) -> Vec<MetadataRecord> {
         let mut failed = Vec::new();
         let mut healthy = Vec::new();
         let mut records = Vec::new();
@@ -212,7 +222,10 @@ impl Sessions {
         }
 
         let ids: Vec<_> = failed.iter().map(|(id, _)| *id).collect();
-        if pending.update(cx, &ids, &healthy) {
+        let has_failure = failed.iter().any(|(_, reason)| *reason != CONTROLLED_SHUTDOWN);
+        if pending.update(cx, &ids, &healthy)
+            && (has_failure || drains.admit(PlannedChange::of_shutdown(cx.log.image(), &ids)))
+        {
             lines.extend(failed.iter().map(|(id, reason)| format!("fencing broker {id}: {reason}")));
             let brokers = ids.into_iter().map(|id| (id, cx.log.image().brokers()[&id].epoch)).collect();
             records.push(MetadataRecord::FenceBrokers { brokers });
@@ -232,7 +245,7 @@ impl Sessions {
 
         if let Some(heartbeat) = &session.heartbeat {
             if heartbeat.incarnation == broker.incarnation.0 && heartbeat.is_stopping {
-                return Some("controlled shutdown");
+                return Some(CONTROLLED_SHUTDOWN);
             }
             let node = cx.log.image().nodes().get(&broker.id);
             if heartbeat.incarnation > broker.incarnation.0

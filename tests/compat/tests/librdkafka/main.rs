@@ -13,6 +13,7 @@ mod group_faults;
 mod idempotence;
 mod interop;
 mod many_connections;
+mod planned_moves;
 mod quotas;
 mod transactions;
 mod upgrade;

@@ -37,7 +37,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 32] = [
+const LISTS: [(&[Mutant], &[&str]); 33] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -56,6 +56,7 @@ const LISTS: [(&[Mutant], &[&str]); 32] = [
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
     (healing::SHARD_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
+    (healing::DRAIN_MUTANTS, &["--cluster", "--scenario", "planned-moves"]),
     (healing::SICK_NODE_MUTANTS, &["--cluster", "--scenario", "sick-node"]),
     (healing::ALL_SLOW_MUTANTS, &["--cluster", "--scenario", "all-slow"]),
     (healing::BALANCER_MUTANTS, &["--cluster", "--scenario", "balancer"]),

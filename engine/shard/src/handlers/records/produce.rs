@@ -26,11 +26,17 @@ use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::types::ShardId;
+use corelog_metadata::ids::{PartitionIndex, TopicId};
+use corelog_metadata::planned_change::PartitionSet;
 use corelog_metadata::{MetadataImage, TopicImage};
 use corelog_partition::AckPoint;
 use corelog_partition::transaction_writes::Verdict;
 use corelog_wire::api::produce::{ProduceRequest, TopicProduceData};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::decoder::Decoder;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::header::RequestHeader;
+use corelog_wire::message::Message;
 use corelog_wire::record_batch::import::ACKS_IMPORT;
 use smallvec::SmallVec;
 
@@ -171,6 +177,27 @@ impl SuspendedProduce {
 #[inline]
 fn find_topic<'i>(image: &'i MetadataImage, version: i16, topic: &TopicProduceData<'_>) -> Option<&'i Arc<TopicImage>> {
     if version >= FIRST_WITH_TOPIC_IDS { image.topic_by_id(topic.topic_id) } else { image.topic_by_name(topic.name) }
+}
+
+/// Returns whether `frame` is a Produce request with a partition that satisfies `predicate`, which also gets its `acks`.
+#[cold]
+pub(crate) fn any_partition(
+    cx: &Context<'_>,
+    frame: &[u8],
+    predicate: impl Fn((TopicId, PartitionIndex), i16) -> bool,
+) -> bool {
+    let mut body = Decoder::new(frame);
+    let Ok(header) = RequestHeader::decode(&mut body) else { return false };
+    let version = header.request_api_version;
+    if header.api() != Some(ApiKey::Produce) || !ApiKey::Produce.serves(version) {
+        return false;
+    }
+    let Ok(request) = ProduceRequest::decode(&mut body, version) else { return false };
+
+    request.topic_data.iter().any(|topic| {
+        let Some(known) = find_topic(cx.metadata.image(), version, &topic) else { return false };
+        topic.partition_data.iter().any(|it| predicate((known.id(), PartitionIndex(it.index)), request.acks))
+    })
 }
 
 fn unknown_topic(version: i16) -> ErrorCode {
@@ -366,6 +393,15 @@ impl DelayedProduce {
     pub(crate) fn remote_owner(&self) -> Option<ShardId> {
         let owner = self.pending_shards.first().copied()?;
         self.partitions.iter().all(|partition| partition.remote_shard == Some(owner)).then_some(owner)
+    }
+
+    /// Returns whether the request has a batch for one of `partitions`.
+    pub(crate) fn writes_to(&self, partitions: &PartitionSet) -> bool {
+        self.topics.iter().any(|topic| {
+            let TopicName::Known(known) = &topic.name else { return false };
+            let results = &self.partitions[topic.partitions.clone()];
+            results.iter().any(|result| partitions.contains(&(known.id(), PartitionIndex(result.index))))
+        })
     }
 
     fn is_complete(&self) -> bool {

@@ -28,6 +28,30 @@ pub(super) const SHARD_MUTANTS: &[Mutant] = &[
     },
 ];
 
+pub(super) const DRAIN_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "shutdown-not-drained",
+        breaks: "a controlled shutdown moves leaders that have writes in flight",
+        file: "replication/control/src/plane/sessions.rs",
+        original: "*reason != CONTROLLED_SHUTDOWN",
+        mutated: "MUTANT || *reason != CONTROLLED_SHUTDOWN",
+    },
+    Mutant {
+        name: "reassignment-not-drained",
+        breaks: "a reassignment removes a leader that has writes in flight",
+        file: "replication/metadata/src/planned_change.rs",
+        original: "it.removing.contains(&leader)",
+        mutated: "it.removing.contains(&leader) && !MUTANT",
+    },
+    Mutant {
+        name: "producers-resume-before-adoption",
+        breaks: "producers get errors while a log moves between shards",
+        file: "engine/shard/src/server/drains.rs",
+        original: "awaits_log(cx, *key)",
+        mutated: "awaits_log(cx, *key) && !MUTANT",
+    },
+];
+
 pub(super) const SICK_NODE_MUTANTS: &[Mutant] = &[
     Mutant {
         name: "demoted-follower-rejoins",
