@@ -203,9 +203,9 @@ impl ReplicaChecker {
                 let is_unclean = assignment.leader.is_some_and(|id| !was_candidate(id) || !is_intact(id));
                 let is_lossy = allows_unclean && is_unclean;
                 // A damaged node's registration may have removed it already, so the previous state counts too.
+                let has_loss = !partition.damaged.is_empty() || !self.changed.is_empty();
                 let is_exhausted = before.is_some_and(|before| !candidates(before).any(is_intact))
-                    || !candidates(assignment).any(is_intact)
-                        && !(partition.damaged.is_empty() && self.changed.is_empty());
+                    || has_loss && !candidates(assignment).any(is_intact);
                 if is_lossy || is_exhausted {
                     partition.set_lossy(now_us, topic, assignment.index, history);
                 }
