@@ -276,7 +276,7 @@ fn duplicate_node_id_is_refused() {
 }
 
 #[test]
-fn empty_disk_rejoins_and_the_replaced_directory_is_refused() {
+fn empty_disk_rejoins_and_so_does_the_replaced_directory() {
     // The founder replays memberships in which its id was the only voter.
     for host in [1, 3] {
         let mut cluster = TestCluster::new(3);
@@ -295,8 +295,10 @@ fn empty_disk_rejoins_and_the_replaced_directory_is_refused() {
 
         cluster.kill(host);
         *cluster.host(host) = old;
-        cluster.start(host).unwrap();
-        cluster.expect_fatal(host, "which replaced this one");
+        cluster.join(host);
+        assert_eq!(cluster.image(2).nodes()[&id].directory_id, cluster.directory_id(host));
+        assert_eq!(cluster.count_lines(&format!("removing node {host} from the quorum")), 2);
+        cluster.wait(|it| is_in_sync(it) && it.members(2, Voter) == [1, 2, 3]);
     }
 }
 
@@ -488,8 +490,11 @@ fn brokers_that_fail_together_stay_eligible() {
     cluster.wait(|cluster| cluster.is_fenced(1, 5));
 
     cluster.join(3);
-    let partitions = cluster.image(1).topic_by_name("t").unwrap().partitions();
-    assert!(partitions.iter().all(|partition| partition.leader == Some(BrokerId(3))), "{partitions:?}");
+    let waited = cluster.wait(|it| {
+        let partitions = it.image(1).topic_by_name("t").unwrap().partitions();
+        partitions.iter().all(|partition| partition.leader == Some(BrokerId(3)))
+    });
+    assert!((2_500..4_000).contains(&waited.as_millis()), "the others have one session timeout to start: {waited:?}");
 }
 
 #[test]
