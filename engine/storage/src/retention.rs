@@ -41,6 +41,9 @@ impl ExpiryClock {
     /// The time after which a larger one does.
     const STEP_DELAY: Micros = Micros::from_secs(900);
 
+    /// The longest time since the newest record that a start takes on trust, in milliseconds.
+    const DOWNTIME_MAX_MS: i64 = 3_600_000;
+
     /// Returns the Unix time in milliseconds.
     #[inline]
     pub(crate) fn read(&self, now: Now) -> i64 {
@@ -48,6 +51,17 @@ impl ExpiryClock {
         let elapsed_ms = now.monotonic.saturating_duration_since(trusted.monotonic).as_millis();
         let expected_ms = trusted.wall_ms.saturating_add_unsigned(elapsed_ms);
         if now.wall_ms.saturating_sub(expected_ms) > Self::STEP_MAX_MS { expected_ms } else { now.wall_ms }
+    }
+
+    /// Takes the first reading. A server can boot with a wrong clock, and would then delete the other replicas' records too. So a
+    /// time long after the newest replicated record counts as a step.
+    #[cold]
+    fn start(&mut self, now: Now, partitions: &LogTable) {
+        let segments = partitions.iter().filter(|log| log.is_replicated).flat_map(|log| log.segments.iter());
+        let newest_ms =
+            segments.map(|segment| segment.max_timestamp_ms).filter(|ms| (0..=now.wall_ms).contains(ms)).max();
+        let wall_ms = newest_ms.map_or(now.wall_ms, |ms| now.wall_ms.min(ms.saturating_add(Self::DOWNTIME_MAX_MS)));
+        self.trusted = Some(Now { wall_ms, ..now });
     }
 
     fn update(&mut self, now: Now) {
@@ -102,6 +116,9 @@ impl Retention {
             return;
         }
         self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
+        if self.clock.trusted.is_none() {
+            self.clock.start(now, partitions);
+        }
         self.clock.update(now);
         let now_ms = self.clock.read(now);
 

@@ -90,6 +90,7 @@ pub struct LogStore {
     moves: Moves,
     /// See [`Self::take_awaited`].
     pub(crate) awaited: Vec<(TopicId, i32)>,
+    pub(crate) was_journal_torn: bool,
     events: LogEvents,
     counts: LogCounts,
     commits: CommitStats,
@@ -184,6 +185,7 @@ impl LogStore {
             truncations: Truncations::default(),
             moves: Moves::default(),
             awaited: Vec::new(),
+            was_journal_torn: false,
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
             counts: LogCounts::default(),
@@ -761,6 +763,11 @@ impl LogStore {
         if log.is_replicated {
             self.set_high_watermark_hint(id, offset);
         }
+    }
+
+    /// Returns whether recovery has discarded an invalid commit at the end of the journal.
+    pub fn was_journal_torn(&self) -> bool {
+        self.was_journal_torn
     }
 
     /// Sets whether `retention.ms` and `retention.bytes` advance a partition's log start offset. At first they do.

@@ -360,10 +360,9 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_broker(out, broker_id);
             put_list(out, partitions, put_topic_partition);
         }
-        MetadataRecord::ReportLogs { broker_id, epoch, has_waited, reports } => {
+        MetadataRecord::ReportLogs { broker_id, epoch, reports } => {
             out.extend_from_slice(&[REPORT_LOGS, VERSION]);
             put_broker_epoch(out, &(*broker_id, *epoch));
-            out.push(u8::from(*has_waited));
             put_list(out, reports, recovery::put_report);
         }
         MetadataRecord::LoadRecovery { topic_id, partition, state } => {

@@ -133,6 +133,11 @@ impl PartitionAssignment {
         self.isr.contains(&broker) || self.elr.contains(&broker)
     }
 
+    /// Returns the replicas that an unclean election chooses from.
+    pub(crate) fn unclean_choices(&self) -> &[BrokerId] {
+        if self.leader.is_some() { &self.recovery.ahead } else { &self.replicas }
+    }
+
     /// Checks the invariants that do not depend on the rest of the image.
     pub(crate) fn check(&self) -> Result<(), ApplyError> {
         check_replicas(&self.replicas, limits::REPLICAS_WHILE_REASSIGNING_MAX)?;
@@ -306,6 +311,7 @@ impl<'a> Transition<'a> {
     fn expand_isr(&mut self, id: BrokerId) {
         remove(&mut self.new.elr, id);
         insert(&mut self.new.isr, id);
+        self.new.recovery.ahead.retain(|other| *other != id);
     }
 
     /// Removes a replica from the candidates.
@@ -391,6 +397,7 @@ impl<'a> Transition<'a> {
         }
         self.disqualify(id);
         remove(&mut self.new.last_known_elr, id);
+        self.new.recovery.ahead.retain(|other| *other != id);
 
         // Without a leader, nothing was committed while the directory was missing.
         let recovery = &mut self.new.recovery;
@@ -401,7 +408,7 @@ impl<'a> Transition<'a> {
     }
 
     /// Applies one report of [`crate::MetadataRecord::ReportLogs`].
-    pub(crate) fn report_log(&mut self, id: BrokerId, report: &LogReport, has_waited: bool) {
+    pub(crate) fn report_log(&mut self, id: BrokerId, report: &LogReport) {
         if self.old.leader_epoch != report.leader_epoch || !self.old.replicas.contains(&id) || !self.is_available(id) {
             return;
         }
@@ -410,6 +417,8 @@ impl<'a> Transition<'a> {
             // The leader cannot have committed anything without this candidate, but the others may have copied its log.
             if self.old.is_candidate(id) {
                 self.elect_alone(id);
+            } else {
+                self.new.recovery.set_ahead(id);
             }
             return;
         }
@@ -418,7 +427,7 @@ impl<'a> Transition<'a> {
             self.new.recovery.forget_log(id);
             self.new.recovery.logs.push((id, report.log));
         }
-        self.awaits_absent = !(has_waited && self.old.is_candidate(id));
+        self.awaits_absent = !(report.has_waited && self.old.is_candidate(id));
     }
 
     /// Makes a replica the only candidate, and so the leader.
@@ -433,17 +442,22 @@ impl<'a> Transition<'a> {
         self.new.replicas.iter().copied().filter(|id| members.contains(id) && self.is_available(*id)).collect()
     }
 
-    /// Returns the ELR member that takes over from an empty ISR, unless the election must wait.
-    fn choose_from_elr(&self) -> Option<BrokerId> {
+    /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited.
+    fn elect_from_elr(&mut self) {
         let PartitionAssignment { elr, recovery, .. } = &self.new;
         let available = self.available(elr);
-        if self.tracks_recovery && elr.len() > 1 {
-            let awaited = if self.awaits_absent { elr } else { &available };
-            if awaited.iter().any(|id| recovery.log(*id).is_none() || !available.contains(id)) {
-                return None;
-            }
+        let corrupt = self.available(&recovery.corrupt);
+        let must_compare = self.tracks_recovery && elr.len() + corrupt.len() > 1;
+        let lacks_report = available.iter().chain(&corrupt).any(|id| recovery.log(*id).is_none());
+        if must_compare && (lacks_report || (self.awaits_absent && available.len() < elr.len())) {
+            return;
         }
-        recovery.most_complete(&available)
+
+        let Some(leader) = recovery.most_complete(&available) else { return };
+        if must_compare && available.len() == 1 {
+            self.new.recovery.keep_longer_logs(leader);
+        }
+        self.expand_isr(leader);
     }
 
     /// Applies a leader's ISR change, unless it is based on an older partition epoch.
@@ -491,25 +505,23 @@ impl<'a> Transition<'a> {
         self.bump_leader_epoch();
     }
 
-    /// Elects the most complete available replica if there is no leader. Committed records may be lost.
+    /// Elects the most complete available replica if there is no leader, and otherwise one that is ahead. Committed records may be
+    /// lost.
     pub(crate) fn elect_unclean(&mut self) {
-        if self.new.leader.is_some() {
-            return;
-        }
-
         // A clean election is under way.
-        if self.tracks_recovery && !self.available(&self.new.elr).is_empty() {
+        if self.old.leader.is_none() && self.tracks_recovery && !self.available(&self.new.elr).is_empty() {
             self.awaits_absent = false;
             return;
         }
 
         // Of equal logs, prefer the last known ELR, and then the replicas that predate a reassignment.
-        let mut available = self.available(&self.new.replicas);
+        let mut available = self.available(self.old.unclean_choices());
         available.sort_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
         let Some(id) = self.new.recovery.most_complete(&available) else { return };
 
         self.elect_alone(id);
         self.new.recovery.forget_replica(id);
+        self.new.recovery.ahead.clear();
         if self.tracks_recovery {
             self.new.recovery.unclean_epoch = LeaderEpoch(self.old.leader_epoch.0.saturating_add(1));
         }
@@ -590,10 +602,8 @@ impl<'a> Transition<'a> {
             self.shrink_isr(id);
         }
 
-        if self.new.isr.is_empty()
-            && let Some(id) = self.choose_from_elr()
-        {
-            self.expand_isr(id);
+        if self.new.isr.is_empty() {
+            self.elect_from_elr();
         }
 
         self.complete_reassignment();

@@ -112,15 +112,13 @@ pub enum MetadataRecord {
         partitions: Vec<(TopicId, PartitionIndex)>,
     },
     /// Reports a broker's logs for the elections of partitions without a leader. A report for a partition with a leader states
-    /// that the leader lacks committed records, and elects the broker if it is a candidate. A report is skipped if an epoch is
-    /// stale. Requires peer protocol version 5 on all nodes.
+    /// that the leader lacks committed records, and elects the broker if it is a candidate, or else lists it as
+    /// [ahead](RecoveryState::ahead). A report is skipped if an epoch is stale. Requires peer protocol version 5 on all nodes.
     ReportLogs {
         /// The broker.
         broker_id: BrokerId,
         /// The registration of the reporting process.
         epoch: BrokerEpoch,
-        /// Whether the broker has run for long enough that elections need not wait for absent candidates.
-        has_waited: bool,
         /// The reports, which apply independently.
         reports: Vec<LogReport>,
     },
@@ -167,7 +165,7 @@ pub enum MetadataRecord {
     },
     /// Elects leaders (KIP-460). Partitions where that is not possible or not needed are skipped.
     ElectLeaders {
-        /// Whether to elect any unfenced replica of an offline partition, instead of the preferred replica.
+        /// Whether to elect any unfenced replica of an offline partition, or one that is ahead, instead of the preferred replica.
         is_unclean: bool,
         /// The partitions.
         partitions: Vec<(TopicId, PartitionIndex)>,

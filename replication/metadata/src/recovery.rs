@@ -39,6 +39,8 @@ pub struct LogReport {
     pub leader_epoch: LeaderEpoch,
     /// The log.
     pub log: LogRange,
+    /// Whether the broker has run for long enough that the election need not wait for absent candidates.
+    pub has_waited: bool,
 }
 
 /// The part of a partition's state that only failures change.
@@ -48,6 +50,8 @@ pub struct RecoveryState {
     pub unclean_epoch: LeaderEpoch,
     /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are reset.
     pub corrupt: Vec<BrokerId>,
+    /// The replicas that may have committed records which the candidates lack. They keep their logs until the operator decides.
+    pub ahead: Vec<BrokerId>,
     /// While there is no leader, the logs that have been reported.
     pub logs: Vec<(BrokerId, LogRange)>,
     /// While there is no leader, the data directories that held candidates and that their brokers have started without.
@@ -73,7 +77,23 @@ impl RecoveryState {
     pub(crate) fn forget_replica(&mut self, broker: BrokerId) {
         self.forget_log(broker);
         self.corrupt.retain(|id| *id != broker);
+        self.ahead.retain(|id| *id != broker);
         self.missing_directories.retain(|(id, _)| *id != broker);
+    }
+
+    pub(crate) fn set_ahead(&mut self, broker: BrokerId) {
+        if !self.ahead.contains(&broker) {
+            self.ahead.push(broker);
+        }
+    }
+
+    /// Keeps the corrupt replicas whose logs continue beyond that of `leader`, which no other candidate has confirmed.
+    pub(crate) fn keep_longer_logs(&mut self, leader: BrokerId) {
+        for id in self.corrupt.clone() {
+            if self.log_or_empty(id).offset_count() > 0 && self.most_recent(&[leader, id]) == Some(id) {
+                self.set_ahead(id);
+            }
+        }
     }
 
     /// Returns the replica with the most complete log, and the first of equal ones.

@@ -207,8 +207,8 @@ impl MetadataImage {
                 self.register_broker(broker, *previous, undo)
             }
             MetadataRecord::ReplicasLost { broker_id, partitions } => self.lose_replicas(*broker_id, partitions, undo),
-            MetadataRecord::ReportLogs { broker_id, epoch, has_waited, reports } => {
-                self.report_logs((*broker_id, *epoch), *has_waited, reports, undo)
+            MetadataRecord::ReportLogs { broker_id, epoch, reports } => {
+                self.report_logs((*broker_id, *epoch), reports, undo)
             }
             MetadataRecord::FenceBrokers { brokers } => self.set_fenced(brokers, true, undo),
             MetadataRecord::UnfenceBroker { broker_id, epoch } => self.set_fenced(&[(*broker_id, *epoch)], false, undo),

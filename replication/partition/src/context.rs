@@ -5,11 +5,13 @@ use alloc::vec::Vec;
 
 use corelog_base::config::{BrokerConfig, Endpoint};
 use corelog_base::io::{Action, LogLevel, PeerAddress, PeerTarget};
-use corelog_base::types::{Now, ShardId, ShardTopology};
+use corelog_base::types::{Durability, Now, ShardId, ShardTopology};
 use corelog_control::metadata::Metadata;
-use corelog_metadata::ids::{BrokerEpoch, BrokerId};
+use corelog_metadata::controller::allows_unclean_election;
+use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataImage, PartitionAssignment};
 use corelog_storage::LogStore;
+use corelog_storage::log::partition_log::PartitionLog;
 use corelog_wire::ids::TopicId;
 
 /// The shard state that replication borrows for the duration of one event.
@@ -47,6 +49,21 @@ impl<'a> ReplicaContext<'a> {
     /// Returns the shard of this node that owns a partition.
     pub(crate) fn owner(&self, topic_id: TopicId, partition: &PartitionAssignment) -> ShardId {
         self.topology.owner(BrokerId(self.config.node_id), topic_id, partition)
+    }
+
+    /// Returns whether the settings of a log's topic accept the loss of committed records.
+    pub(crate) fn accepts_loss(&self, log: &PartitionLog) -> bool {
+        let Some(topic) = self.image.topic_by_id(log.topic_id()) else { return true };
+        let by_default = self.config.replication.unclean_election_default;
+        log.config().durability != Durability::Fsync
+            || allows_unclean_election(self.image, topic, BrokerId(self.config.node_id), by_default)
+    }
+
+    /// Returns whether a log is listed as ahead of its leader's, and must be kept until the operator decides.
+    pub(crate) fn awaits_operator(&self, log: &PartitionLog) -> bool {
+        let partition = self.image.partition(log.topic_id(), PartitionIndex(log.index()));
+        partition.is_some_and(|it| it.recovery.ahead.contains(&BrokerId(self.config.node_id)))
+            && !self.accepts_loss(log)
     }
 
     /// Returns this shard's share of a node-wide rate.

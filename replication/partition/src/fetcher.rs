@@ -15,9 +15,8 @@ use core::fmt::Display;
 use bytes::{Buf, Bytes};
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
-use corelog_base::types::{ConnectionId, Durability, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
+use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
 use corelog_metadata::BrokerList;
-use corelog_metadata::controller::allows_unclean_election;
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{FollowerAppendError, PartitionId, Reserve, TruncateError};
@@ -588,12 +587,15 @@ impl Session {
                     StreamAction::Resubscribe
                 }
             },
-            UpdateKind::Diverged { end, .. } if must_keep_records(cx, log, end) => {
+            UpdateKind::Diverged { .. } | UpdateKind::Reset(_) if cx.awaits_operator(log) => {
+                following.failures = Following::APPEND_FAILED;
+                StreamAction::Resubscribe
+            }
+            UpdateKind::Diverged { epoch, end } if must_keep_records(cx, log, LeaderEpoch(epoch), end) => {
                 if !following.is_ahead {
                     let message = format!(
-                        "not truncating {}-{}: its leader, broker {}, lacks the committed offsets {end} to {}. If this replica \
-                         does not take over, elect it by stopping the other replicas and running `corelog cluster \
-                         elect-leaders --unclean`, or discard those records with unclean.leader.election.enable=true on the topic",
+                        "not truncating {}-{}: its leader, broker {}, lacks committed records up to offset {}; unless this \
+                         replica takes over, `corelog cluster health` shows the choices",
                         log.topic(),
                         log.index(),
                         following.leader.broker,
@@ -682,22 +684,25 @@ fn advance_high_watermark(
     assert!(current >= previous, "only a truncation lowers a follower's high watermark");
 }
 
-/// Returns whether a log has committed records from `leader_end` on, whose loss the operator has not accepted.
-fn must_keep_records(cx: &ReplicaContext<'_>, log: &PartitionLog, leader_end: Offset) -> bool {
-    if leader_end.max(log.log_start()) >= high_watermark(log) || !cx.image.tracks_recovery() {
+/// Returns the offset up to which a log agrees with the leader's, whose `epoch` ends at `leader_end` (KIP-101, KIP-279).
+fn common_end(log: &PartitionLog, epoch: LeaderEpoch, leader_end: Offset) -> Offset {
+    end_of_epoch(log, epoch).map_or(leader_end, |own| own.end.min(leader_end))
+}
+
+/// Returns whether a diverged log has committed records that the leader lacks, and whose loss the operator has not accepted.
+fn must_keep_records(cx: &ReplicaContext<'_>, log: &PartitionLog, epoch: LeaderEpoch, leader_end: Offset) -> bool {
+    // The copy of a compacted log can lack whole epochs.
+    let end = if log.config().cleanup_policy.compact { leader_end } else { common_end(log, epoch, leader_end) };
+    if end.max(log.log_start()) >= high_watermark(log) || !cx.image.tracks_recovery() {
         return false;
     }
-    let Some(topic) = cx.image.topic_by_id(log.topic_id()) else { return false };
-    let Some(partition) = topic.partition(PartitionIndex(log.index())) else { return false };
+    let Some(partition) = cx.image.partition(log.topic_id(), PartitionIndex(log.index())) else { return false };
     if log.epochs().latest().is_none_or(|epoch| epoch < partition.recovery.unclean_epoch) {
         return false;
     }
 
     // A candidate takes over, which loses nothing. Any other replica would wait for the operator.
-    let node = BrokerId(cx.config.node_id);
-    let accepts_loss = log.config().durability != Durability::Fsync
-        || allows_unclean_election(cx.image, topic, node, cx.config.replication.unclean_election_default);
-    partition.is_candidate(node) || !accepts_loss
+    partition.is_candidate(BrokerId(cx.config.node_id)) || !cx.accepts_loss(log)
 }
 
 /// Starts removing the records that the leader does not have. Its `epoch` ends at `leader_end` (KIP-101, KIP-279).
@@ -707,9 +712,8 @@ fn truncate_diverged(
     epoch: LeaderEpoch,
     leader_end: Offset,
 ) -> Result<(), TruncateError> {
-    // The logs can agree only as far as both have records of that epoch.
     let log = cx.logs.partition(id);
-    let end = end_of_epoch(log, epoch).map_or(leader_end, |own| own.end.min(leader_end));
+    let end = common_end(log, epoch, leader_end);
     cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
     cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic(), log.index(), log.log_end()));
 

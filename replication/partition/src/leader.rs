@@ -427,8 +427,9 @@ impl Follower {
         let directory = image.brokers().get(&self.broker).map(|broker| broker.directory_id);
         self.hold.take_if(|hold| hold.directory != directory);
 
-        self.check_compaction(log, image, broker_epoch, subscription)?;
+        // A divergence precedes a reset, because it tells the follower whether this log lacks committed records.
         check_prefix(log, subscription)?;
+        self.check_compaction(log, image, broker_epoch, subscription)?;
         self.hold = Some(CompactionHold { offset: subscription.fetch_offset, renewed_at: now, directory });
 
         // An older target may be far below the log end. Reaching it would count as having caught up, which lifts the
@@ -533,11 +534,12 @@ fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), U
         Some(first) => first.epoch <= last_epoch || offset > first.start_offset,
         None => offset > log.log_end(),
     };
-    if offset < log.log_start() || !is_comparable {
+    if !is_comparable {
         return reset;
     }
 
     match find_divergence(log, last_epoch, offset) {
+        divergence if offset < log.log_start() && divergence.is_none_or(|it| it.end >= offset) => reset,
         None => Ok(()),
         Some(EpochEnd { epoch, end }) => Err(UpdateKind::Diverged { epoch: epoch.0, end }),
     }

@@ -12,6 +12,9 @@ use crate::replica::ReplicaTable;
 
 /// A submission has no response and may be lost, so it is repeated until the metadata shows its effect.
 const RETRY: Micros = Micros::from_millis(500);
+/// The time for which the only running candidate waits for another one if its journal ended in an invalid commit. That was
+/// probably a torn write, but may have been acknowledged and then corrupted. This covers the boot of a server.
+const TORN_JOURNAL_WAIT: Micros = Micros::from_secs(300);
 const REPORTS_PER_RECORD_MAX: usize = 4_096;
 
 /// Returns the reports that elections wait for, and sets [`ReplicaTable::report_at`] if more may follow.
@@ -26,24 +29,34 @@ pub(crate) fn collect(
     let now = cx.now.monotonic;
     let broker_id = BrokerId(cx.config.node_id);
     let epoch = cx.broker_epoch?;
-    let has_waited = now >= registered_at + cx.config.replication.session_timeout();
 
     let mut reports = Vec::new();
     for log in cx.logs.iter() {
         let topic_id = log.topic_id();
         let Some(state) = cx.image.partition(topic_id, PartitionIndex(log.index())) else { continue };
         let is_candidate = state.is_candidate(broker_id);
-        let must_take_over = is_candidate && table.following(log.id()).is_some_and(|it| it.is_ahead);
-        if state.leader.is_some() && !must_take_over {
+        let is_ahead = table.following(log.id()).is_some_and(|it| it.is_ahead);
+        if state.leader.is_some() && (!is_ahead || state.recovery.ahead.contains(&broker_id)) {
             continue;
         }
         table.report_at = Some(now + RETRY);
+
+        let is_alone = state.elr.iter().all(|id| *id == broker_id || !cx.image.is_unfenced(*id));
+        let is_in_doubt = is_alone && cx.logs.was_journal_torn() && !cx.accepts_loss(log);
+        let wait = if is_in_doubt { TORN_JOURNAL_WAIT } else { cx.config.replication.session_timeout() };
+        let has_waited = now >= registered_at + wait;
 
         // The log of an earlier assignment is about to be emptied.
         let range = if state.has_replica(broker_id, log.assigned_at()) { range_of(log) } else { LogRange::EMPTY };
         let is_needed = state.recovery.log(broker_id) != Some(range) || (is_candidate && has_waited);
         if is_needed && cx.image.available_replicas(topic_id, state).contains(&broker_id) {
-            reports.push(LogReport { topic_id, partition: state.index, leader_epoch: state.leader_epoch, log: range });
+            reports.push(LogReport {
+                topic_id,
+                partition: state.index,
+                leader_epoch: state.leader_epoch,
+                log: range,
+                has_waited,
+            });
         }
     }
     if reports.is_empty() || !cx.image.tracks_recovery() {
@@ -55,7 +68,7 @@ pub(crate) fn collect(
         cx.image.partition(report.topic_id, report.partition).is_some_and(|it| it.recovery.log(broker_id).is_some())
     });
     reports.truncate(REPORTS_PER_RECORD_MAX);
-    Some(MetadataRecord::ReportLogs { broker_id, epoch, has_waited, reports })
+    Some(MetadataRecord::ReportLogs { broker_id, epoch, reports })
 }
 
 fn range_of(log: &PartitionLog) -> LogRange {

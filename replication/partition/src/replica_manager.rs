@@ -764,6 +764,15 @@ impl Replicas {
         if !self.is_leader(id) {
             let leader = Leader::new(cx.logs.partition(id));
             self.table.set_role(cx.logs, id, Role::Leader(leader));
+
+            // The operator has chosen this log. Below `min.insync.replicas`, it would be readable only up to its last checkpoint.
+            let is_only_candidate = partition.isr.len() == 1 && partition.elr.is_empty();
+            if is_only_candidate
+                && partition.leader_epoch.0 > 0
+                && partition.leader_epoch == partition.recovery.unclean_epoch
+            {
+                cx.logs.set_replicated_end(id, cx.logs.durable_end_offset(id));
+            }
         }
 
         let leader = self.table.leader_mut(id).expect("set above");
@@ -925,6 +934,10 @@ impl Replicas {
                 if log.log_start() == log.log_end() {
                     repair.source = state.leader;
                 }
+            }
+
+            if cx.awaits_operator(log) {
+                return true;
             }
 
             // Only an in-sync replica is known to have every committed record.

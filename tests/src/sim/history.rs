@@ -170,7 +170,7 @@ pub struct History {
     /// The disk corrupts data silently, so only integrity violations count.
     pub allows_data_loss: bool,
     has_been_lossy: bool,
-    /// The topics with a leader that has lost committed records unnoticed.
+    /// The topics with a leader that may have lost committed records unnoticed.
     pub forked: BTreeSet<String>,
     /// The broker may send a range that was corrupted after its verification, so clients may see CRC errors.
     pub is_zero_copy: bool,

@@ -209,7 +209,9 @@ impl ReplicaChecker {
                 if is_lossy || is_exhausted {
                     partition.set_lossy(now_us, topic, assignment.index, history);
                 }
-                if partition.is_lossy && !self.changed.is_empty() {
+                let recovery = &assignment.recovery;
+                let is_undecidable = recovery.ahead.iter().any(|id| recovery.corrupt.contains(id));
+                if is_undecidable || (partition.is_lossy && !self.changed.is_empty()) {
                     history.forked.insert(topic.name().to_owned());
                 }
                 let deleted = history.deleted_below(topic.name(), assignment.index.0);
@@ -285,7 +287,8 @@ impl ReplicaChecker {
         let Some(assignment) = history.metadata.partition(log.topic_id(), PartitionIndex(log.index())) else {
             return Ok(());
         };
-        if !partition.is_lossy {
+        let is_corrupt = partition.unnoticed.contains(&node) && has_lost_batches(log);
+        if !partition.is_lossy && !is_corrupt {
             partition.check_committed(log, before.map_or(log_start, |before| before.high_watermark.max(log_start)))?;
             let checked =
                 partition.check_candidates(assignment, Offset(history.deleted_below(log.topic(), log.index())));
@@ -418,7 +421,8 @@ impl Partition {
         }
 
         let Some(leader) = after.leader.filter(|leader| !before.isr.contains(leader)) else { return false };
-        let is_better = |id| image.is_unfenced(id) && !self.incomplete.contains(&id);
+        let is_better =
+            |id| image.is_unfenced(id) && !self.incomplete.contains(&id) && !after.recovery.corrupt.contains(&id);
         self.unnoticed.contains(&leader) && !candidates(before).any(is_better)
     }
 

@@ -96,7 +96,7 @@ fn corrupt_last_commit_of_the_leader_loses_nothing_after_an_outage() {
 #[test]
 #[ignore = "full tier"]
 fn corrupt_survivor_keeps_its_other_records_for_an_unclean_election() {
-    let (mut cluster, replicas) = start(3, 2, 1);
+    let (mut cluster, replicas) = start(3, 2, 2);
     let survivor = replicas[0];
     let mut expected = produce_singly(&cluster, survivor);
     kill_all(&mut cluster);
@@ -113,6 +113,23 @@ fn corrupt_survivor_keeps_its_other_records_for_an_unclean_election() {
     // A new replica copies the log with its gap.
     cluster.add(replicas[1]);
     client_of(&cluster, survivor).wait_in_sync("t", 2);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn only_candidate_with_an_invalid_last_commit_waits_for_a_late_one() {
+    let (mut cluster, replicas) = start(3, 2, 1);
+    let expected = produce_singly(&cluster, replicas[0]);
+    kill_all(&mut cluster);
+    flip_bit(cluster.node(replicas[0]), &expected[19]);
+
+    let early: Vec<_> = cluster.ids().into_iter().filter(|id| *id != replicas[1]).collect();
+    restart_together(&mut cluster, &early);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.restart(replicas[1]);
+    let mut client = client_of(&cluster, replicas[1]);
+    client.wait_in_sync("t", 2);
+    assert!(client.read("t", 0, 1) == expected);
 }
 
 #[test]
@@ -167,14 +184,15 @@ fn eligible_replica_takes_over_from_a_leader_that_lacks_committed_records() {
 #[test]
 #[ignore = "full tier"]
 fn other_replica_keeps_committed_records_until_the_operator_decides() {
-    let (mut cluster, replicas, expected) = restore_leader_during_maintenance(1);
-    assert!(corelog(cluster.node(replicas[1]), "cluster health").contains("under-replicated"));
+    let (cluster, replicas, expected) = restore_leader_during_maintenance(1);
+    let node = cluster.node(replicas[1]);
+    let remedy = "cluster elect-leaders --unclean --topic t:0";
+    wait_until("health gives the remedy", || corelog(node, "cluster health").contains(remedy));
 
-    assert!(cluster.node_mut(replicas[0]).stop().success());
     let mut client = client_of(&cluster, replicas[1]);
-    client.wait_for_partitions("t", |it| it.leader.is_none());
-    corelog(cluster.node(replicas[1]), "cluster elect-leaders --unclean --yes");
-    cluster.restart(replicas[0]);
+    client.produce("t", 0, &values("other", 30));
+
+    corelog(node, &format!("{remedy} --yes"));
     client.wait_in_sync("t", 2);
     assert!(client.read("t", 0, 1) == expected);
 }

@@ -162,7 +162,7 @@ impl Drains {
                 }
                 Some(DrainStep::Resume) | None => false,
             };
-            if let Some(step) = drain.step.take_if(|_| is_complete) {
+            if is_complete && let Some(step) = drain.step.take() {
                 services.outbox.send(cx.topology.control_id(), ControlMessage::Drain(*id, step), cx.actions);
             }
         }

@@ -47,6 +47,7 @@ impl StoreBuilder<'_> {
         mut ids: Ids,
     ) -> Result<(ShardTopology, LogStore), StartError> {
         let Self { config, image, .. } = *self;
+        let was_journal_torn = shard.journal.is_torn;
         let lost_files = core::mem::take(&mut shard.journal.lost_backlog_files);
         let mut journal = Journal::start(recovery.disk, shard.journal, recovery.incarnation, &mut ids)?;
         journal.set_checkpoint_generation(shard.generation);
@@ -56,6 +57,7 @@ impl StoreBuilder<'_> {
         let write_back = WriteBack::new(shard.dir, recovery.incarnation, shard.generation, &limits);
         let mut logs = LogStore::new(self.block, ids, journal, limits, write_back, Arc::clone(&self.device));
         logs.set_metadata_offset(image.offset().0);
+        logs.was_journal_torn = was_journal_torn;
         logs.log_dirs.usable = config.usable_log_dirs();
         logs.log_dirs.move_throttle = self.move_throttle.clone();
         logs.set_move_rate(config.move_throttle);

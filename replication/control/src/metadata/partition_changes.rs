@@ -86,7 +86,8 @@ impl PartitionChanges {
 
 /// A partition without a leader has an empty ISR, so only a member of its ELR is a clean choice.
 fn is_unclean_election(old: &PartitionAssignment, new: &PartitionAssignment) -> bool {
-    old.leader.is_none() && new.leader.is_some_and(|leader| !old.elr.contains(&leader))
+    let has_replaced_leader = new.recovery.unclean_epoch > old.recovery.unclean_epoch;
+    has_replaced_leader || (old.leader.is_none() && new.leader.is_some_and(|leader| !old.elr.contains(&leader)))
 }
 
 fn describe(topic: &str, old: &PartitionAssignment, new: &PartitionAssignment) -> String {

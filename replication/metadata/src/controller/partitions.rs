@@ -29,11 +29,13 @@ pub fn elect_leader(
     };
 
     let preferred = partition.replicas[0];
-    if partition.leader.is_some_and(|leader| is_unclean || leader == preferred) {
+    let choices = partition.unclean_choices();
+    let is_needed = if is_unclean { !choices.is_empty() } else { partition.leader != Some(preferred) };
+    if !is_needed {
         Err(Rejection::new(ErrorCode::ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."))
     } else if !is_unclean && !partition.isr.contains(&preferred) {
         Err(Rejection::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, "The preferred leader was not available."))
-    } else if image.available_replicas(found.id(), partition).is_empty() {
+    } else if is_unclean && !image.available_replicas(found.id(), partition).iter().any(|id| choices.contains(id)) {
         Err(Rejection::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, "No replica of the partition is available."))
     } else {
         Ok((found.id(), partition.index))

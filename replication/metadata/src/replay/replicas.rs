@@ -75,7 +75,6 @@ impl MetadataImage {
     pub(super) fn report_logs(
         &mut self,
         (broker, epoch): (BrokerId, BrokerEpoch),
-        has_waited: bool,
         reports: &[LogReport],
         undo: &mut UndoLog,
     ) -> Result<(), ApplyError> {
@@ -83,9 +82,7 @@ impl MetadataImage {
             return Ok(());
         }
         for report in reports {
-            self.update_partition(report.topic_id, report.partition, undo, |it| {
-                it.report_log(broker, report, has_waited)
-            })?;
+            self.update_partition(report.topic_id, report.partition, undo, |it| it.report_log(broker, report))?;
         }
         Ok(())
     }

@@ -83,15 +83,16 @@ fn recovery_records() -> [(&'static str, MetadataRecord); 2] {
     let partition = PartitionIndex(1);
     let broker_id = BrokerId(2);
     let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5) };
-    let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log }];
+    let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log, has_waited: true }];
     let state = RecoveryState {
         unclean_epoch: LeaderEpoch(7),
         corrupt: vec![BrokerId(8)],
+        ahead: vec![BrokerId(12)],
         logs: vec![(broker_id, log)],
         missing_directories: vec![(BrokerId(9), DirectoryId([10; 16]))],
     };
     [
-        ("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), has_waited: true, reports }),
+        ("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), reports }),
         ("load recovery", MetadataRecord::LoadRecovery { topic_id: TOPIC, partition, state }),
     ]
 }

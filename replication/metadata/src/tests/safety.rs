@@ -105,8 +105,14 @@ impl World {
                     end: self.logs[at].ends.get(&broker_id).map_or(0, |end| *end as i64),
                     ..LogRange::EMPTY
                 };
-                let reports = vec![LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log }];
-                MetadataRecord::ReportLogs { broker_id, epoch, has_waited: self.rng.bool(), reports }
+                let reports = vec![LogReport {
+                    topic_id,
+                    partition,
+                    leader_epoch: state.leader_epoch,
+                    log,
+                    has_waited: self.rng.bool(),
+                }];
+                MetadataRecord::ReportLogs { broker_id, epoch, reports }
             }
             (15..21, Some(leader)) => {
                 let Logs { high_watermark, ends, .. } = &mut self.logs[at];
@@ -215,7 +221,8 @@ impl World {
         assert_eq!(new.check(), Ok(()), "{}", context());
         assert!(new.isr.iter().all(|id| image.is_unfenced(*id)), "fenced ISR member: {}", context());
         let is_awaited = |id: &BrokerId| !image.is_unfenced(*id) || new.recovery.log(*id).is_none();
-        let awaits_logs = image.tracks_recovery() && new.elr.len() > 1 && new.elr.iter().any(is_awaited);
+        let compared = || new.elr.iter().chain(&new.recovery.corrupt);
+        let awaits_logs = image.tracks_recovery() && compared().count() > 1 && compared().any(is_awaited);
         assert!(
             new.leader.is_some() || awaits_logs || !new.elr.iter().any(|id| image.is_unfenced(*id)),
             "offline: {}",
@@ -227,8 +234,8 @@ impl World {
 
         let is_kept = |id: &BrokerId| new.replicas.contains(id) && new.assigned_at(*id) == old.assigned_at(*id);
         logs.ends.retain(|id, _| is_kept(id));
-        let is_unclean =
-            matches!(record, MetadataRecord::ElectLeaders { is_unclean: true, .. }) && old.leader.is_none();
+        let is_unclean = matches!(record, MetadataRecord::ElectLeaders { is_unclean: true, .. })
+            && (old.leader.is_none() || old.leader != new.leader);
         if is_unclean && new.leader.is_some() {
             logs.high_watermark = 0;
             logs.ends.clear();

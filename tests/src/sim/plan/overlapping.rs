@@ -14,6 +14,10 @@ impl Plan {
     pub(super) fn overlapping_faults(seed: u64) -> Self {
         let mut random = Random::for_stream(seed, 0);
         let mut plan = Self::healthy_cluster(seed, &mut random, 3, 50);
+        for node in &mut plan.nodes {
+            node.config.set("log.retention.check.interval.ms", "500").expect("the interval is valid");
+        }
+
         let mut min_isr = *random.one_of(&["1", "2"]);
         let mut replicas = 3;
         let unnoticed_loss = *random.one_of(&[DiskChange::FlipBit(0), DiskChange::Restore]);
@@ -52,15 +56,20 @@ impl Plan {
                     (random.within(&(4_000..10_000)) as u64, node, Fault::ChangeDisk(DiskChange::Mount, downtime)),
                 ]
             }
-            // A follower starts with a clock that is a month ahead, or the clock of the leader jumps.
+            // A follower has had a wrong clock since before its first record.
+            5 if seed % 16 == 13 => vec![
+                (0, Target::Follower(0), Fault::Clock(MONTH_MS)),
+                (1, Target::Follower(0), Fault::Wipe(ms(100))),
+                (8_000, ALL, Fault::Clock(0)),
+                (9_000, Target::Leader, restart(Stopped, 100, 0)),
+            ],
+            // A follower starts with a clock that is a month ahead, the clock of the leader jumps, and the follower takes over.
             5 => {
-                for node in &mut plan.nodes {
-                    node.config.set("log.retention.check.interval.ms", "500").expect("the interval is valid");
-                }
                 vec![
                     (2_000, Target::Follower(0), Fault::Clock(MONTH_MS)),
                     (2_001, Target::Follower(0), restart(Stopped, 100, 0)),
                     (4_000, Target::Leader, Fault::Clock(MONTH_MS)),
+                    (5_000, Target::Leader, restart(Stopped, 100, 0)),
                     (6_000, ALL, Fault::Clock(0)),
                     (7_000, Target::Leader, restart(Stopped, 100, 0)),
                 ]
@@ -81,7 +90,8 @@ impl Plan {
 
         let mut topic = topic("plain", if replicas == 1 { 3 } else { 1 }, &[("min.insync.replicas", min_isr)]);
         topic.replication_factor = Some(replicas);
-        let clients = vec![producer(&topic, 100, true), ClientPlan::SequentialReader("plain".to_owned())];
+        let operator = ClientPlan::Operator(Vec::new(), None, ms(1_000));
+        let clients = vec![producer(&topic, 100, true), operator, ClientPlan::SequentialReader("plain".to_owned())];
         plan.topics = vec![topic];
         plan.request_timeout = ms(2_000);
         plan.length = ms(faults.last().expect("each case has faults").0 + 4_000);

@@ -5,6 +5,7 @@ use corelog_client::cluster_admin::{self, TopicPartition};
 use serde_json::json;
 
 use super::admin::{Admin, Partitions};
+use super::health::replicas_ahead;
 use super::reassign::{elect, elect_preferred_leaders};
 use crate::command::group::TopicAndPartitions;
 use crate::connect::select_partitions;
@@ -22,7 +23,8 @@ pub(super) struct Elect {
     /// TOPIC or TOPIC:PARTITION,PARTITION; may be repeated [default: all]
     #[arg(long, short = 't', value_name = "TOPIC")]
     topic: Vec<TopicAndPartitions>,
-    /// Give offline partitions a leader that is not in sync. Acknowledged records that it lacks are lost
+    /// Give offline partitions a leader that is not in sync; with --topic, also elect a replica that `cluster health` reports as
+    /// ahead of its leader. Acknowledged records that it lacks are lost
     #[arg(long)]
     unclean: bool,
     /// Confirm an unclean election
@@ -35,13 +37,25 @@ impl Elect {
         let before = self.selected(admin)?;
         let is_selected = |partition: &TopicPartition| before.contains_key(partition);
         let mut after = if self.unclean {
+            let mut contested = Vec::new();
+            for (partition, state) in &before {
+                let may_be_ahead = !self.topic.is_empty() && state.isr.len() < state.replicas.len();
+                if state.leader.is_some() && may_be_ahead && !replicas_ahead(admin, partition).is_empty() {
+                    contested.push(partition);
+                }
+            }
+
             let offline = before.values().filter(|state| state.leader.is_none()).count();
-            if offline > 0 && !self.yes {
-                let offline = count(offline as u64, "offline partition");
-                return Err(Failure::new(format!("this may lose records of {offline}; confirm with --yes")));
+            if offline + contested.len() > 0 && !self.yes {
+                let noun = if contested.is_empty() { "offline partition" } else { "partition" };
+                let affected = count((offline + contested.len()) as u64, noun);
+                return Err(Failure::new(format!("this may lose records of {affected}; confirm with --yes")));
             }
             let build = cluster_admin::elect_unclean_leaders;
-            elect(admin, &before, build, |partition, state| is_selected(partition) && state.leader.is_none())?
+            elect(admin, &before, build, |partition, state| {
+                let is_contested = contested.contains(&partition) && state.leader == before[partition].leader;
+                is_contested || (is_selected(partition) && state.leader.is_none())
+            })?
         } else {
             elect_preferred_leaders(admin, &before, is_selected)?
         };

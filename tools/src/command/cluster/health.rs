@@ -131,7 +131,11 @@ impl Report {
         ] {
             let partitions = survey.in_state(state).map(|(partition, _)| partition).collect();
             problems.extend(list_partitions(partitions, label, |partition| {
-                if state == PartitionState::Offline { offline_remedy(&mut admin, partition) } else { None }
+                if state == PartitionState::Offline {
+                    offline_remedy(&mut admin, partition)
+                } else {
+                    ahead_remedy(&mut admin, partition)
+                }
             }));
         }
 
@@ -204,14 +208,32 @@ fn list_partitions(
     Some(format!("{} {label}: {}", count(partitions.len() as u64, "partition"), names.join(", ")))
 }
 
-/// Says how an offline partition can get a leader, if the broker supports KIP-966.
-fn offline_remedy(admin: &mut Admin, (topic, index): &TopicPartition) -> Option<String> {
-    const UNCLEAN: &str = "`corelog cluster elect-leaders --unclean`";
-
+/// Returns `None` unless the broker supports KIP-966.
+fn candidates(admin: &mut Admin, (topic, index): &TopicPartition) -> Option<health::Candidates> {
     let build = || health::describe_candidates(topic.clone(), *index);
     let decode = |response: &Response| health::decode_candidates(response).map(Ok);
-    let candidates = admin.within(OPTIONAL_TIMEOUT, |admin| admin.attempt(build, decode)).ok()??;
+    admin.within(OPTIONAL_TIMEOUT, |admin| admin.attempt(build, decode)).ok()?
+}
 
+/// Returns the replicas that keep records which the partition's leader lacks. Corelog reports them as its last known ELR.
+pub(super) fn replicas_ahead(admin: &mut Admin, partition: &TopicPartition) -> Vec<i32> {
+    candidates(admin, partition).map(|it| it.last_known).unwrap_or_default()
+}
+
+/// Gives the operator's choices if a replica is out of sync because it is ahead of its leader.
+fn ahead_remedy(admin: &mut Admin, partition @ (topic, index): &TopicPartition) -> Option<String> {
+    let node = *replicas_ahead(admin, partition).first()?;
+    Some(format!(
+        "node {node} is ahead of the leader: keep its records with `corelog cluster elect-leaders --unclean --topic \
+         {topic}:{index}`, or the leader's with unclean.leader.election.enable=true on the topic"
+    ))
+}
+
+/// Says how an offline partition can get a leader.
+fn offline_remedy(admin: &mut Admin, partition: &TopicPartition) -> Option<String> {
+    const UNCLEAN: &str = "`corelog cluster elect-leaders --unclean`";
+
+    let candidates = candidates(admin, partition)?;
     let nodes = |ids: &[i32]| format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, id_list(ids));
     Some(if !candidates.eligible.is_empty() {
         format!("waits for {}", nodes(&candidates.eligible))

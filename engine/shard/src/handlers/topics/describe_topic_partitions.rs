@@ -102,7 +102,9 @@ struct Row<'a> {
 impl<'a> Row<'a> {
     fn of(online: &OnlineReplicas, topic_id: TopicId, partition: &'a PartitionAssignment) -> Self {
         let elr = node_ids(&partition.elr);
-        let last_known_elr = node_ids(&partition.last_known_elr);
+        // Either way, these are the replicas that an unclean election prefers.
+        let last_known_elr =
+            node_ids(if partition.leader.is_some() { &partition.recovery.ahead } else { &partition.last_known_elr });
         Self { info: PartitionInfo::of(online, topic_id, partition), elr, last_known_elr }
     }
 }

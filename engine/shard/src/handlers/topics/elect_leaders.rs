@@ -49,7 +49,9 @@ pub(crate) fn handle(
     // A request for all partitions lists every topic, but only the partitions that need an election.
     if request.topic_partitions.is_none() {
         for topic in image.topics() {
-            let rows = topic.partitions().iter().map(|partition| elect(topic.name(), partition.index.0));
+            // An unclean election replaces a leader only in a partition that the request names.
+            let selected = topic.partitions().iter().filter(|partition| !is_unclean || partition.leader.is_none());
+            let rows = selected.map(|partition| elect(topic.name(), partition.index.0));
             let needed = rows.filter(|(_, outcome)| !outcome.as_ref().is_err_and(is_not_needed));
             validated.push((topic.name().to_string(), needed.collect()));
         }

@@ -17,9 +17,9 @@ fn log(start: i64, end: i64, last_epoch: i32) -> LogRange {
 impl Cluster {
     fn report(&mut self, id: i32, log: LogRange, has_waited: bool) -> MetadataRecord {
         let leader_epoch = self.partitions()[0].leader_epoch;
-        let reports = vec![LogReport { topic_id: TOPIC, partition: FIRST, leader_epoch, log }];
+        let reports = vec![LogReport { topic_id: TOPIC, partition: FIRST, leader_epoch, log, has_waited }];
         let epoch = self.broker(id).epoch;
-        let record = MetadataRecord::ReportLogs { broker_id: BrokerId(id), epoch, has_waited, reports };
+        let record = MetadataRecord::ReportLogs { broker_id: BrokerId(id), epoch, reports };
         self.apply(core::slice::from_ref(&record));
         record
     }
@@ -71,7 +71,7 @@ fn election_waits_for_running_candidates_and_not_long_for_absent_ones() {
 }
 
 #[test]
-fn only_a_candidate_takes_over_from_an_incomplete_leader() {
+fn candidate_takes_over_from_an_incomplete_leader_and_another_replica_needs_an_unclean_election() {
     for (min_isr, leader, epoch) in [(2, 2, 3), (1, 1, 2)] {
         let mut cluster = after_outage(&[1, 2], min_isr);
         cluster.restart(1, DURABLE_CRASH);
@@ -79,6 +79,9 @@ fn only_a_candidate_takes_over_from_an_incomplete_leader() {
         cluster.unfence(2);
         cluster.report(2, log(0, 20, 0), false);
         cluster.expect(leader, epoch, &[leader], &[]);
+
+        cluster.elect(true);
+        cluster.expect(2, 3, &[2], &[]);
     }
 }
 
@@ -118,4 +121,19 @@ fn candidacy_returns_with_its_directory_unless_another_has_led() {
     cluster.start_on_directory(1, 1);
     cluster.expect(-1, 5, &[], &[]);
     assert_eq!(cluster.assigned_at(1), 0);
+}
+
+#[test]
+fn corrupt_replica_is_not_given_up_for_a_single_shorter_log() {
+    for (end, ahead) in [(100, &[][..]), (10, &[1])] {
+        let mut cluster = after_outage(&[1, 2], 1);
+        cluster.restart(2, DURABLE_CRASH);
+        cluster.report(2, log(0, end, 0), false);
+        cluster.restart(1, PreviousShutdown::DataLoss);
+        cluster.expect(-1, 1, &[], &[2]);
+
+        cluster.report(1, log(0, 100, 0), false);
+        cluster.expect(2, 2, &[2], &[]);
+        assert_eq!(numbers(&cluster.partitions()[0].recovery.ahead), ahead);
+    }
 }

@@ -232,8 +232,8 @@ pub(super) const OVERLAPPING_FAULT_MUTANTS: &[Mutant] = &[
         name: "first-candidate-leads",
         breaks: "an election from the ELR does not wait to compare the logs",
         file: PARTITION,
-        original: "if self.tracks_recovery && elr.len() > 1 {",
-        mutated: "if !MUTANT && self.tracks_recovery && elr.len() > 1 {",
+        original: "let must_compare = self.tracks_recovery",
+        mutated: "let must_compare = !MUTANT && self.tracks_recovery",
     },
     Mutant {
         name: "corrupt-replica-emptied",
