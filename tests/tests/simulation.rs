@@ -179,6 +179,13 @@ fn overlapping_faults_lose_nothing() {
     check_seeds(&["--scenario", "lossy-disks"], 1, by_tier(1, 10, 400));
 }
 
+/// The journal of a demoted leader is full while it refuses the batches that it has held.
+#[test]
+#[ignore = "full tier"]
+fn refusals_after_a_transfer_do_not_wait_for_the_disk() {
+    check_seeds(&["--scenario", "planned-moves"], 3, 1);
+}
+
 /// Of five brokers, two are demoted at a time, and share a partition.
 #[test]
 #[ignore = "full tier"]

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, Micros, RequestId};
 use corelog_control::message::{ControlMessage, DrainId, DrainStep};
-use corelog_metadata::ids::{BrokerId, PartitionIndex, TopicId};
+use corelog_metadata::ids::{PartitionIndex, TopicId};
 use corelog_metadata::planned_change::PlannedChange;
 use corelog_partition::CommitPoint;
 use corelog_wire::api_key::ApiKey;
@@ -17,7 +17,7 @@ use corelog_wire::api_key::ApiKey;
 use super::connection::Connection;
 use super::scheduler::Scheduler;
 use crate::context::Context;
-use crate::handlers::records::produce;
+use crate::handlers::records::produce::{self, is_led_by_node};
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::{Delayed, Env};
 use crate::purgatory::Purgatory;
@@ -186,10 +186,6 @@ impl Drains {
             }
         }
     }
-}
-
-fn is_led_by_node(cx: &Context<'_>, (topic_id, index): (TopicId, PartitionIndex)) -> bool {
-    cx.metadata.image().partition(topic_id, index).is_some_and(|it| it.leader == Some(BrokerId(cx.config.node_id)))
 }
 
 /// Returns whether this shard should lead a partition, but does not yet.

@@ -16,7 +16,7 @@ use super::connections::Connections;
 use super::read_memory::ReadMemory;
 use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
-use crate::handlers::records::produce::SuspendedProduce;
+use crate::handlers::records::produce::{SuspendedProduce, any_partition, is_led_by_node};
 use crate::handlers::{ApiSpec, Request};
 
 /// A source of requests.
@@ -56,6 +56,13 @@ pub(super) struct Scheduler {
     blocked_on_budget: VecDeque<ConnectionId>,
     /// The part of that budget that is used.
     large_response_bytes: usize,
+}
+
+/// Returns whether `frame` is a Produce request only for partitions that this broker does not lead. It needs no log capacity, and after a
+/// transfer its error must reach the producer before that retries the preceding batches.
+#[cold]
+fn is_misdirected(cx: &Context<'_>, frame: &[u8]) -> bool {
+    !any_partition(cx, frame, |key, _| is_led_by_node(cx, key)) && any_partition(cx, frame, |_, _| true)
 }
 
 impl Scheduler {
@@ -100,7 +107,8 @@ impl Scheduler {
             enqueue(&mut self.blocked_on_forwarding, id, connection);
             return false;
         }
-        let is_admitted = (was_first || self.blocked_producers.is_empty()) && cx.partitions.can_accept(0);
+        let has_capacity = (was_first || self.blocked_producers.is_empty()) && cx.partitions.can_accept(0);
+        let is_admitted = has_capacity || connection.next_frame().is_some_and(|frame| is_misdirected(cx, frame));
         if !is_admitted && connection.enqueue() {
             if was_first {
                 self.blocked_producers.push_front(Source::Connection(id));
@@ -129,7 +137,10 @@ impl Scheduler {
     /// Returns a request from another shard if it may be dispatched, and queues it otherwise.
     pub(super) fn admit_subrequest(&mut self, cx: &mut Context<'_>, request: Request) -> Option<Request> {
         let appends_records = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.appends_records);
-        if !appends_records || self.blocked_producers.is_empty() && cx.partitions.can_accept(0) {
+        if !appends_records
+            || self.blocked_producers.is_empty() && cx.partitions.can_accept(0)
+            || is_misdirected(cx, &request.frame)
+        {
             return Some(request);
         }
         let source = Source::SubRequest(request.id);

@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::types::ShardId;
-use corelog_metadata::ids::{PartitionIndex, TopicId};
+use corelog_metadata::ids::{BrokerId, PartitionIndex, TopicId};
 use corelog_metadata::planned_change::PartitionSet;
 use corelog_metadata::{MetadataImage, TopicImage};
 use corelog_partition::AckPoint;
@@ -200,6 +200,12 @@ pub(crate) fn any_partition(
     })
 }
 
+/// Returns whether the metadata names this broker as the leader. Other partitions refuse a batch, so it needs no log capacity.
+#[cold]
+pub(crate) fn is_led_by_node(cx: &Context<'_>, (topic_id, index): (TopicId, PartitionIndex)) -> bool {
+    cx.metadata.image().partition(topic_id, index).is_some_and(|it| it.leader == Some(BrokerId(cx.config.node_id)))
+}
+
 fn unknown_topic(version: i16) -> ErrorCode {
     if version >= FIRST_WITH_TOPIC_IDS { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION }
 }
@@ -289,7 +295,10 @@ impl DelayedProduce {
                     None => len,
                 };
                 let is_local = known.is_some_and(|topic| cx.owns(topic, partition.index));
-                if is_local && !cx.partitions.can_accept(next_bytes) {
+                if is_local
+                    && !cx.partitions.can_accept(next_bytes)
+                    && known.is_some_and(|topic| is_led_by_node(cx, (topic.id(), PartitionIndex(partition.index))))
+                {
                     return self.suspend(next_bytes, work);
                 }
 
