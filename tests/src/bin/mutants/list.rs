@@ -37,7 +37,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 33] = [
+const LISTS: [(&[Mutant], &[&str]); 34] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
@@ -52,6 +52,7 @@ const LISTS: [(&[Mutant], &[&str]); 33] = [
     (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),
     (replication::MUTANTS, &["--cluster"]),
     (replication::OVERLAPPING_FAULT_MUTANTS, &["--cluster", "--scenario", "overlapping-faults"]),
+    (replication::LAST_REPLICA_MUTANTS, &["--cluster", "--scenario", "last-replica-standing"]),
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),

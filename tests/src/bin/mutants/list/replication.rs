@@ -186,13 +186,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if !MUTANT { transition.change_directory(id, replaced, current); }",
     },
     Mutant {
-        name: "unsynced-loss-keeps-isr",
-        breaks: "a crash below fsync durability does not forfeit the ISR and ELR (KIP-966)",
-        file: PARTITION,
-        original: "Loss::Unsynced if has_other_candidate =>",
-        mutated: "Loss::Unsynced if has_other_candidate && !MUTANT =>",
-    },
-    Mutant {
         name: "coordinator-completes-early",
         breaks: "an offset commit succeeds before it is replicated",
         file: "engine/coordinator/src/runtime/writes.rs",
@@ -218,6 +211,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             }));",
     },
 ];
+
+/// Bugs that show only if the ISR is below its minimum when a member crashes.
+pub(super) const LAST_REPLICA_MUTANTS: &[Mutant] = &[Mutant {
+    name: "unsynced-loss-keeps-elr",
+    breaks: "a crash below fsync durability does not forfeit the ELR (KIP-966)",
+    file: PARTITION,
+    original: "Loss::Unsynced if has_other_candidate =>",
+    mutated: "Loss::Unsynced if has_other_candidate && !MUTANT =>",
+}];
 
 /// Bugs that show only if two faults meet.
 pub(super) const OVERLAPPING_FAULT_MUTANTS: &[Mutant] = &[
