@@ -13,6 +13,7 @@ use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset};
 use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, TimestampType, Validated};
 
 use crate::disk_space::DiskSpace;
+use crate::high_watermarks::HighWatermarks;
 use crate::journal::{EntryKind, EntryLocation, Journal, NewEntry};
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
@@ -92,6 +93,7 @@ pub(crate) struct Appender {
     slices: Vec<Bytes>,
     /// Deadline for the journal sync required by `flush.ms`.
     pub(crate) flush_due: Option<Instant>,
+    pub(crate) high_watermarks: HighWatermarks,
     /// The journal's progress as last reported.
     pub(crate) reached: JournalWatermarks,
 }
@@ -103,6 +105,7 @@ impl Appender {
             awaiting_written: VecDeque::new(),
             slices: Vec::new(),
             flush_due: None,
+            high_watermarks: HighWatermarks::default(),
             reached,
         }
     }
@@ -131,6 +134,7 @@ impl Appender {
                 // Offset commits have no sequence. Their number is limited by that of the open transactions.
                 Ok(SequenceCheck::UnknownProducer) if producer.base_sequence < 0 => {}
                 Ok(SequenceCheck::UnknownProducer) => {
+                    cx.refusals.check_first_batch(cx.now.monotonic, partition, producer)?;
                     cx.refusals.check(cx.now.monotonic, partition, producer)?;
                     if cx.producer_limit.is_full() || partition.refuses_new_producers {
                         return Err(AppendError::TooManyProducers);
@@ -427,10 +431,11 @@ impl Appender {
     }
 
     /// Advances a log's durable end offset as far as the journal has reached.
-    fn advance(&self, log: &mut PartitionLog, events: &mut LogEvents) {
+    fn advance(&mut self, log: &mut PartitionLog, events: &mut LogEvents) {
         if log.advance_durable_end(self.reached) {
             if log.is_replicated {
-                log.high_watermark_hint = log.committed_end();
+                let committed = log.committed_end();
+                self.high_watermarks.set(log, committed);
             }
             events.advanced.push(log.id());
         }

@@ -19,6 +19,7 @@ mod disk_space;
 mod drain;
 mod error;
 mod handover;
+mod high_watermarks;
 mod index_repair;
 mod job_slots;
 pub mod journal;

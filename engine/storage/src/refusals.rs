@@ -26,6 +26,9 @@ const GENERATION_AGE_MAX: Micros = Micros::from_secs(300);
 /// Time for which every gap is retriable after a refusal that was forgotten for lack of memory.
 const OVERFLOW_PERIOD: Micros = Micros::from_secs(60);
 
+/// Time after a leader change within which the requests to the previous leader fail: librdkafka's `socket.timeout.ms`.
+const LEADER_CHANGE_PERIOD: Micros = Micros::from_secs(60);
+
 /// Successors that can be in flight: those of the current connection and of its predecessor. A producer that sends more
 /// without repeating the refused batch has dropped it, and needs the sequence error to recover.
 const SUCCESSORS_MAX: usize = 2 * BATCHES_KEPT;
@@ -95,6 +98,8 @@ pub(crate) struct Refusals {
     rotated_at: Instant,
     /// Until then, a gap may follow a refusal that was forgotten.
     overflow_until: Instant,
+    /// Until then, an unknown producer may have sent its first batch to another leader.
+    leader_change_until: Instant,
 }
 
 impl Refusals {
@@ -105,6 +110,7 @@ impl Refusals {
             generation_len_max,
             rotated_at: Instant::ZERO,
             overflow_until: Instant::ZERO,
+            leader_change_until: Instant::ZERO,
         }
     }
 
@@ -161,6 +167,34 @@ impl Refusals {
                 self.record(now, key.topic, key.index, missing, ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
         }
+    }
+
+    pub(crate) fn handle_leader_change(&mut self, now: Instant) {
+        self.leader_change_until = now + LEADER_CHANGE_PERIOD;
+    }
+
+    /// Checks the batch of an unknown producer. A sequence above 0 means that its state has expired, or that the batch has overtaken
+    /// another in a leader change. One retry decides, because the producer retries in order.
+    ///
+    /// # Errors
+    /// The producer must retry.
+    #[cold]
+    pub(crate) fn check_first_batch(
+        &mut self,
+        now: Instant,
+        log: &PartitionLog,
+        batch: ProducerBatch,
+    ) -> Result<(), AppendError> {
+        if batch.base_sequence == 0 || !log.is_replicated || now >= self.leader_change_until {
+            return Ok(());
+        }
+        let [key, _] = Key::both(log, batch.producer_id);
+        if self.get_mut(&key).is_some() {
+            return Ok(());
+        }
+
+        self.record(now, key.topic, key.index, batch, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        Err(AppendError::FollowsRefusal { is_disk_full: false })
     }
 
     /// Checks a batch that does not continue a known sequence: it leaves a gap, or its producer is unknown.
@@ -288,6 +322,23 @@ mod tests {
             assert!(refusals.is_empty());
         }
         assert_eq!(refused(TOPIC, &[i32::MAX]).check(NOW, &log(), batch(0, 0)), RETRY, "sequences wrap");
+    }
+
+    #[test]
+    fn unknown_producer_with_a_gap_retries_once_after_a_leader_change() {
+        let mut log = log();
+        log.is_replicated = true;
+        let mut refusals = refused(TOPIC, &[]);
+        refusals.handle_leader_change(NOW);
+        let mut send = |now, sequence| {
+            refusals.check_first_batch(now, &log, batch(0, sequence))?;
+            refusals.check(now, &log, batch(0, sequence))
+        };
+
+        assert_eq!(send(NOW + LEADER_CHANGE_PERIOD, 3), Ok(()), "as in Kafka");
+        assert_eq!([send(NOW, 3), send(NOW, 4)], [RETRY; 2]);
+        assert_eq!(send(NOW, 0), Ok(()), "the batch that was overtaken");
+        assert_eq!(send(NOW, 3), Ok(()), "the retry of an expired producer");
     }
 
     #[test]

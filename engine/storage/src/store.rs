@@ -313,6 +313,11 @@ impl LogStore {
         self.partitions[id].set_leader_epoch(leader_epoch);
     }
 
+    /// Notes that this node has become the leader of a partition, to whose previous leader batches may still be in flight.
+    pub fn handle_leader_change(&mut self, now: Instant) {
+        self.refusals.handle_leader_change(now);
+    }
+
     /// Sets the applied metadata offset, which subsequent journal commits record.
     #[inline]
     pub fn set_metadata_offset(&mut self, offset: u64) {
@@ -744,7 +749,7 @@ impl LogStore {
         self.partition(id).leader_epoch()
     }
 
-    /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
+    /// Starts reporting a partition's appends, and limits its high watermark to the recovered hint.
     pub fn begin_replication(&mut self, id: PartitionId) {
         let log = &mut self.partitions[id];
         log.is_replicated = true;
@@ -810,11 +815,12 @@ impl LogStore {
         self.events.advanced.push(id);
     }
 
-    /// Records the high watermark for the next checkpoint, limited to the durable end offset.
+    /// Records the high watermark for the next start, limited to the durable end offset.
     #[inline]
     pub fn set_high_watermark_hint(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
-        log.high_watermark_hint = offset.min(log.durable_end);
+        let hint = offset.min(log.durable_end);
+        self.appender.high_watermarks.set(log, hint);
     }
 
     /// Starts truncating the log so that `offset` becomes the log end offset (KIP-101). An offset within a batch is rounded
@@ -1075,6 +1081,7 @@ impl LogStore {
         self.retention.poll(now, &mut self.partitions, &mut self.journal);
         self.producer_limit.poll(now, &mut self.partitions, actions);
         self.refusals.poll(now.monotonic);
+        self.appender.high_watermarks.poll(now.monotonic, &mut self.partitions, &mut self.journal);
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         let expiry_time = Now { wall_ms: self.expiry_time_ms(now), ..now };
         self.compactor.poll(expiry_time, context!(Compaction, self, actions));
@@ -1224,6 +1231,7 @@ impl LogStore {
     pub fn begin_stop(&mut self) {
         self.slots.is_stopping = true;
         self.retention.stop();
+        self.appender.high_watermarks.stop();
         self.moves.wake_at = None;
         self.write_back.begin_stop();
     }
@@ -1275,6 +1283,7 @@ impl LogStore {
             self.write_back.next_deadline(),
             self.compactor.next_deadline(),
             self.appender.flush_due,
+            self.appender.high_watermarks.next_deadline(),
             self.reads.next_deadline(),
             self.truncations.retry_at,
             self.moves.wake_at,

@@ -479,6 +479,9 @@ impl Replicas {
         let previous_epoch = cx.logs.leader_epoch(id);
         let is_obsolete = self.discard_if_obsolete(cx, id, partition);
         cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
+        if partition.leader == Some(node) && partition.leader_epoch > previous_epoch {
+            cx.logs.handle_leader_change(cx.now.monotonic);
+        }
         if is_obsolete || cx.logs.partition(id).is_truncating() || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
         }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use corelog_storage::journal::EntryKind;
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_tests::harness::broker::{Broker, binary, copy_dir, new_work_dir};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
@@ -151,8 +153,18 @@ fn node_that_starts_without_its_disk_gets_it_back() {
     client.wait_for_voters(&[1, 2, 3]);
 }
 
-/// Stops the follower, restores the leader's shard from before all records, and starts the follower once the leader serves.
-fn restore_leader_during_maintenance(min_isr: i16) -> (Cluster, Vec<i32>, Vec<String>) {
+/// Kills a node once its journal, but no checkpoint, has the high watermark of [`produce_singly`].
+fn crash(node: &mut Broker) {
+    let is_wanted = |part: &Part| matches!(part, Part::Entry(_, it) if it.kind == EntryKind::HighWatermark && it.base_offset.0 == 20);
+    wait_until("the high watermark is journaled", || {
+        let mut files = fs::read_dir(node.data_dir().join("shard-0")).unwrap();
+        files.any(|file| inspect(&fs::read(file.unwrap().path()).unwrap(), 4096).iter().any(is_wanted))
+    });
+    node.kill();
+}
+
+/// Ends the follower with `stop`, restores the leader's shard from before all records, and starts the follower once the leader serves.
+fn restore_leader_during_maintenance(min_isr: i16, stop: fn(&mut Broker)) -> (Cluster, Vec<i32>, Vec<String>) {
     let (mut cluster, replicas) = start(3, 2, min_isr);
     let [leader, follower] = replicas[..] else { panic!("{replicas:?}") };
     let shard = cluster.node(leader).data_dir().join("shard-0");
@@ -160,7 +172,7 @@ fn restore_leader_during_maintenance(min_isr: i16) -> (Cluster, Vec<i32>, Vec<St
     copy_dir(&shard, &saved.path().join("shard")).unwrap();
     let expected = produce_singly(&cluster, leader);
 
-    assert!(cluster.node_mut(follower).stop().success());
+    stop(cluster.node_mut(follower));
     cluster.node_mut(leader).kill();
     fs::remove_dir_all(&shard).unwrap();
     copy_dir(&saved.path().join("shard"), &shard).unwrap();
@@ -175,7 +187,7 @@ fn restore_leader_during_maintenance(min_isr: i16) -> (Cluster, Vec<i32>, Vec<St
 #[test]
 #[ignore = "full tier"]
 fn eligible_replica_takes_over_from_a_leader_that_lacks_committed_records() {
-    let (cluster, replicas, expected) = restore_leader_during_maintenance(2);
+    let (cluster, replicas, expected) = restore_leader_during_maintenance(2, crash);
     let mut client = client_of(&cluster, replicas[1]);
     client.wait_in_sync("t", 2);
     assert!(client.read("t", 0, 1) == expected);
@@ -184,7 +196,7 @@ fn eligible_replica_takes_over_from_a_leader_that_lacks_committed_records() {
 #[test]
 #[ignore = "full tier"]
 fn other_replica_keeps_committed_records_until_the_operator_decides() {
-    let (cluster, replicas, expected) = restore_leader_during_maintenance(1);
+    let (cluster, replicas, expected) = restore_leader_during_maintenance(1, |node| assert!(node.stop().success()));
     let node = cluster.node(replicas[1]);
     let remedy = "cluster elect-leaders --unclean --topic t:0";
     wait_until("health gives the remedy", || corelog(node, "cluster health").contains(remedy));

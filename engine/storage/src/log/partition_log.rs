@@ -93,8 +93,10 @@ pub struct PartitionLog {
     pub(crate) retention_floor: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
     pub(crate) is_replicated: bool,
-    /// A lower bound on the high watermark, saved with each checkpoint.
+    /// A lower bound on the high watermark that survives a restart.
     pub(crate) high_watermark_hint: Offset,
+    /// Whether the hint waits for its journal entry.
+    pub(crate) is_high_watermark_queued: bool,
     /// The newest journal file ordinal under which write-back tracks this partition.
     pub(crate) tracked_ordinal: u64,
     /// Whether the tail cache counts it among the partitions with unflushed batches.
@@ -250,7 +252,7 @@ impl PartitionLog {
         self.replicated_end
     }
 
-    /// Returns the lower bound on the high watermark that the next checkpoint saves.
+    /// Returns the lower bound on the high watermark that the journal and the checkpoints save.
     #[inline]
     pub fn high_watermark_hint(&self) -> Offset {
         self.high_watermark_hint
@@ -380,6 +382,7 @@ impl PartitionLog {
             retention_floor: Offset(0),
             is_replicated: false,
             high_watermark_hint: Offset(0),
+            is_high_watermark_queued: false,
             tracked_ordinal: 0,
             is_counted_dirty: false,
             refuses_new_producers: false,

@@ -69,6 +69,7 @@ pub(super) struct Replay {
     /// The partitions whose end a recovery of release 0.3.0 has discarded.
     shortened: BTreeSet<(TopicId, i32)>,
     log_starts: BTreeMap<(TopicId, i32), Offset>,
+    high_watermarks: BTreeMap<(TopicId, i32), Offset>,
     /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
     checkpointed: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
@@ -131,6 +132,11 @@ impl Replay {
                 let log_start = self.log_starts.entry(key).or_insert(Offset(0));
                 *log_start = (*log_start).max(header.base_offset);
             }
+            EntryKind::HighWatermark => {
+                if (header.incarnation, header.sequence) > self.journal_end {
+                    self.high_watermarks.insert(key, header.base_offset);
+                }
+            }
             EntryKind::Replaced => {
                 let number = header.last_offset.0.unsigned_abs();
                 self.replacements.entry(key).or_default().insert(number, Bytes::copy_from_slice(&payload));
@@ -138,6 +144,7 @@ impl Replay {
             EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
                 self.records.remove(&key);
                 self.log_starts.remove(&key);
+                self.high_watermarks.remove(&key);
                 self.replacements.remove(&key);
 
                 // Otherwise the checkpoint already contains this state or a later one.
@@ -200,6 +207,7 @@ impl Replay {
         self.records.remove(&key);
         self.shortened.remove(&key);
         self.log_starts.remove(&key);
+        self.high_watermarks.remove(&key);
         self.replacements.remove(&key);
         self.truncated.remove(&key);
     }
@@ -242,6 +250,9 @@ impl Replay {
         let key = (partition.topic_id(), partition.index());
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
+        }
+        if let Some(offset) = self.high_watermarks.remove(&key) {
+            partition.high_watermark_hint = partition.high_watermark_hint.max(offset);
         }
 
         let mut records = self.records.remove(&key).unwrap_or_default();
