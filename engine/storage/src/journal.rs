@@ -30,6 +30,7 @@ pub mod scan;
 pub(crate) mod search;
 pub(crate) mod spacing;
 mod start;
+mod tag;
 pub mod writer;
 #[cfg(test)]
 mod writer_tests;
@@ -43,6 +44,7 @@ pub use extent::Extent;
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
+pub use tag::SecretTag;
 pub use writer::{EntryLocation, Journal, NewEntry};
 
 /// Maximum commit size in bytes, unless a single entry is larger.
@@ -88,9 +90,10 @@ pub struct Geometry {
     pub kind: JournalKind,
     /// The owning shard; 0 for the metadata log.
     pub shard: u32,
-    /// First eight bytes of the directory id, little-endian. Stored in every header so that foreign files and client
-    /// data cannot be mistaken for commits.
+    /// First eight bytes of the directory id, little-endian. Stored in every file header, to detect foreign files.
     pub directory: u64,
+    /// The tag of the commit headers, if the directory has one yet.
+    pub secret: Option<SecretTag>,
     /// Directory of the files, relative to the data directory.
     pub dir: String,
 }

@@ -13,6 +13,7 @@ use corelog_base::io::{Disk, ENOENT, IoError, OpenMode, Step};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
+use crate::journal::SecretTag;
 use crate::journal::format::COUNT_MAX;
 use crate::offline::HeldLayout;
 use crate::paths;
@@ -77,6 +78,8 @@ pub struct Contents {
     pub has_offline_state: bool,
     /// The log directories that were cordoned and empty when the layout was made, and so have no shard directory.
     pub drained_dirs: LogDirSet,
+    /// The tag of the journals' commits. The first start chooses it.
+    pub secret_tag: Option<SecretTag>,
 }
 
 /// Parameters of a new data directory.
@@ -195,6 +198,7 @@ impl Superblock {
             has_joined: new.has_joined,
             has_offline_state: false,
             drained_dirs: LogDirSet::default(),
+            secret_tag: None,
         };
         let mut this = Self { contents, first: 0, may_have_references: false, repaired: None };
         this.write(disk, ids)?;
@@ -215,6 +219,12 @@ impl Superblock {
     pub fn directory_tag(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.contents.directory_id;
         u64::from_le_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    /// Makes `random` the secret tag, unless there is one. It becomes durable with the next incarnation, which is the first to use it.
+    pub fn choose_secret_tag(&mut self, random: u64) {
+        let since = self.contents.incarnation + 1;
+        self.contents.secret_tag.get_or_insert(SecretTag { value: random, since });
     }
 
     /// Rejects a directory that belongs to another node.
@@ -401,6 +411,10 @@ impl Contents {
         put(&mut bytes, 104, self.metadata_files.to_le_bytes());
         put(&mut bytes, 112, self.clean_incarnation.to_le_bytes());
         put(&mut bytes, 120, self.drained_dirs.to_bytes());
+        if let Some(tag) = self.secret_tag {
+            put(&mut bytes, 152, tag.value.to_le_bytes());
+            put(&mut bytes, 160, tag.since.to_le_bytes());
+        }
         let crc = crc32c::crc32c(&bytes[8..]);
         put(&mut bytes, 4, crc.to_le_bytes());
         bytes
@@ -430,6 +444,7 @@ impl Contents {
             return Err(DecodeError::Corrupt);
         }
 
+        let tag = SecretTag { value: u64::from_le_bytes(at(bytes, 152)), since: u64::from_le_bytes(at(bytes, 160)) };
         Ok(Self {
             block,
             generation: u64::from_le_bytes(at(bytes, 16)),
@@ -449,6 +464,7 @@ impl Contents {
             has_joined: bytes[97] == 1,
             has_offline_state: bytes[99] == 1,
             drained_dirs,
+            secret_tag: (tag.since > 0).then_some(tag),
         })
     }
 }
@@ -490,6 +506,7 @@ mod tests {
             has_joined: true,
             has_offline_state: false,
             drained_dirs: [2, 200].into_iter().collect(),
+            secret_tag: Some(SecretTag { value: 77, since: 2 }),
         }
     }
 

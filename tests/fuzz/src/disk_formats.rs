@@ -84,6 +84,7 @@ pub fn journal(input: &[u8]) {
         kind: JournalKind::Shard,
         shard: 0,
         directory: superblock.directory_tag(),
+        secret: superblock.contents().secret_tag,
         dir: "shard-0".to_owned(),
     };
     let Ok(mut open) = JournalFiles::open(&mut disk, geometry, &mut ids) else { return };

@@ -410,7 +410,7 @@ fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
             checkpoint_generation: 0,
             slots: 1,
             entry_headers_crc: crc32c::crc32c(&entry),
-            directory: 11,
+            tag: 11,
         };
         let (commit, crc) = commit.encode();
         predecessor = crc;

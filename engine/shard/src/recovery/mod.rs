@@ -161,7 +161,9 @@ fn recover_directory(
         directory_id: options.directory_id,
         has_joined: options.is_joining,
     };
-    let mut directory = DataDirectory::open(&mut recovery.storage, &mut config, new, metadata::DIR)?;
+    let secret = corelog_wire::sasl::derive(&options.entropy, &[b"journal tag"]);
+    let secret = u64::from_le_bytes(*secret.first_chunk().expect("a digest has over 8 bytes"));
+    let mut directory = DataDirectory::open(&mut recovery.storage, &mut config, new, metadata::DIR, secret)?;
     let mut config = config.for_shard(options.shards);
 
     // Opening the journals locks them against other processes.

@@ -350,8 +350,8 @@ pub struct CommitHeader {
     pub checkpoint_generation: u32,
     /// Number of files in the ring when the commit was built.
     pub slots: u32,
-    /// See [`super::Geometry::directory`].
-    pub directory: u64,
+    /// See [`super::SecretTag`].
+    pub tag: u64,
 }
 
 impl CommitHeader {
@@ -372,7 +372,7 @@ impl CommitHeader {
         put(&mut bytes, 64, self.body_len.to_le_bytes());
         put(&mut bytes, 72, self.entry_headers_crc.to_le_bytes());
         put(&mut bytes, 76, self.slots.to_le_bytes());
-        put(&mut bytes, 80, self.directory.to_le_bytes());
+        put(&mut bytes, 80, self.tag.to_le_bytes());
         let crc = seal(&mut bytes);
         (bytes, crc)
     }
@@ -393,7 +393,7 @@ impl CommitHeader {
             body_len: u64_at(bytes, 64),
             entry_headers_crc: u32_at(bytes, 72),
             slots: slots_at(bytes, 76)?,
-            directory: u64_at(bytes, 80),
+            tag: u64_at(bytes, 80),
         };
         if header.flags & !FLAG_CLOSING != 0 {
             return Err(FormatError::Field("flags"));
@@ -599,7 +599,7 @@ mod tests {
             entry_headers_crc: 0x8765_4321,
             checkpoint_generation: 17,
             slots: 8,
-            directory: 9,
+            tag: 9,
         }
     }
 

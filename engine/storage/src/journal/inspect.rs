@@ -191,6 +191,13 @@ fn commit_at(
         return None;
     }
 
+    // A payload may imitate a header, except for the tag with which that ends.
+    if let Ok((first, _)) = CommitHeader::decode(&file[block..])
+        && bytes.get(..COMMIT_HEADER_LEN).is_some_and(|header| !header.ends_with(&first.tag.to_le_bytes()))
+    {
+        return None;
+    }
+
     let here = at as u64..(at + block).min(file.len()) as u64;
     let (header, crc) = match CommitHeader::decode(bytes) {
         Ok(decoded) => decoded,

@@ -18,8 +18,9 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
 
-use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError, RetiredHeader};
+use super::format::{CommitHeader, EntryHeader, FileHeader, FormatError, RetiredHeader};
 use super::reader::{CommitError, FileReader, ParsedEntry, commit_len, parse_entries};
+use super::tag::HeaderFilter;
 use super::{Geometry, JournalKind, SLOTS_MAX};
 
 /// Failure to open, scan or start a journal.
@@ -335,15 +336,6 @@ impl Geometry {
         Err(OpenError::Foreign { path: self.path(slot), reason })
     }
 
-    /// Returns the header of the commit that starts with `block`, if there is one of this data directory.
-    fn commit_header(&self, block: &[u8]) -> Option<CommitHeader> {
-        if !block.starts_with(&COMMIT_MAGIC) {
-            return None;
-        }
-        let (header, _) = CommitHeader::decode(block).ok()?;
-        (header.directory == self.directory).then_some(header)
-    }
-
     /// Decodes a file header. Returns `None` if it is corrupt or belongs to another slot.
     fn file_header(&self, slot: u32, bytes: &[u8]) -> Result<Option<FileHeader>, OpenError> {
         let foreign = |reason| OpenError::Foreign { path: self.path(slot), reason };
@@ -506,9 +498,11 @@ impl Scanner<'_> {
         let geometry = &self.recovered.geometry;
         let Some(Some(reader)) = self.readers.get_mut(slot as usize) else { return Ok(None) };
 
+        let mut filter = HeaderFilter::default();
         for offset in (geometry.block as u64..reader.len().min(geometry.file_len)).step_by(geometry.block) {
             let block = reader.read(self.disk, offset, geometry.block, true);
-            if let Some(header) = geometry.commit_header(&block.map_err(OpenError::io("reading the journal"))?) {
+            let block = block.map_err(OpenError::io("reading the journal"))?;
+            if let Some(header) = filter.handle_block(geometry, offset, &block) {
                 return Ok(Some(header.ordinal));
             }
         }
@@ -624,16 +618,12 @@ impl Scanner<'_> {
         let block = reader.read(self.disk, offset, geometry.block, true).map_err(&context)?;
         let (header, crc) = match CommitHeader::decode(&block) {
             Ok(decoded) => decoded,
-            Err(error @ FormatError::Version { .. }) => {
-                let reason =
-                    format!("at byte {offset}: {error}; use the Corelog version that wrote it, or a later one");
-                return Err(OpenError::Foreign { path: geometry.path(slot), reason });
-            }
             Err(_) if reader.unreadable.contains(&offset) => return Ok(Err(CommitError::Unreadable)),
+            // That includes another version: the file header decides, since this block may be an old payload.
             Err(error) => return Ok(Err(CommitError::Header(error))),
         };
 
-        if header.directory != geometry.directory {
+        if header.tag != geometry.commit_tag(header.incarnation) {
             return Ok(Err(CommitError::Foreign));
         }
         if let Err(reason) = check(&header) {
@@ -733,10 +723,17 @@ impl Scanner<'_> {
             let begin = self.scanned_to.get(&slot).copied().unwrap_or(geometry.block as u64);
             let end = reader.len().min(geometry.file_len);
 
-            for offset in (begin..end).step_by(geometry.block) {
+            // Without a secret tag, the filter needs the scanned commits too.
+            let mut filter = used.map(|used| HeaderFilter::after(&used.header)).unwrap_or_default();
+            let has_secret =
+                used.is_some_and(|used| geometry.commit_tag(used.header.incarnation) != geometry.directory);
+            let first = if has_secret { begin } else { geometry.block as u64 };
+
+            for offset in (first..end).step_by(geometry.block) {
                 let block = reader.read(self.disk, offset, geometry.block, true);
                 let block = block.map_err(OpenError::io("reading the journal"))?;
-                if let Some(header) = geometry.commit_header(&block)
+                if let Some(header) = filter.handle_block(geometry, offset, &block)
+                    && offset >= begin
                     && header.ordinal >= ordinal
                 {
                     found.push(LocatedHeader { slot, offset, header });

@@ -10,6 +10,7 @@ use core::ops::Range;
 use super::extent::{Content, batch_checksum};
 use super::format::{BATCH_PREFIX_LEN, CommitHeader};
 use super::reader::{commit_len, parse_entries};
+use super::tag::HeaderFilter;
 use super::{EntryHeader, Extent, Geometry};
 
 /// The size of a read, unless a commit is larger or a read has failed.
@@ -27,8 +28,8 @@ pub(crate) struct FoundEntry {
 #[derive(Debug)]
 pub(crate) struct EntrySearch {
     block: u64,
-    file_len: u64,
-    directory: u64,
+    geometry: Geometry,
+    filter: HeaderFilter,
     /// The files that remain, starting with the current one.
     ordinals: BTreeSet<u64>,
     /// The offset of the next block that may start a commit, and the bytes that must be read there.
@@ -41,19 +42,20 @@ pub(crate) struct EntrySearch {
 impl EntrySearch {
     pub(crate) fn new(geometry: &Geometry, ordinals: BTreeSet<u64>) -> Self {
         let block = geometry.block as u64;
-        let Geometry { file_len, directory, .. } = *geometry;
-        Self { block, file_len, directory, ordinals, offset: block, needed: block, failed_end: 0 }
+        let filter = HeaderFilter::default();
+        Self { block, geometry: geometry.clone(), filter, ordinals, offset: block, needed: block, failed_end: 0 }
     }
 
     /// Returns the ordinal of the file and the bytes to read next, or `None` at the end.
     pub(crate) fn next_read(&self) -> Option<(u64, Range<u64>)> {
         let len = if self.offset < self.failed_end { self.needed } else { self.needed.max(READ_BYTES) };
-        Some((*self.ordinals.first()?, self.offset..self.file_len.min(self.offset + len)))
+        Some((*self.ordinals.first()?, self.offset..self.geometry.file_len.min(self.offset + len)))
     }
 
     /// Continues with the next file.
     pub(crate) fn skip_file(&mut self) {
         self.ordinals.pop_first();
+        self.filter = HeaderFilter::default();
         self.offset = self.block;
         self.needed = self.block;
         self.failed_end = 0;
@@ -72,7 +74,7 @@ impl EntrySearch {
             }
         }
 
-        if self.offset >= self.file_len {
+        if self.offset >= self.geometry.file_len {
             self.skip_file();
         }
         found
@@ -83,8 +85,11 @@ impl EntrySearch {
         self.needed = self.block;
         while !data.is_empty() {
             let mut skipped = self.block;
+            let filter = self.filter;
             if let Some((header, len)) = self.commit_at(ordinal, data) {
                 let Some(commit) = data.get(..len as usize) else {
+                    // The next read starts with this block again.
+                    self.filter = filter;
                     self.needed = len;
                     return;
                 };
@@ -103,11 +108,11 @@ impl EntrySearch {
     }
 
     /// Returns the header and the length of the commit with which `data` starts, unless that is stale or there is none.
-    fn commit_at(&self, ordinal: u64, data: &[u8]) -> Option<(CommitHeader, u64)> {
-        let (header, _) = CommitHeader::decode(data).ok()?;
+    fn commit_at(&mut self, ordinal: u64, data: &[u8]) -> Option<(CommitHeader, u64)> {
+        let header = self.filter.handle_block(&self.geometry, self.offset, data)?;
         let len = commit_len(&header, self.block as usize)?;
-        let is_current = header.ordinal == ordinal && header.directory == self.directory;
-        (is_current && len <= self.file_len - self.offset).then_some((header, len))
+        let is_current = header.ordinal == ordinal;
+        (is_current && len <= self.geometry.file_len - self.offset).then_some((header, len))
     }
 }
 

@@ -731,7 +731,7 @@ impl Journal {
             entry_headers_crc: 0,
             checkpoint_generation: self.checkpoint_generation,
             slots: self.ring.slots(),
-            directory: self.geometry.directory,
+            tag: self.geometry.commit_tag(self.incarnation),
         };
         let file_header = if pending.starts_file() { Some(self.file_header(slot, ordinal, sequence)) } else { None };
         let (memory, data, crc) = pending.finish(header, file_header);

@@ -49,6 +49,7 @@ impl Fixture {
             kind: JournalKind::Shard,
             shard: 0,
             directory: 42,
+            secret: None,
             dir: "shard-0".to_string(),
         };
         let ring = Ring::new(geometry.clone(), slots, VecDeque::new(), 1..1);

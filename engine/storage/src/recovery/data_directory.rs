@@ -48,7 +48,7 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Reads or creates the superblock, and verifies the log directories. The sizes of the journal files in the superblock
-    /// replace those in `config`.
+    /// replace those in `config`. `secret` is a random number for the [`crate::journal::SecretTag`].
     ///
     /// # Errors
     /// A directory is corrupt, incompatible or another node's, or an I/O error.
@@ -57,8 +57,10 @@ impl DataDirectory {
         config: &mut BrokerConfig,
         wanted: NewDirectory,
         metadata_dir: &'static str,
+        secret: u64,
     ) -> Result<Self, StartError> {
-        let superblock = open_superblock(recovery, wanted, metadata_dir)?;
+        let mut superblock = open_superblock(recovery, wanted, metadata_dir)?;
+        superblock.choose_secret_tag(secret);
         let contents = superblock.contents();
         recovery.report.cluster_id = config.public_cluster_id(ClusterId(contents.cluster_id)).map_err(start_error)?;
 
@@ -121,11 +123,13 @@ impl DataDirectory {
 
         // Another process may have written the superblock until now. The first read has reported any invalid copy.
         let lines = core::mem::take(&mut recovery.report.lines);
+        let tag = self.superblock.contents().secret_tag.expect("chosen when the directory was opened");
         self.superblock = open_superblock(recovery, self.wanted, self.metadata_dir)?;
+        self.superblock.choose_secret_tag(tag.value);
         recovery.report.lines = lines;
         let contents = self.superblock.contents();
-        if Layout::of(contents, self.layout.offline_dirs)? != self.layout {
-            let message = String::from("another process changed the shard count during startup; try again");
+        if Layout::of(contents, self.layout.offline_dirs)? != self.layout || contents.secret_tag != Some(tag) {
+            let message = String::from("another process changed the superblock during startup; try again");
             return Err(StartError { message, kind: StartErrorKind::Locked });
         }
 

@@ -80,6 +80,7 @@ pub(super) fn geometry(
         kind,
         shard: u32::from(shard.0),
         directory: superblock.directory_tag(),
+        secret: superblock.contents().secret_tag,
         dir: dir.to_string(),
     }
 }

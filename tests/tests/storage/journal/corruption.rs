@@ -3,6 +3,8 @@
 use corelog_base::ids::Ids;
 use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_storage::journal::format::CommitHeader;
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{Durability, Files, Journal, OpenError};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
@@ -117,7 +119,7 @@ fn position(disk: &FaultDisk, path: &str, needle: &[u8]) -> Option<usize> {
 fn inconsistent_commit_header_is_rejected() {
     let world = populated_journal(11);
     let disk = world.disk.restart(0);
-    // Alter the ordinal, incarnation, sequence, predecessor and directory tag in turn, keeping the CRC valid.
+    // Alter the ordinal, incarnation, sequence, predecessor and tag in turn, keeping the CRC valid.
     for field in [16, 24, 32, 56, 80] {
         let mut disk = disk.restart(0);
         let mut hit = None;
@@ -135,6 +137,40 @@ fn inconsistent_commit_header_is_rejected() {
             "field at {field}"
         );
         assert_recovered_or_reported(&world.appended, &mut disk.restart(0), &format!("field at {field}"));
+    }
+}
+
+#[test]
+fn old_payload_that_imitates_a_commit_header_is_ignored() {
+    let world = populated_journal(12);
+    let end = world.journal.durable_sequence();
+    let file = world.disk.bytes("shard-0/journal-0002").unwrap();
+    let (genuine, _) = CommitHeader::decode(&file[BLOCK..]).unwrap();
+
+    // The client knows everything but the secret.
+    for (version, incarnation) in [(9, 1), (2, 0), (2, 1), (2, 2)] {
+        let tag = geometry().directory;
+        let header =
+            CommitHeader { incarnation, sequence: end + 2, durable_sequence: end + 1, slots: 50, tag, ..genuine };
+        let (mut imitation, _) = header.encode();
+        imitation[8] = version;
+        let crc = crc32c::crc32c(&imitation[8..]);
+        imitation[4..8].copy_from_slice(&crc.to_le_bytes());
+
+        let mut disk = world.disk.restart(0);
+        for path in disk.paths() {
+            disk.corrupt(&path, |bytes| {
+                for block in bytes.chunks_mut(BLOCK).skip(2).rev().take_while(|block| **block == [0; BLOCK]) {
+                    block[..imitation.len()].copy_from_slice(&imitation);
+                }
+            });
+        }
+
+        let parts = inspect(&disk.bytes("shard-0/journal-0002").unwrap(), BLOCK);
+        assert!(matches!(parts.last(), Some(Part::Stale(_) | Part::Other(_))), "{parts:?}");
+        let scanned = scan(&mut disk, 1).unwrap();
+        assert_eq!((scanned.corruption, scanned.recovered.is_torn), (vec![], false));
+        assert_eq!(scanned.entries, world.appended);
     }
 }
 

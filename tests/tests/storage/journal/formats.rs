@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, Disk, FileId, OpenMode, Step};
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_storage::journal::format::CommitHeader;
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
 use corelog_storage::superblock::Superblock;
@@ -39,6 +40,7 @@ fn geometry(superblock: &Superblock) -> Geometry {
         kind: JournalKind::Shard,
         shard: 0,
         directory: superblock.directory_tag(),
+        secret: superblock.contents().secret_tag,
         dir: "shard-0".to_owned(),
     }
 }
@@ -196,6 +198,36 @@ fn open_fixture(superblock: &str, journal: &str) {
     // The recovered journal must be writable.
     superblock.begin_incarnation(&mut disk, &mut ids).unwrap();
     assert!(Journal::start(&mut disk, recovered, superblock.contents().incarnation, &mut ids).is_ok());
+}
+
+/// Upgrades the fixture, and returns the end of its journal and whether that is corrupt.
+fn scan_upgraded(change: impl FnOnce(&mut Vec<u8>), file: &str) -> (u64, bool) {
+    let mut disk = write().restart(0);
+    let mut ids = Ids::new();
+    let mut superblock = Superblock::read(&mut disk, &mut ids).unwrap().unwrap();
+    superblock.choose_secret_tag(99);
+    disk.corrupt(file, change);
+
+    let files = Files::open(&mut disk, geometry(&superblock), &mut ids).unwrap();
+    let recovered = files.scan(&mut disk, 1, &mut |_| ()).unwrap();
+    (recovered.end, !recovered.corruption.is_empty())
+}
+
+#[test]
+fn journal_with_the_public_tag_ignores_imitated_headers_and_detects_corruption() {
+    let first = write().bytes(FILES[2]).unwrap();
+    let (genuine, _) = CommitHeader::decode(&first[BLOCK..]).unwrap();
+    for incarnation in [1, 2] {
+        let imitation =
+            CommitHeader { incarnation, sequence: 900, durable_sequence: 899, slots: 50, ..genuine }.encode().0;
+        for file in &FILES[2..4] {
+            // In the first file, this replaces the closing commit if that has the last block.
+            let blank = scan_upgraded(|bytes| bytes[5 * BLOCK..].fill(0), file);
+            let plant = |bytes: &mut Vec<u8>| bytes[5 * BLOCK..][..imitation.len()].copy_from_slice(&imitation);
+            assert_eq!(scan_upgraded(plant, file), (blank.0, false), "{file}");
+        }
+    }
+    assert_eq!(scan_upgraded(|bytes| bytes[BLOCK..2 * BLOCK].fill(0), FILES[2]), (3, true));
 }
 
 #[test]
