@@ -45,12 +45,17 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest@0.9.132
       - run: .ci/run ${{ matrix.arguments }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
           name: logs-${{ strategy.job-index }}
-          path: target/test-logs
+          path: |
+            target/nextest
+            target/test-logs
 
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -79,11 +84,15 @@ jobs:
           # The upgrade tests build the previous release from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest@0.9.132
       - run: tests/run long packages ${{ matrix.stages }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
           name: logs-${{ strategy.job-index }}
           path: |
+            target/nextest
             target/test-logs
             tests/fuzz/artifacts

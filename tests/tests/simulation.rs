@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher};
-use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
@@ -37,10 +36,8 @@ fn check_commit_seeds(arguments: &[&str], seeds: u64) {
     let (from, origin) = first_commit_seed();
     let replay = [&["cargo run --release -p corelog-tests --bin sim --"], arguments].concat().join(" ");
 
-    // The test harness captures `println!`, and shows it only after a failure.
     let last = from + seeds - 1;
-    let line = format!("\nseeds {from} to {last} from {origin}; replay: {replay} --from {from} --seeds {seeds}\n");
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
+    println!("seeds {from} to {last} from {origin}; replay: {replay} --from {from} --seeds {seeds}");
     check_seeds(arguments, from, seeds);
 }
 

@@ -7,7 +7,6 @@ pub mod cluster;
 pub mod formats;
 
 use std::fmt::Display;
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use nix::libc;
@@ -52,13 +51,9 @@ pub fn poll<T>(timeout: Duration, mut probe: impl FnMut() -> Option<T>) -> Optio
 /// tests raise.
 const STALL: Duration = Duration::from_secs(5);
 
-/// Reports a stall that the test tolerates, because the machine may have caused it. `tests/run` counts these lines.
+/// Reports a stall that the test tolerates, because the machine may have caused it.
 pub fn report_stall(description: &str) {
-    let thread = std::thread::current();
-    let line = format!("\nstall: {}: {description}\n", thread.name().unwrap_or("a thread"));
-
-    // The test harness would capture `eprintln!`.
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    eprintln!("stall: {description}");
 }
 
 /// Reports a stall if `operation`, which began at `start` and has just ended, took too long.

@@ -189,7 +189,7 @@ fn one_large_response_is_no_memory_pressure() {
 
 #[test]
 #[ignore = "long tier"]
-fn response_is_delivered_after_two_minutes() {
+fn response_is_delivered_after_two_minutes_long_tier() {
     slow_reader_is_served(Duration::from_secs(120));
 }
 

@@ -263,7 +263,7 @@ fn check_controller_port(to: SocketAddr, security: &Security, controllers: &[i32
 
 #[test]
 #[ignore = "needs root"]
-fn compose_with_combined_nodes() {
+fn compose_with_combined_nodes_needs_root() {
     let mut deployment = Deployment::start(COMPOSE_COMBINED, "PLAINTEXT");
     deployment.exercise("PLAINTEXT");
     assert_eq!(deployment.node(1).stderr().matches(OPEN_LISTENER_WARNING).count(), 2, "one warning per listener");
@@ -271,7 +271,7 @@ fn compose_with_combined_nodes() {
 
 #[test]
 #[ignore = "needs root"]
-fn compose_with_plaintext_controllers_and_tls_between_brokers() {
+fn compose_with_plaintext_controllers_and_tls_between_brokers_needs_root() {
     let mut deployment = Deployment::start(COMPOSE_ISOLATED_TLS, "SSL");
     deployment.exercise("PLAINTEXT");
     assert!(deployment.node(1).stderr().contains(OPEN_LISTENER_WARNING));
@@ -289,7 +289,7 @@ fn compose_with_plaintext_controllers_and_tls_between_brokers() {
 
 #[test]
 #[ignore = "needs root"]
-fn operator_with_mutual_tls() {
+fn operator_with_mutual_tls_needs_root() {
     let mut deployment = Deployment::start(OPERATOR, "SSL");
     deployment.exercise("SSL");
     assert!(deployment.nodes.values().all(|node| !node.stderr().contains("SECURITY")));
@@ -313,25 +313,25 @@ fn operator_with_mutual_tls() {
 
 #[test]
 #[ignore = "needs root"]
-fn chart_with_sasl_plain() {
+fn chart_with_sasl_plain_needs_root() {
     Deployment::start(CHART, "SASL_PLAINTEXT").exercise("SASL_PLAINTEXT");
 }
 
 #[test]
 #[ignore = "needs root"]
-fn playbook_with_scram_over_tls() {
+fn playbook_with_scram_over_tls_needs_root() {
     Deployment::start(PLAYBOOK, "SASL_SSL").exercise("SASL_SSL");
 }
 
 #[test]
 #[ignore = "needs root"]
-fn one_voter_with_oauth_and_a_jaas_file() {
+fn one_voter_with_oauth_and_a_jaas_file_needs_root() {
     Deployment::start(ONE_VOTER, "SASL_PLAINTEXT").exercise("SASL_PLAINTEXT");
 }
 
 #[test]
 #[ignore = "needs root"]
-fn peer_secret_replaces_sasl_and_limits_anonymous_clients() {
+fn peer_secret_replaces_sasl_and_limits_anonymous_clients_needs_root() {
     let overrides = "[1 2]
         corelog.peer.secret=the secret of this test
         listener.security.protocol.map=CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
@@ -347,7 +347,7 @@ fn peer_secret_replaces_sasl_and_limits_anonymous_clients() {
 
 #[test]
 #[ignore = "needs root"]
-fn replica_needs_credentials_and_cluster_action() {
+fn replica_needs_credentials_and_cluster_action_needs_root() {
     let overrides = r#"[1 2]
         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
         super.users=User:kafka;User:admin
@@ -394,7 +394,7 @@ fn replica_needs_credentials_and_cluster_action() {
 
 #[test]
 #[ignore = "needs root"]
-fn controllers_with_scram_users_of_their_own() {
+fn controllers_with_scram_users_of_their_own_needs_root() {
     let users = [1, 2, 3].map(|id| format!("SCRAM-SHA-256=[name=n{id},password=p{id}]")).join(",");
     let overrides = format!(
         r#"[1 2]
@@ -412,7 +412,7 @@ fn controllers_with_scram_users_of_their_own() {
 /// The step of Kafka's procedure for securing a running cluster in which the brokers differ in their inter-broker listener.
 #[test]
 #[ignore = "needs root"]
-fn inter_broker_listener_changes_one_node_at_a_time() {
+fn inter_broker_listener_changes_one_node_at_a_time_needs_root() {
     let mut deployment = Deployment::start(SECURING, "PLAINTEXT");
     deployment.client(1).wait_for_brokers(&[1, 2, 3]);
 
@@ -440,7 +440,7 @@ fn inter_broker_listener_changes_one_node_at_a_time() {
 
 #[test]
 #[ignore = "needs root"]
-fn majority_of_the_voters_forms_and_refuses_another_founding() {
+fn majority_of_the_voters_forms_and_refuses_another_founding_needs_root() {
     let mut deployment = Deployment::prepare(COMPOSE_COMBINED, "PLAINTEXT");
     deployment.start_nodes(&[2, 3]);
     let mut client = deployment.client(2);

@@ -55,7 +55,7 @@ pub(crate) fn replace_file(path: &str, content: &str) -> NamedTempFile {
 
 #[test]
 #[ignore = "needs root"]
-fn name_of_all_nodes_forms_one_cluster_and_an_empty_disk_rejoins_it() {
+fn name_of_all_nodes_forms_one_cluster_and_an_empty_disk_rejoins_it_needs_root() {
     mounts::enter_namespace().unwrap();
     let hosts = replace_file("/etc/hosts", "");
     let mut cluster = Cluster::new(0, Cluster::small());

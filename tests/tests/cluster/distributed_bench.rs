@@ -80,7 +80,7 @@ fn buckets(runs: &[Run]) -> BTreeMap<(&str, u64), u64> {
 
 #[test]
 #[ignore = "needs root"]
-fn merged_result_is_the_sum_of_the_parts() {
+fn merged_result_is_the_sum_of_the_parts_needs_root() {
     let network = Network::enter(BROKER + PARTS);
     // With the default delay, a new group of several members takes 6 s to form.
     let options = Cluster::small().set("group.initial.rebalance.delay.ms", "500");

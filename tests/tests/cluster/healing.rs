@@ -101,13 +101,13 @@ fn survive_hung_directory(directories: usize) {
 
 #[test]
 #[ignore = "needs root"]
-fn node_with_a_hung_disk_is_demoted_and_restored() {
+fn node_with_a_hung_disk_is_demoted_and_restored_needs_root() {
     survive_hung_directory(1);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn node_with_a_hung_second_directory_is_demoted_and_restored() {
+fn node_with_a_hung_second_directory_is_demoted_and_restored_needs_root() {
     survive_hung_directory(2);
 }
 
@@ -385,7 +385,7 @@ fn health_names_a_node_with_a_wrong_clock() {
 
 #[test]
 #[ignore = "needs root"]
-fn health_names_a_broken_link_to_the_controller_through_any_node() {
+fn health_names_a_broken_link_to_the_controller_through_any_node_needs_root() {
     let network = Network::enter(3);
     let options = Cluster::small().set("corelog.peer.secret", "the secret of this test");
     let mut cluster = Cluster::new(3, options).in_network(NETWORK);

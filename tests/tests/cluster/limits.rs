@@ -90,7 +90,7 @@ fn static_cordon_lasts_while_it_is_configured() {
 /// A follower that stopped at a record would never reach the transaction markers after it.
 #[test]
 #[ignore = "needs root"]
-fn leader_refuses_records_that_its_followers_cannot_store() {
+fn leader_refuses_records_that_its_followers_cannot_store_needs_root() {
     mounts::enter_namespace().unwrap();
     let image = tempfile::NamedTempFile::new().unwrap();
     image.as_file().set_len(160 << 20).unwrap();
@@ -117,7 +117,7 @@ fn leader_refuses_records_that_its_followers_cannot_store() {
 /// A large write keeps the file system's journal busy in the same way, but for an unpredictable time.
 #[test]
 #[ignore = "needs root"]
-fn disk_that_stalls_for_longer_than_a_session_gets_no_node_fenced() {
+fn disk_that_stalls_for_longer_than_a_session_gets_no_node_fenced_needs_root() {
     mounts::enter_namespace().unwrap();
     let outer_image = tempfile::NamedTempFile::new().unwrap();
     outer_image.as_file().set_len(400 << 20).unwrap();

@@ -32,7 +32,7 @@ fn start(root: &Path, second: impl Fn(i32) -> String) -> (Cluster, ClusterClient
 
 #[test]
 #[ignore = "needs root"]
-fn replicas_leave_a_failed_device_and_refill_its_replacement() {
+fn replicas_leave_a_failed_device_and_refill_its_replacement_needs_root() {
     mounts::enter_namespace().unwrap();
     let image = tempfile::NamedTempFile::new().unwrap();
     image.as_file().set_len(200 << 20).unwrap();

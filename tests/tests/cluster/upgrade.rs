@@ -67,24 +67,24 @@ fn upgrade(controller: &str, inter_broker: &str, (key, value): (&str, &str), ord
 
 #[test]
 #[ignore = "long tier"]
-fn plaintext_with_a_secret() {
+fn plaintext_with_a_secret_long_tier() {
     upgrade("PLAINTEXT", "PLAINTEXT", SECRET, [1, 2, 3, 4]);
 }
 
 #[test]
 #[ignore = "long tier"]
-fn sasl_with_a_secret() {
+fn sasl_with_a_secret_long_tier() {
     upgrade("SASL_SSL", "SASL_SSL", SECRET, [4, 3, 2, 1]);
 }
 
 #[test]
 #[ignore = "long tier"]
-fn tls_only_between_brokers() {
+fn tls_only_between_brokers_long_tier() {
     upgrade("PLAINTEXT", "SSL", ("ssl.client.auth", "required"), [2, 4, 1, 3]);
 }
 
 #[test]
 #[ignore = "long tier"]
-fn tls_only_between_controllers() {
+fn tls_only_between_controllers_long_tier() {
     upgrade("SSL", "PLAINTEXT", SECRET, [4, 1, 2, 3]);
 }

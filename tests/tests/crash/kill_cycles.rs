@@ -71,7 +71,7 @@ fn kills_with_a_backlog() {
 /// ramfs has no `O_DIRECT` or `fallocate`, and reports a size of zero.
 #[test]
 #[ignore = "needs root"]
-fn kills_without_direct_io() {
+fn kills_without_direct_io_needs_root() {
     mounts::enter_namespace().expect("enter a mount namespace");
     let dir = tempfile::tempdir().unwrap();
     mount(Some("ramfs"), dir.path(), Some("ramfs"), MsFlags::empty(), None::<&str>).expect("mount ramfs");

@@ -21,14 +21,14 @@ fn crash_points() {
 
 #[test]
 #[ignore = "needs root"]
-fn power_loss() {
+fn power_loss_needs_root() {
     inject(Fault::PowerCut, by_tier(5, 5, 20));
 }
 
 /// Shows that the test disk really loses unflushed writes.
 #[test]
 #[ignore = "needs root"]
-fn power_loss_drops_only_unsynced_records() {
+fn power_loss_drops_only_unsynced_records_needs_root() {
     // Each unflushed block survives at random, and the broker may have just flushed, so one cut can lose nothing.
     let levels = ["memory", "memory", "memory", "memory", "fsync"];
     let [memory @ .., fsync] = Machine::losses(levels).expect("mount the volatile disk");
@@ -37,7 +37,7 @@ fn power_loss_drops_only_unsynced_records() {
 
 #[test]
 #[ignore = "needs root"]
-fn disk_full() {
+fn disk_full_needs_root() {
     inject(Fault::FullDisk, by_tier(1, 1, 3));
 }
 
@@ -48,7 +48,7 @@ fn out_of_file_descriptors() {
 
 #[test]
 #[ignore = "needs root"]
-fn out_of_memory() {
+fn out_of_memory_needs_root() {
     inject(Fault::Memory, by_tier(1, 1, 3));
 }
 

@@ -66,6 +66,6 @@ fn on_epoll() {
 
 #[test]
 #[ignore = "needs io_uring"]
-fn on_io_uring() {
+fn on_io_uring_needs_io_uring() {
     serves_each_listener("io-uring");
 }

@@ -38,7 +38,7 @@ fn round_trip(mut broker: Broker, backend: &str) -> String {
 
 #[test]
 #[ignore = "needs io_uring"]
-fn auto_prefers_io_uring() {
+fn auto_prefers_io_uring_needs_io_uring() {
     assert!(!round_trip(options("auto").start(), "io_uring").contains("epoll"));
 }
 

@@ -1,97 +1,98 @@
-//! The test runner behind `tests/run`.
+//! The task behind `tests/run`.
 //!
-//! It builds the tests, and then runs four *lanes* in parallel, each of which runs its commands in sequence:
-//!
-//! | lane | commands | priority |
-//! |---|---|---|
-//! | io | test binaries that mostly wait for processes and sockets; client suites | normal |
-//! | cpu | all other test binaries | lowest |
-//! | lints | rustfmt, ShellCheck | lowest |
-//! | counts | instruction counts | lowest |
-//!
-//! The CPU-bound lanes thus only fill the time in which the io lane waits. The stages of the long tier follow, one at a time.
+//! The default tier is `cargo test`. The full tier is one queue of cargo-nextest, which `.config/nextest.toml` schedules. The long
+//! tier's own stages follow that, one command at a time.
 
-mod binaries;
-mod failures;
-mod job;
-mod libtest;
+mod long;
 mod machine;
-mod outcome;
 mod plan;
-mod report;
 mod runner;
-mod stages;
 
-use std::thread::{self, ScopedJoinHandle};
+use std::env::consts::ARCH;
+use std::fs::{self, File};
+use std::path::Path;
 
-use self::binaries::{Build, Lane};
-use self::job::Priority;
-use self::plan::Plan;
+use serde_json::Value;
+
 pub(crate) use self::plan::USAGE;
+use self::plan::{Plan, Tier};
 use self::runner::Runner;
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::process;
 use crate::workspace::Workspace;
 
 pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
-    let mut runner = Runner::new(workspace, Plan::parse(arguments)?)?;
-
-    if runner.plan.includes("packages") {
+    let runner = Runner::new(workspace, Plan::parse(arguments)?)?;
+    let plan = &runner.plan;
+    if plan.tier == Tier::Default {
+        return process::run(runner.cargo("test").args(["--tests", "--no-fail-fast"]));
+    }
+    if plan.includes("packages") {
         machine::install_packages(&runner)?;
     }
 
-    // The client suites need the broker of this build, and the lints its warnings.
-    let mut build = Build::default();
-    if ["tests", "clients", "pipelines", "upstream", "engines", "lints"].iter().any(|stage| runner.plan.includes(stage))
-    {
-        build = binaries::build(&runner)?;
+    let mut failed = Vec::new();
+    if plan.filterset().is_some() || plan.includes("engines") {
+        let has_warnings = build(&runner)?;
+        if has_warnings && plan.includes("lints") {
+            failed.push("the build has warnings");
+        }
     }
-    if !runner.plan.includes("tests") {
-        build.binaries.clear();
+
+    // The upgrade tests would build this too, but would starve concurrent tests.
+    if plan.tier == Tier::Long && plan.includes("packages") && plan.includes("tests") {
+        process::run(&mut runner.command("tests/previous-release"))?;
     }
-    let requirements = machine::satisfied_requirements(&runner);
 
-    runner.report.announce(&runner.plan);
-    stages::previous_release(&runner)?;
-    runner.broker = Some(workspace.target.join("debug/corelog"));
-    run_parallel_lanes(&runner, &build, &requirements);
+    if let Some(filterset) = plan.filterset() {
+        machine::install_nextest(&runner)?;
+        if run_queue(&runner, &filterset).is_err() {
+            failed.push("cargo nextest");
+        }
+    }
+    failed.extend(long::run(&runner));
 
-    // The remaining stages build their own brokers.
-    runner.broker = None;
-    thread::scope(|scope| join(&runner, scope.spawn(|| stages::endurance(&runner))));
-
-    runner.report.finish()
+    if failed.is_empty() { Ok(()) } else { Err(Error::Message(format!("failed: {}", failed.join("; ")))) }
 }
 
-fn run_parallel_lanes(runner: &Runner<'_>, build: &Build, requirements: &[&str]) {
-    let run_binaries = |lane: Lane, priority: Priority| -> Result<()> {
-        for binary in build.binaries.iter().filter(|binary| binary.lane() == lane) {
-            binary.run(runner, priority, requirements)?;
-        }
-        Ok(())
-    };
-    let io_lane = || {
-        run_binaries(Lane::Io, Priority::Normal)?;
-        stages::clients(runner)
-    };
+/// Builds every target. Returns whether there are warnings, which Cargo repeats for crates that are up to date.
+fn build(runner: &Runner<'_>) -> Result<bool> {
+    let messages = runner.logs.join("build.json");
+    let mut cargo = runner.cargo("build");
+    cargo.args(["--tests", "--bins", "--examples", "--bench=*", "--message-format=json"]);
+    let status = process::run(cargo.stdout(File::create(&messages)?));
 
-    thread::scope(|scope| {
-        let lanes = [
-            scope.spawn(|| runner.compete(io_lane)),
-            scope.spawn(|| run_binaries(Lane::Cpu, Priority::Lowest)),
-            scope.spawn(|| runner.compete(|| stages::lints(runner, &build.warnings))),
-            scope.spawn(|| runner.compete(|| stages::counts(runner))),
-        ];
-        for lane in lanes {
-            join(runner, lane);
+    let mut has_warnings = false;
+    for line in fs::read_to_string(messages)?.lines() {
+        // Procedural macros can print other lines.
+        if let Ok(line) = serde_json::from_str::<Value>(line)
+            && let Some(diagnostic) = line["message"]["rendered"].as_str()
+        {
+            eprint!("{diagnostic}");
+            has_warnings = true;
         }
-    });
+    }
+    status.map(|()| has_warnings)
 }
 
-/// Waits for a lane. One that aborts counts as a failure, because it has not run its remaining commands.
-fn join(runner: &Runner<'_>, lane: ScopedJoinHandle<'_, Result<()>>) {
-    match lane.join() {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => runner.report.record_aborted_lane(&error.to_string()),
-        Err(_) => runner.report.record_aborted_lane("panicked"),
+/// Runs the tests of `stages` whose requirements are met. Nextest cannot see the reason of an ignored test, so its name repeats it.
+fn run_queue(runner: &Runner<'_>, stages: &str) -> Result<()> {
+    let is_long = runner.plan.tier == Tier::Long;
+    let mut filterset = format!("({stages})");
+    for (suffix, is_met) in [
+        ("long_tier", is_long),
+        ("needs_root", machine::has_root(runner)),
+        ("needs_io_uring", machine::has_io_uring(runner)),
+        ("needs_baseline", Path::new("perf/regression/baseline").join(ARCH).exists()),
+    ] {
+        if !is_met {
+            println!("skipping the tests named *_{suffix}");
+            filterset += &format!(" - test(/_{suffix}$/)");
+        }
     }
+
+    let mut nextest = runner.cargo("nextest run");
+    nextest.args(["--tests", "--run-ignored=all", "--filterset", &filterset]);
+    nextest.args(["--profile", if is_long { "long" } else { "default" }]).args(&runner.plan.nextest_arguments);
+    process::run(&mut nextest)
 }

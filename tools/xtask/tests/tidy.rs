@@ -530,6 +530,25 @@ fn sources() {
     assert_clean(violations.chain(files.iter().filter_map(|path| check_path(path))));
 }
 
+/// The runner can select ignored tests only by their names.
+#[test]
+fn ignored_tests_name_their_requirement() {
+    let mut violations = Vec::new();
+    for path in files("").iter().filter(|path| path.ends_with(".rs")) {
+        let text = read(path);
+        for (line, next) in text.lines().zip(text.lines().skip(1)) {
+            let Some(reason) = line.trim().strip_prefix("#[ignore = \"").and_then(|rest| rest.split('"').next()) else {
+                continue;
+            };
+            let is_known = ["long tier", "needs root", "needs io_uring", "needs baseline"].contains(&reason);
+            if reason != "full tier" && !(is_known && next.contains(&format!("_{}(", reason.replace(' ', "_")))) {
+                violations.push(format!("{path}: {next}: the name must end with a known requirement, here '{reason}'"));
+            }
+        }
+    }
+    assert_clean(violations);
+}
+
 #[test]
 fn import_cycles() {
     let files = files("");

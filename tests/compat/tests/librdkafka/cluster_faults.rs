@@ -240,6 +240,6 @@ fn run_in_thread(scenario: fn(&str)) {
 
 #[test]
 #[ignore = "needs root"]
-fn acknowledged_records_and_commits_survive() {
+fn acknowledged_records_and_commits_survive_needs_root() {
     run_in_thread(run);
 }

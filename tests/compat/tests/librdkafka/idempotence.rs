@@ -108,7 +108,7 @@ impl Writer {
 
 #[test]
 #[ignore = "needs root"]
-fn full_disk_causes_no_new_epoch_and_no_duplicates() {
+fn full_disk_causes_no_new_epoch_and_no_duplicates_needs_root() {
     const PARTITIONS: i32 = 3;
     enter_namespace().unwrap();
     let disk = SmallDisk::new().unwrap();

@@ -263,7 +263,7 @@ fn assert_no_errors_logged(broker: &Broker) {
 
 #[test]
 #[ignore = "long tier"]
-fn a_cluster_is_upgraded_node_by_node() {
+fn a_cluster_is_upgraded_node_by_node_long_tier() {
     let mut upgrade = Upgrade::start();
     upgrade.exercise();
 
@@ -318,12 +318,12 @@ fn upgrade_single_node(stop: impl FnOnce(&mut Broker)) {
 
 #[test]
 #[ignore = "long tier"]
-fn a_single_node_is_upgraded_after_a_shutdown() {
+fn a_single_node_is_upgraded_after_a_shutdown_long_tier() {
     upgrade_single_node(|broker| assert!(broker.stop().success()));
 }
 
 #[test]
 #[ignore = "long tier"]
-fn a_single_node_is_upgraded_after_a_crash() {
+fn a_single_node_is_upgraded_after_a_crash_long_tier() {
     upgrade_single_node(Broker::kill);
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 
-use super::plan::Tier;
 use super::runner::Runner;
 use crate::error::{Error, Result};
 use crate::process;
+
+const NEXTEST_VERSION: &str = "0.9.132";
 
 /// Each program, and the Debian package that provides it.
 const PACKAGES: &[(&str, &str)] = &[
@@ -81,25 +82,40 @@ fn apt_get(runner: &Runner<'_>, action: &str, packages: &[&str]) -> bool {
     process::run(command.args(packages)).is_ok()
 }
 
-/// Returns the reasons in `#[ignore = "..."]` that this run satisfies.
-pub(super) fn satisfied_requirements(runner: &Runner<'_>) -> Vec<&'static str> {
-    let mut requirements = match runner.plan.tier {
-        Tier::Default => vec!["default tier"],
-        Tier::Full => vec!["full tier"],
-        Tier::Long => vec!["long tier", "full tier"],
-    };
-    if has_io_uring(runner) {
-        requirements.push("needs io_uring");
+/// Installs cargo-nextest under the target directory, unless it is on the `PATH`. Compiling it takes several minutes.
+pub(super) fn install_nextest(runner: &Runner<'_>) -> Result<()> {
+    if runner.is_installed("cargo-nextest") {
+        return Ok(());
     }
-    if runner.plan.tier != Tier::Default && has_root(runner) {
-        requirements.push("needs root");
+
+    let mut micromamba = runner.command("micromamba");
+    micromamba.args([
+        "create",
+        "--yes",
+        "--channel",
+        "conda-forge",
+        &format!("cargo-nextest={NEXTEST_VERSION}"),
+        "--prefix",
+    ]);
+    if process::succeeds(micromamba.arg(runner.workspace.target.join("tools/nextest"))) {
+        return Ok(());
     }
-    requirements
+    cargo_install(
+        runner,
+        &["--no-default-features", "--features=default-no-update", &format!("cargo-nextest@{NEXTEST_VERSION}")],
+    )
+}
+
+/// Compiles a tool into the target directory.
+pub(super) fn cargo_install(runner: &Runner<'_>, arguments: &[&str]) -> Result<()> {
+    let mut cargo = runner.command("cargo");
+    cargo.args(["install", "--locked", "--debug", "--root"]).arg(runner.workspace.target.join("tools"));
+    process::run(cargo.args(arguments))
 }
 
 /// The probe is a C program, because a raw system call in Rust is unsafe.
-fn has_io_uring(runner: &Runner<'_>) -> bool {
-    let probe = runner.report.logs.join("probe");
+pub(super) fn has_io_uring(runner: &Runner<'_>) -> bool {
+    let probe = runner.logs.join("probe");
     let source = probe.with_extension("c");
 
     fs::write(&source, IO_URING_PROBE).is_ok()

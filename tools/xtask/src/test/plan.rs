@@ -1,20 +1,18 @@
 //! Tiers and stages, and the command line that selects them.
 
-use std::time::Duration;
-
 use crate::error::{Error, Result};
-use crate::workspace::variable;
 
 pub(crate) const USAGE: &str = "\
 Runs the tests.
 
-usage: tests/run [full | long] [STAGE...]
+usage: tests/run [full | long] [STAGE...] [-- NEXTEST_ARGUMENT...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
   full       stages: packages tests clients pipelines upstream lints counts. CI runs them in two jobs.
   long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants miri fuzz soak.
 
-The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";
+The packages stage installs missing Debian packages. The full and long tiers run under cargo-nextest, which writes the time and
+the output of each test to target/nextest/PROFILE/junit.xml.";
 
 /// Each tier includes the stages of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
@@ -58,11 +56,15 @@ const STAGES: &[(&str, Tier)] = &[
 pub(super) struct Plan {
     pub(super) tier: Tier,
     pub(super) stages: Vec<String>,
+    /// Such as test names, or `--partition`.
+    pub(super) nextest_arguments: Vec<String>,
 }
 
 impl Plan {
     pub(super) fn parse(arguments: &[String]) -> Result<Self> {
-        let (tier, requested) = match arguments {
+        let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
+        let nextest_arguments = arguments.get(end + 1..).unwrap_or_default().to_vec();
+        let (tier, requested) = match &arguments[..end] {
             [first, rest @ ..] if first == "full" => (Tier::Full, rest),
             [first, rest @ ..] if first == "long" => (Tier::Long, rest),
             _ => (Tier::Default, arguments),
@@ -79,7 +81,7 @@ impl Plan {
         }
 
         let stages = if requested.is_empty() { available } else { requested.to_vec() };
-        Ok(Self { tier, stages })
+        Ok(Self { tier, stages, nextest_arguments })
     }
 
     pub(super) fn includes(&self, stage: &str) -> bool {
@@ -97,15 +99,20 @@ impl Plan {
         }
     }
 
-    /// The time that one run of a test binary may take.
-    pub(super) fn time_limit(&self) -> Duration {
-        let mut seconds = if self.tier == Tier::Long { 7200 } else { 900 };
-
-        // The variable cannot raise the limit: a suite that exceeds its budget has to become cheaper.
-        if let Some(lower) = variable("CORELOG_TEST_TIME_LIMIT").and_then(|value| value.parse().ok()) {
-            seconds = u64::min(seconds, lower);
+    /// Returns nextest's filterset for the selected stages, if any of them is in its queue.
+    pub(super) fn filterset(&self) -> Option<String> {
+        let mut sets = Vec::new();
+        for stage in &self.stages {
+            match stage.as_str() {
+                "tests" => sets.push("not (binary(clients) | binary(checks))".to_owned()),
+                "clients" => sets.push("binary(clients)".to_owned()),
+                "pipelines" | "upstream" | "lints" | "counts" => {
+                    sets.push(format!("binary(checks) & test(/^{stage}::/)"))
+                }
+                _ => {}
+            }
         }
-        Duration::from_secs(seconds)
+        if sets.is_empty() { None } else { Some(sets.join(" | ")) }
     }
 }
 
@@ -146,7 +153,7 @@ mod tests {
     #[test]
     fn stages_must_belong_to_the_tier() {
         assert_eq!(stages("full lints clients").unwrap(), "lints clients");
-        for arguments in ["lints", "full soak", "full long", "tests full", "long lint"] {
+        for arguments in ["lints", "full soak", "full long", "tests full", "long lint", "-- name"] {
             assert_eq!(stages(arguments), None, "{arguments}");
         }
     }

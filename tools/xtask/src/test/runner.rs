@@ -1,28 +1,21 @@
-//! The state that all lanes share, and the environment of their commands.
+//! The environment of the commands of a test run.
 
 use std::env;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::plan::Plan;
-use super::report::Report;
+use super::plan::{Plan, Tier};
 use crate::error::Result;
-use crate::process;
 use crate::workspace::{Workspace, recreate_directory, variable};
 
 pub(super) struct Runner<'a> {
     pub(super) workspace: &'a Workspace,
     pub(super) plan: Plan,
-    pub(super) report: Report,
-    /// The value of `CORELOG_BIN`.
-    pub(super) broker: Option<PathBuf>,
+    pub(super) logs: PathBuf,
     pub(super) is_ci: bool,
     /// The value of `PATH`.
     search_path: String,
-    /// The number of running lanes that can starve the cpu lane.
-    competing_lanes: AtomicUsize,
 }
 
 impl<'a> Runner<'a> {
@@ -33,21 +26,13 @@ impl<'a> Runner<'a> {
 
         // Debian keeps mkfs.ext4 off the PATH of ordinary users.
         let search_path = format!(
-            "{}:{}/.cargo/bin:{}/tools/bin:/usr/sbin:/sbin",
+            "{2}/tools/nextest/bin:{0}:{1}/.cargo/bin:{2}/tools/bin:/usr/sbin:/sbin",
             variable("PATH").unwrap_or_default(),
             variable("HOME").unwrap_or_default(),
             workspace.target.display(),
         );
 
-        Ok(Self {
-            workspace,
-            plan,
-            report: Report::new(logs)?,
-            broker: None,
-            is_ci: variable("CI").as_deref() == Some("true"),
-            search_path,
-            competing_lanes: AtomicUsize::new(0),
-        })
+        Ok(Self { workspace, plan, logs, is_ci: variable("CI").as_deref() == Some("true"), search_path })
     }
 
     pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
@@ -56,9 +41,6 @@ impl<'a> Runner<'a> {
 
         // Tests must never reach a broker that the developer uses.
         command.env_remove("CORELOG_BOOTSTRAP").env_remove("CORELOG_BIN");
-        if let Some(broker) = &self.broker {
-            command.env("CORELOG_BIN", broker);
-        }
 
         if self.is_ci {
             command.env("CARGO_INCREMENTAL", "0");
@@ -70,28 +52,18 @@ impl<'a> Runner<'a> {
         env::split_paths(&self.search_path).any(|directory| directory.join(program).is_file())
     }
 
-    /// The number of usable cores, as an argument for another command.
-    pub(super) fn core_count(&self) -> Result<String> {
-        Ok(process::output(&mut self.command("nproc"))?.trim().to_owned())
-    }
+    /// Returns a Cargo command that builds the workspace. All share one build.
+    pub(super) fn cargo(&self, subcommand: &str) -> Command {
+        let mut cargo = self.command("cargo");
+        cargo.args(subcommand.split(' ')).args(self.plan.cargo_selection());
+        cargo.env("CORELOG_BIN", self.workspace.target.join("debug/corelog"));
 
-    /// Runs a lane that can starve the cpu lane.
-    pub(super) fn compete(&self, lane: impl FnOnce() -> Result<()>) -> Result<()> {
-        /// Also ends the competition if the lane panics. Otherwise a blocked test in the cpu lane would never time out.
-        struct Guard<'a>(&'a AtomicUsize);
-
-        impl Drop for Guard<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Ordering::Relaxed);
-            }
+        // As variables, these would also reach the builds that tests start.
+        cargo.args(["--config", concat!("build.rustc-wrapper='", env!("CARGO_MANIFEST_DIR"), "/rustc-wrapper'")]);
+        if self.plan.tier != Tier::Default {
+            // Clippy's driver is the compiler with more lints. `cargo clippy` would process every package a second time.
+            cargo.args(["--config", "build.rustc-workspace-wrapper='clippy-driver'"]);
         }
-
-        self.competing_lanes.fetch_add(1, Ordering::Relaxed);
-        let _guard = Guard(&self.competing_lanes);
-        lane()
-    }
-
-    pub(super) fn has_competing_lanes(&self) -> bool {
-        self.competing_lanes.load(Ordering::Relaxed) > 0
+        cargo
     }
 }

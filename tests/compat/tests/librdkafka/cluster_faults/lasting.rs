@@ -66,7 +66,7 @@ impl Scenario {
 
 #[test]
 #[ignore = "needs root"]
-fn clients_progress_despite_a_full_disk_an_isolated_node_and_an_outage() {
+fn clients_progress_despite_a_full_disk_an_isolated_node_and_an_outage_needs_root() {
     run_in_thread(|class_path| {
         mounts::enter_namespace().unwrap();
         let image = NamedTempFile::new().unwrap();
@@ -140,7 +140,7 @@ const METRICS_PORT: u16 = 9644;
 
 #[test]
 #[ignore = "needs root"]
-fn isolated_node_releases_its_clients_and_last_node_keeps_serving() {
+fn isolated_node_releases_its_clients_and_last_node_keeps_serving_needs_root() {
     run_in_thread(|_| {
         let mut scenario = Scenario::new();
         for node in 1..=3 {
