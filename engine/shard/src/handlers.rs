@@ -112,6 +112,7 @@ pub(crate) mod topics {
     pub(crate) mod create_partitions;
     pub(crate) mod create_topics;
     pub(crate) mod creator;
+    pub(crate) mod data_flows;
     pub(crate) mod delete_topics;
     pub(crate) mod describe_topic_partitions;
     pub(crate) mod elect_leaders;
@@ -265,12 +266,14 @@ handlers! {
     UpdateFeatures => cluster::update_features [cluster Alter], routing: Routing::MetadataShard;
     AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard;
     AlterConfigs => configs::alter_configs
-        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic], routing: Routing::MetadataShard;
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
+        routing: Routing::MetadataShard;
     DescribeClientQuotas => configs::describe_client_quotas [cluster DescribeConfigs], has_large_response: true;
     DescribeConfigs => configs::describe_configs
         [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true;
     IncrementalAlterConfigs => configs::incremental_alter_configs
-        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic], routing: Routing::MetadataShard;
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
+        routing: Routing::MetadataShard;
     ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
     ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
     ConsumerGroupHeartbeat => groups::group_heartbeat::consumer [Read Group, Describe Topic];
@@ -288,7 +291,7 @@ handlers! {
     ShareGroupHeartbeat => groups::group_heartbeat::share [Read Group, Describe Topic];
     StreamsGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
     StreamsGroupHeartbeat => groups::streams_group_heartbeat
-        [Read Group, Describe Topic, Create Cluster, Create Topic, Write Topic];
+        [Read Group, Describe Topic, Create Cluster, Create Topic, Read Topic, Write Topic, Alter Cluster];
     StreamsGroupTopologyDescriptionUpdate => groups::streams_group_topology_description_update [Read Group];
     SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
     TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
@@ -329,7 +332,8 @@ handlers! {
     AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
         routing: Routing::MetadataShard;
     CreatePartitions => topics::create_partitions [Alter Topic], routing: Routing::MetadataShard;
-    CreateTopics => topics::create_topics [Create Cluster, Create Topic, DescribeConfigs Topic, Write Topic],
+    CreateTopics => topics::create_topics
+        [Create Cluster, Create Topic, DescribeConfigs Topic, Read Topic, Write Topic, Alter Cluster],
         routing: Routing::MetadataShard;
     DeleteTopics => topics::delete_topics [Delete Cluster, Delete Topic, Describe Topic],
         routing: Routing::MetadataShard;

@@ -19,7 +19,7 @@ use super::checkpoint::{Checkpoint, Delivered, Position};
 use super::entry::Entry;
 use super::index::{Index, Scan};
 use super::scanner::Scanner;
-use super::target::{Target, partition_in};
+use super::target::{PRODUCER_ID_BIT, Target, partition_in};
 use crate::context::Context;
 use crate::runtime::validated;
 
@@ -37,8 +37,6 @@ const BACKOFF_MIN: Micros = Micros::from_millis(10);
 const FAILURES_LOGGED: u32 = 10;
 /// The number of delivered ranges from which the backlog is worked off before newer records are read.
 const RANGES_MAX: usize = 16;
-/// Set in the producer ids of schedules. The controller allocates ids from 0, and imported ones have bit 62.
-const PRODUCER_ID_BIT: i64 = 1 << 61;
 
 /// The state of the last checkpoint's round.
 #[derive(Debug)]

@@ -25,6 +25,30 @@ use corelog_wire::schedule::{BATCH_BYTES_MAX, Round, ScheduleHeaders};
 
 use super::entry::Entry;
 
+/// Set in the producer ids of schedules. The controller allocates ids from 0, and imported ones have bit 62, so no client
+/// has an id from this value on.
+pub const PRODUCER_ID_BIT: i64 = 1 << 61;
+/// Limit on the topics that [`downstream`] returns. It bounds the work of an authorization.
+pub const DOWNSTREAM_MAX: usize = 16;
+
+/// Returns the topics that receive the records of `topic`: its target, the target of that, and so on. Returns `None` if
+/// there are more than [`DOWNSTREAM_MAX`].
+pub fn downstream<'a>(image: &'a MetadataImage, topic: &str) -> Option<Vec<&'a str>> {
+    let target_of = |name: &str| ScheduleConfig::target_of(image.topic_by_name(name)?.configs());
+    let mut targets = Vec::new();
+    let mut next = target_of(topic);
+    while let Some(target) = next
+        && !targets.contains(&target)
+    {
+        if targets.len() == DOWNSTREAM_MAX {
+            return None;
+        }
+        targets.push(target);
+        next = target_of(target);
+    }
+    Some(targets)
+}
+
 /// A target as it is now.
 #[derive(Debug)]
 pub(super) struct Target {

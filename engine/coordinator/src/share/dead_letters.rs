@@ -13,6 +13,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 use super::chunk::Chunk;
 use super::window::DeadLetters;
 use crate::context::Context;
+use crate::schedule::target::downstream;
 
 /// Target size of a batch of dead letters.
 const BATCH_BYTES: usize = 256 << 10;
@@ -49,6 +50,17 @@ pub(super) fn destination(cx: &Context<'_>, name: &str, source_partition: i32) -
     }
     if !config.accepts_dead_letters {
         return Err("errors.deadletterqueue.group.enable is not set on it".into());
+    }
+
+    // A consumer causes dead letters without Write on any topic, so a schedule must not carry them to an ordinary one.
+    if cx.authorizer.is_some() {
+        let image = cx.metadata.image();
+        for target in downstream(image, name).ok_or("it starts too long a chain of schedules")? {
+            let config = image.topic_by_name(target).map(|it| cx.config.topic_defaults.with_stored(it.configs()).0);
+            if !config.is_some_and(|it| it.accepts_dead_letters) {
+                return Err(format!("errors.deadletterqueue.group.enable is not set on its target {target}"));
+            }
+        }
     }
 
     Ok(Destination {

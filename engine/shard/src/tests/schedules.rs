@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use corelog_base::config::{BrokerConfig, describe_topic};
 use corelog_base::io::LogLevel;
 use corelog_base::types::{ConnectionId, ListenerId, Principal, Session};
+use corelog_coordinator::schedule::target::DOWNSTREAM_MAX;
 use corelog_metadata::MetadataRecord;
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 use corelog_wire::api::create_topics::{
@@ -21,11 +22,13 @@ use corelog_wire::api::delete_records::{
 use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::produce::ProduceResponse;
+use corelog_wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 use corelog_wire::api::{alter_configs, incremental_alter_configs as incremental};
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Request;
 use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
+use corelog_wire::record_batch::import::IMPORTED_PRODUCER_BIT;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 use corelog_wire::schedule::{BATCH_BYTES_MAX, DELAY_CONFIG, DELIVER_AT_HEADER, ID_HEADER, TARGET_CONFIG};
 
@@ -455,15 +458,17 @@ fn a_loop_from_concurrent_changes_delivers_nothing() {
     assert!(fixture.has_warned("its target t leads back to it"));
 }
 
-#[test]
-fn setting_the_target_needs_write_on_it() {
+/// Connects as a user who may not write to "closed", read "secret" or use "foreign", which does not exist.
+fn restricted() -> Fixture {
     let mut fixture = Fixture::with(|config| {
         config.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer").unwrap();
         config.set("allow.everyone.if.no.acl.found", "true").unwrap();
     });
-    // Each topic allows everything but one operation.
-    for (name, denied) in [("closed", AclOperation::Write), ("secret", AclOperation::Read)] {
-        fixture.host.create_topic(name, 1, &[]);
+    fixture.host.create_topic("closed", 1, &[]);
+    fixture.host.create_topic("secret", 1, &[]);
+    for (name, denied) in
+        [("closed", AclOperation::Write), ("secret", AclOperation::Read), ("foreign", AclOperation::All)]
+    {
         for (operation, permission) in [(AclOperation::All, Permission::Allow), (denied, Permission::Deny)] {
             fixture.host.propose(&[MetadataRecord::Acl(Arc::new(AclBinding {
                 resource_type: ResourceType::Topic,
@@ -480,7 +485,12 @@ fn setting_the_target_needs_write_on_it() {
     fixture.connection = ConnectionId(2);
     let anonymous = Session::anonymous(([10, 0, 0, 1], 1).into(), ListenerId(0));
     fixture.host.open_session(fixture.connection, Session { principal: Principal::User("alice".into()), ..anonymous });
+    fixture
+}
 
+#[test]
+fn setting_the_target_needs_write_on_it() {
+    let mut fixture = restricted();
     assert_eq!(fixture.create(&[("s", &[(TARGET_CONFIG, " closed ")])]), [DENIED]);
     assert_eq!(fixture.create(&[("s", &[(TARGET_CONFIG, "open"), (TARGET_CONFIG, "closed")])]), [DENIED]);
     assert_eq!(fixture.create(&[("s", &[(TARGET_CONFIG, "open")])]), [NONE]);
@@ -490,4 +500,60 @@ fn setting_the_target_needs_write_on_it() {
 
     // That would copy the records of a topic that the client cannot read.
     assert_eq!(fixture.alter(&[("secret", TARGET_CONFIG, "open")]), [DENIED]);
+}
+
+#[test]
+fn creating_a_schedule_needs_read_on_it() {
+    let mut fixture = restricted();
+    assert_eq!(fixture.create(&[("foreign", &[(TARGET_CONFIG, "open")])]), [DENIED]);
+    assert_eq!(fixture.create(&[("foreign", &[])]), [NONE]);
+}
+
+#[test]
+fn producing_needs_write_on_every_topic_downstream() {
+    for (target, expected) in [("open", NONE), ("closed", DENIED), ("relay", DENIED)] {
+        let mut fixture = restricted();
+        fixture.host.create_topic("relay", 1, &[(TARGET_CONFIG, "closed")]);
+        fixture.host.create_topic("s", 1, &[(TARGET_CONFIG, target)]);
+        assert_eq!(fixture.try_schedule(&[delayed("v")]).0, expected, "{target}");
+        assert_eq!(fixture.create(&[("other", &[(TARGET_CONFIG, target)])]), [expected], "{target}");
+    }
+}
+
+#[test]
+fn chain_that_is_too_long_to_authorize_is_denied() {
+    let mut fixture = restricted();
+    fixture.host.create_topic("s", 1, &[(TARGET_CONFIG, "1")]);
+    for number in 1..=DOWNSTREAM_MAX {
+        assert_eq!(fixture.try_schedule(&[at(DAY_MS, "v")]).0, NONE);
+        fixture.host.create_topic(&number.to_string(), 1, &[(TARGET_CONFIG, &(number + 1).to_string())]);
+    }
+    assert_eq!(fixture.try_schedule(&[delayed("v")]).0, DENIED);
+}
+
+#[test]
+fn clients_cannot_use_the_producer_id_of_a_schedule() {
+    let mut fixture = Fixture::new(&[], &[]);
+    fixture.schedule(&[delayed("first")]);
+    assert_eq!(fixture.delivered_after(1_000), ["first"]);
+
+    let topic = fixture.host.image().topic_by_name("t").unwrap().id();
+    let log = fixture.host.partition(topic, 0);
+    let (producer_id, _) = fixture.host.logs().partition(log).producers().iter().next().unwrap();
+
+    for id in [producer_id, IMPORTED_PRODUCER_BIT] {
+        let mut forged = BatchBuilder::new().producer(id, 1_000, 0);
+        forged.append(&NewRecord { timestamp: START_MS, key: None, value: None, headers: &[] });
+        fixture.host.send_produce(fixture.connection, "t", 1, &forged.build());
+        fixture.host.commit();
+        assert_eq!(fixture.produce_result().0, ErrorCode::INVALID_RECORD);
+    }
+
+    let topics = [WritableTxnMarkerTopic { name: "t", partition_indexes: (&[0]).into() }];
+    let markers =
+        [WritableTxnMarker { producer_id, producer_epoch: 1_000, topics: (&topics).into(), ..Default::default() }];
+    fixture.call(1, &WriteTxnMarkersRequest { markers: (&markers).into() });
+
+    fixture.schedule(&[delayed("second")]);
+    assert_eq!(fixture.delivered_after(1_000), ["first", "second"]);
 }

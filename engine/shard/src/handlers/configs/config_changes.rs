@@ -26,10 +26,11 @@ use corelog_wire::api::describe_configs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::configs::broker_loggers;
 use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request, unknown_resource};
 use crate::handlers::proposals::Proposals;
-use crate::handlers::topics::schedule_target;
+use crate::handlers::topics::{data_flows, schedule_target};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext};
 
 /// A config resource and its requested change.
@@ -157,11 +158,11 @@ fn alter_resource(
         }
         GROUP_RESOURCE => {
             let group = ConfigResource::Group(resource.name.to_string());
-            alter_group_or_subscription(cx, group, change, validate_only, staged)
+            alter_group_or_subscription(cx, request_cx, group, change, validate_only, staged)
         }
         CLIENT_METRICS_RESOURCE => {
             let subscription = ConfigResource::ClientMetrics(resource.name.to_string());
-            alter_group_or_subscription(cx, subscription, change, validate_only, staged)
+            alter_group_or_subscription(cx, request_cx, subscription, change, validate_only, staged)
         }
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
@@ -190,9 +191,13 @@ fn alter_topic(
         let config = |configs| cx.config.topic_defaults.with_stored(configs).0;
         config(&altered.configs).check_change(Some(&config(before)), cx.metadata.image()).map_err(invalid_config)?;
 
+        for (key, value) in altered.configs.iter().filter(|(key, value)| before.get(*key) != Some(value)) {
+            data_flows::authorize_config(cx, request_cx, name, key, value).map_err(denial)?;
+        }
+
         let target = ScheduleConfig::target_of(&altered.configs);
         if target != ScheduleConfig::target_of(before) {
-            check_new_target(cx, request_cx, name, target, staged)?;
+            check_new_target(cx, name, target, staged)?;
         }
     }
     propose(cx, &altered.records, validate_only)
@@ -201,16 +206,11 @@ fn alter_topic(
 /// Checks a change of the target to which `topic` delivers its records, and stages it.
 fn check_new_target(
     cx: &Context<'_>,
-    request_cx: &RequestContext<'_>,
     topic: &str,
     target: Option<&str>,
     staged: &mut StagedChanges,
 ) -> Result<(), Rejection> {
     if let Some(target) = target {
-        authorize(cx, request_cx, AclOperation::Write, TOPIC_RESOURCE, target)?;
-        // Otherwise AlterConfigs would suffice to have the topic's records copied to one that the client can read.
-        authorize(cx, request_cx, AclOperation::Read, TOPIC_RESOURCE, topic)?;
-
         let earlier = staged.targets.iter().map(|(topic, target)| (topic.as_str(), target.as_deref()));
         let changed = earlier.chain([(topic, Some(target))]).collect();
         schedule_target::check(cx.metadata.image(), topic, target, &changed)?;
@@ -303,6 +303,7 @@ fn check_cordoned(cx: &Context<'_>, broker: BrokerId, dirs: &str) -> Result<(), 
 
 fn alter_group_or_subscription(
     cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
     resource: ConfigResource,
     change: &ConfigChange<'_>,
     validate_only: bool,
@@ -328,6 +329,14 @@ fn alter_group_or_subscription(
     let is_ordered_by_key = |configs| GroupConfig::with_overrides(cx.config, configs).share_order == ShareOrder::Key;
     if !image.supports_0_3_extensions() && is_ordered_by_key(&altered.configs) && !is_ordered_by_key(before) {
         return Err(invalid_config("The order by key cannot be enabled until all nodes are upgraded.".to_string()));
+    }
+
+    let [old, new] = [before, &altered.configs].map(|configs| GroupConfig::with_overrides(cx.config, configs));
+    let starts_copying = new.dead_letter_copies_record && !old.dead_letter_copies_record;
+    if let Some(topic) = &new.dead_letter_topic
+        && (starts_copying || new.dead_letter_topic != old.dead_letter_topic)
+    {
+        data_flows::authorize_write(cx, request_cx, topic).map_err(denial)?;
     }
 
     let is_new = before.is_empty() && !altered.configs.is_empty();

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::handlers::access::denial;
 use crate::handlers::topics::mutation_quota::MutationQuota;
 use crate::handlers::topics::topic_proposals::{CreationApi, TopicProposals};
-use crate::handlers::topics::{creator, schedule_target};
+use crate::handlers::topics::{creator, data_flows};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
@@ -71,7 +71,7 @@ pub(crate) fn handle(
     let (topics, denied): (Vec<NewTopic<'_>>, Vec<_>) = request.topics.iter().map(new_topic).partition(|topic| {
         let may_create =
             may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok();
-        may_create && schedule_target::may_write_target(cx, request_cx, topic)
+        may_create && data_flows::may_configure(cx, request_cx, topic)
     });
     let results = creator::validate(cx, &topics, &mut services.topic_creator.rng_state, request.validate_only);
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();

@@ -16,7 +16,7 @@ use corelog_wire::acl::AclOperation;
 use corelog_wire::api::streams_group_heartbeat::TopicInfo;
 
 use super::creator::TopicCreator;
-use super::{creator, schedule_target};
+use super::{creator, data_flows};
 use crate::context::Context;
 use crate::handlers::RequestContext;
 use crate::handlers::messages::StreamsTopics;
@@ -45,7 +45,7 @@ impl StreamsTopics {
         let (allowed, denied): (Vec<_>, Vec<_>) = topology.missing_topics(image).into_iter().partition(|topic| {
             let may_create =
                 may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok();
-            may_create && schedule_target::may_write_target(cx, request_cx, &new_topic(*topic))
+            may_create && data_flows::may_configure(cx, request_cx, &new_topic(*topic))
         });
 
         // The first topic is always included, so that one above the limit is reported instead of skipped.

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::types::ProducerEpoch;
+use corelog_coordinator::schedule::target::PRODUCER_ID_BIT;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_partition::Marker;
 use corelog_partition::rpc::{Call, CallOwner};
@@ -15,6 +16,7 @@ use corelog_wire::api::write_txn_markers::{
     WriteTxnMarkersResponse,
 };
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::import::IMPORTED_PRODUCER_BIT;
 
 use crate::context::Context;
 use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
@@ -55,6 +57,10 @@ pub(crate) fn handle(
             transaction_version: requested.transaction_version,
         };
 
+        // A schedule has no transactions, and a marker would raise its epoch.
+        let is_of_schedule = (PRODUCER_ID_BIT..IMPORTED_PRODUCER_BIT).contains(&marker.producer_id);
+        let is_invalid = marker.producer_id < 0 || marker.producer_epoch.0 < 0 || is_of_schedule;
+
         for topic in requested.topics {
             let known = cx.metadata.image().topic_by_name(topic.name);
             for partition_index in topic.partition_indexes {
@@ -62,7 +68,7 @@ pub(crate) fn handle(
                     _ if !is_allowed => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
                     None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                     Some(_) if topic.name == TRANSACTION_STATE_TOPIC => ErrorCode::INVALID_TOPIC_EXCEPTION,
-                    Some(_) if marker.producer_id < 0 || marker.producer_epoch.0 < 0 => ErrorCode::INVALID_REQUEST,
+                    Some(_) if is_invalid => ErrorCode::INVALID_REQUEST,
                     Some((_, it)) if it.leader != Some(BrokerId(cx.config.node_id)) => {
                         ErrorCode::NOT_LEADER_OR_FOLLOWER
                     }

@@ -14,7 +14,7 @@ use corelog_wire::api::create_acls::{AclCreation, CreateAclsRequest, CreateAclsR
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::heartbeat::HeartbeatRequest;
 use corelog_wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
@@ -172,6 +172,30 @@ fn admin_client_id_needs_cluster_action_for_internal_topics() {
         send_produce(&mut host, alice, "__admin_client", "__consumer_offsets", 1);
         assert_eq!(produced(&mut host, alice), [expected]);
         apply(&mut host, MetadataRecord::Acl(then));
+    }
+}
+
+#[test]
+fn restores_and_dead_letters_need_more_than_alter_configs() {
+    let mut host = secured();
+    apply(&mut host, MetadataRecord::Acl(permission(ResourceType::Group, "g")));
+    let alice = log_in(&mut host, 1, "alice");
+    let set = |host: &mut TestBroker, resource_type, resource_name, name, value| {
+        let configs = [AlterableConfig { name, config_operation: 0, value: Some(value) }];
+        let resources = [AlterConfigsResource { resource_type, resource_name, configs: (&configs).into() }];
+        let request = IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: true };
+        let reply = host.round_trip(alice, 1, &request);
+        let response: IncrementalAlterConfigsResponse<'_> = decode(ApiKey::IncrementalAlterConfigs, 1, &reply);
+        response.responses.first().unwrap().error_code
+    };
+
+    for expected in [[ErrorCode::CLUSTER_AUTHORIZATION_FAILED, DENIED], [ErrorCode::NONE; 2]] {
+        let restore = set(&mut host, 2, "t", "corelog.remote.restore.from", "ASNFZ4mrze_-3LqYdlQyEA");
+        let dead_letters = set(&mut host, 32, "g", "errors.deadletterqueue.topic.name", "dlq.t");
+        assert_eq!([restore, dead_letters], expected);
+
+        apply(&mut host, MetadataRecord::Acl(permission(ResourceType::Cluster, CLUSTER_NAME)));
+        apply(&mut host, MetadataRecord::Acl(permission(ResourceType::Topic, "dlq.t")));
     }
 }
 

@@ -179,6 +179,11 @@ fn append_batch(
     batch: &RecordBatch<'_>,
     validated: &Validated,
 ) -> PartitionResult {
+    // A forged epoch would make the partition ignore the deliveries of a schedule.
+    if validated.producer_id >= schedule::target::PRODUCER_ID_BIT {
+        return result.with_error_message(ErrorCode::INVALID_RECORD, "The producer id is reserved for brokers");
+    }
+
     let now = cx.now;
     if validated.is_transactional {
         let Some(verdicts) = params.verdicts else {

@@ -1,6 +1,7 @@
 //! Authorization of a Produce request. It is repeated on each shard and whenever the request resumes, so nothing is
 //! appended after a revocation has been applied.
 
+use corelog_base::config::ScheduleConfig;
 use corelog_metadata::TopicImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::produce::{ProduceRequest, TopicProduceData};
@@ -10,6 +11,7 @@ use corelog_wire::record_batch::RecordBatch;
 use super::{FIRST_WITH_TOPIC_IDS, PartitionResult};
 use crate::context::Context;
 use crate::handlers::RequestContext;
+use crate::handlers::topics::data_flows;
 use crate::security::Resource;
 
 /// The only client ID allowed to write to internal topics, as in Kafka.
@@ -40,7 +42,7 @@ pub(super) fn authorize_import(cx: &Context<'_>, request_cx: &RequestContext<'_>
     request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster)
 }
 
-/// Authorizes a topic. An unknown id has no name to authorize, and fails as unknown.
+/// Authorizes a topic, and its targets if it is a schedule. An unknown id has no name to authorize, and fails as unknown.
 #[inline]
 pub(super) fn authorize_topic(
     cx: &Context<'_>,
@@ -50,6 +52,12 @@ pub(super) fn authorize_topic(
 ) -> Result<(), ErrorCode> {
     if known.is_none() && request_cx.to.version >= FIRST_WITH_TOPIC_IDS {
         return Ok(());
+    }
+    if cx.authorizer.is_some()
+        && let Some(topic) = known
+        && ScheduleConfig::target_of(topic.configs()).is_some()
+    {
+        return data_flows::authorize_write(cx, request_cx, topic.name());
     }
     request_cx.authorize(cx, AclOperation::Write, Resource::Topic(known.map_or(requested.name, TopicImage::name)))
 }

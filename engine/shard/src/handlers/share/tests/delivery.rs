@@ -477,3 +477,31 @@ fn missing_dead_letter_topic_is_created() {
     let topic = f.host.image().topic_by_name("dlq.t").unwrap().id();
     assert_eq!((f.dead_letters(topic, 0).len(), f.describe()), (1, vec![(1, 0)]));
 }
+
+#[test]
+fn with_acls_a_schedule_carries_dead_letters_only_to_a_topic_that_accepts_them() {
+    const ENABLE: &str = "errors.deadletterqueue.group.enable";
+    for accepts in [false, true] {
+        let mut host = TestBroker::with_shards(1, |config| {
+            config.set("share.coordinator.state.topic.num.partitions", "2").unwrap();
+            config.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer").unwrap();
+            config.set("super.users", "User:ANONYMOUS").unwrap();
+        });
+        host.create_topic("t", 1, &[]);
+        host.create_topic(OFFSETS_TOPIC, 2, &[]);
+        host.create_topic("dlq.t", 1, &[(ENABLE, "true"), ("corelog.schedule.target", "target")]);
+        let target = host.create_topic("target", 1, &[(ENABLE, &accepts.to_string())]);
+        let mut f = Fixture { host, partitions: 1, connections: 0 };
+        f.configure("errors.deadletterqueue.topic.name", "dlq.t");
+        assert_eq!(f.alter(&[(0, 0)]), ErrorCode::NONE);
+
+        f.produce(1);
+        let mut a = f.member("a");
+        assert_eq!(f.fetch(&mut a, &[]), [(0, 0, 1)]);
+        assert_eq!(f.fetch(&mut a, &[(0, 0, &[REJECT])]), []);
+        f.host.advance_ms(1_000);
+        f.host.commit();
+        let log = f.host.partition(target, 0);
+        assert_eq!(f.host.logs().log_end_offset(log), Offset(accepts.into()));
+    }
+}
