@@ -3,6 +3,7 @@
 //! See the crate's `README.md` for an overview.
 
 pub mod admin;
+mod audit;
 pub mod broker;
 pub mod config;
 mod log;

@@ -29,6 +29,7 @@ use corelog_base::io::{
 };
 use corelog_base::types::{self, ListenerId, METADATA_SHARD, Principal, ShardId};
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
+use corelog_shard::security::audit::ServerEvent;
 use corelog_tls::{Session, SessionError};
 pub use discovery::DiscoveryError;
 pub use handshake::FoundingId;
@@ -407,7 +408,9 @@ impl Shared {
 
         let local = self.hello()?;
         let key = self.proof_key(loaded.as_ref().map(|loaded| &loaded.server.certificate().der()[..]));
-        let mut remote = handshake::authenticate(&mut link, Role::Responder, &local, &key).await?;
+        let authenticated = handshake::authenticate(&mut link, Role::Responder, &local, &key).await;
+        self.audit_handshake(&client, &authenticated);
+        let mut remote = authenticated?;
         let version = handshake::negotiate(Role::Responder, &local, &remote)?;
         let has_login = version >= LOGIN_VERSION;
 
@@ -440,6 +443,20 @@ impl Shared {
             Some(PeerTarget::Control) => Arrival::Peer(ShardId(local.shard_count), peer, link.finish()?),
             Some(PeerTarget::Shard(shard)) => Arrival::Peer(shard, peer, link.finish()?),
         })
+    }
+
+    /// Records the check of another node's secret, or else of its certificate.
+    fn audit_handshake(&self, client: &types::Session, result: &Result<Hello, HandshakeError>) {
+        let mechanism = "peer secret";
+        let event = match result {
+            Ok(_) if self.security.secret.is_some() => ServerEvent::NodeLogin(mechanism),
+            Ok(_) if client.principal != Principal::Anonymous => ServerEvent::NodeLogin("SSL"),
+            Err(HandshakeError::WrongSecret) => {
+                ServerEvent::LoginFailed { mechanism, user: None, reason: "wrong secret" }
+            }
+            Ok(_) | Err(_) => return,
+        };
+        self.security.audit.record(client.address, client.principal.clone(), event);
     }
 
     async fn connect(self: Arc<Self>, from: ShardId, attempt: ConnectId, address: PeerAddress) {

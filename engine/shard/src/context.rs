@@ -133,7 +133,7 @@ impl Context<'_> {
 
     /// Records an event in the audit log.
     pub(crate) fn audit(&self, session: &Session, event: AuditEvent<'_>) {
-        self.audit.record(self.now.monotonic, self.config, session, event);
+        self.audit.record(self.now.monotonic, &self.config.listeners.get(session.listener).name, session, event);
     }
 
     /// Emits a line to the broker's log.

@@ -1,6 +1,6 @@
 //! Authentication, authorization and the audit log.
 
-pub(crate) mod audit;
+pub mod audit;
 pub(crate) mod authorizer;
 pub mod peers;
 pub(crate) mod sasl;

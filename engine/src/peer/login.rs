@@ -15,6 +15,7 @@ use bytes::{Buf, BufMut};
 use corelog_base::types::Session;
 use corelog_client::security::sasl::Sasl;
 use corelog_metadata::ids::BrokerId;
+use corelog_shard::security::audit::ServerEvent;
 use corelog_shard::security::peers::PeerStep;
 
 use super::handshake::{FoundingId, HandshakeError, JOINT_FOUNDING_VERSION};
@@ -193,15 +194,28 @@ impl Responder<'_> {
                 }
                 PeerStep::Success(last, principal) => {
                     self.session.principal = principal;
+                    self.audit(ServerEvent::NodeLogin(mechanism));
                     return Ok(last);
                 }
-                PeerStep::Failure(reason) => return Err(HandshakeError::Login(reason)),
+                PeerStep::Failure { user, reason } => {
+                    self.audit(ServerEvent::LoginFailed { mechanism, user: user.as_deref(), reason: &reason });
+                    return Err(HandshakeError::Login(reason));
+                }
             };
         }
     }
 
+    fn audit(&self, event: ServerEvent<'_>) {
+        self.security.audit.record(self.session.address, self.session.principal.clone(), event);
+    }
+
     fn decide(self) -> Result<(), HandshakeError> {
         if self.protection.is_authorized && !self.security.authenticator().may_act_as_node(&self.session) {
+            self.audit(ServerEvent::LoginFailed {
+                mechanism: "none",
+                user: None,
+                reason: "a node needs ClusterAction",
+            });
             return Err(HandshakeError::NotAuthorized(printable(self.session.principal.to_string().as_bytes())));
         }
         self.obstacle.map_or(Ok(()), Err)

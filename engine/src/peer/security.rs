@@ -12,6 +12,7 @@ use corelog_client::security::sasl::Sasl as SaslClient;
 use corelog_shard::security::peers::PeerAuthenticator;
 use corelog_tls::{ClientTls, Settings};
 
+use crate::audit::Audit;
 use crate::runtime::random;
 use crate::sasl::Sasl;
 use crate::tls::{TlsError, TlsListener, TlsService};
@@ -77,6 +78,7 @@ pub struct PeerSecurity {
     pub(super) sasl: Sasl,
     /// `connection.failed.authentication.delay.ms`.
     pub(super) failure_delay_ms: u64,
+    pub(super) audit: Audit,
 }
 
 impl PeerSecurity {
@@ -129,6 +131,7 @@ impl PeerSecurity {
             authenticator: Mutex::new(PeerAuthenticator::new(config, &logins, &random()?)),
             sasl: sasl.clone(),
             failure_delay_ms: config.sasl.failure_delay_ms,
+            audit: Audit::new("peer"),
         })
     }
 

@@ -377,6 +377,12 @@ fn replica_needs_credentials_and_cluster_action_needs_root() {
         wait_until(refusal, || deployment.node(1).stderr().contains(&format!("from 10.0.0.2 rejected: {refusal}")));
         deployment.client(1).wait_for_partitions("t", |partition| partition.isr == [1]);
     }
+    for line in [
+        r#"event=login principal="User:alice" host=10.0.0.2 listener=peer mechanism="PLAIN""#,
+        r#"host=10.0.0.2 listener=peer mechanism="PLAIN" user="alice" reason="wrong password""#,
+    ] {
+        deployment.node(1).stderr_when(|log| log.contains(line));
+    }
 
     let acl = AclBinding {
         resource_type: ResourceType::Cluster,

@@ -203,6 +203,8 @@ const CONFINED: &[(&[&str], &[&str])] = &[
         &["tokio", "axum"],
         &[
             "engine/src/admin",
+            "engine/src/audit.rs",
+            "engine/src/panics.rs",
             "engine/src/peer",
             "engine/src/remote",
             "engine/src/tls",

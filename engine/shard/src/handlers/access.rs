@@ -102,7 +102,10 @@ impl ApiSpec {
         for batch in cx.metadata.proposed.take().unwrap_or_default() {
             for record in &batch {
                 if let Some(fields) = audit::describe(cx.metadata.image(), &batch, record) {
-                    request_cx.audit_change(cx, format_args!("{fields}"));
+                    cx.audit(
+                        request_cx.session(),
+                        AuditEvent::MetadataChange { api: request_cx.to.api, fields: &fields },
+                    );
                 }
             }
         }
@@ -150,7 +153,15 @@ impl RequestContext<'_> {
     /// Records a change that does not go through the metadata log. Quote the client's text with [`audit::Quoted`].
     pub(crate) fn audit_change(&self, cx: &Context<'_>, fields: Arguments<'_>) {
         if self.is_audited(cx) {
-            cx.audit(self.session(), AuditEvent::Change { api: self.to.api, fields: &fields });
+            cx.audit(self.session(), AuditEvent::Change { api: &self.to.api, fields: &fields });
+        }
+    }
+
+    /// Like [`Self::audit_change`], but at most once per window, for a change that a client may make with every request.
+    #[cold]
+    pub(crate) fn audit_frequent_change(&self, cx: &Context<'_>, action: &'static str, resource: Resource<'_>) {
+        if self.is_audited(cx) {
+            cx.audit(self.session(), AuditEvent::FrequentChange { api: self.to.api, action, resource });
         }
     }
 

@@ -29,6 +29,7 @@ use super::records::init_producer_id::ProducerIds;
 use super::topics::creator::TopicCreator;
 use crate::context::Context;
 use crate::fetch_session::FetchSessions;
+use crate::security::audit::Quoted;
 use crate::security::sasl::Entropy;
 use crate::telemetry::Telemetry;
 
@@ -221,6 +222,12 @@ impl Services {
                 if let Err(rejection) = self.topic_creator.create_dead_letter_topic(cx, &name) {
                     let message = format!("cannot create the dead-letter topic {name}: {rejection}");
                     cx.actions.push(Action::Log { level: LogLevel::Warn, message });
+                } else {
+                    // There is no principal: a dead letter may be due to a timeout.
+                    cx.log(
+                        LogLevel::Audit,
+                        format!("event=change action=create_dead_letter_topic topic={}", Quoted(&name)),
+                    );
                 }
             }
             MissingTopics::Streams(topics) => topics.create(&mut self.topic_creator, cx),

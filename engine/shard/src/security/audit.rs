@@ -3,17 +3,16 @@
 //! Invariants:
 //! - Text that a client controls is quoted, escaped and truncated, so it cannot forge a field or a line.
 //! - No line contains a password, a credential or the value of a broker config.
-//! - Each kind of event has its own budget per [`WINDOW`], so a flood of one kind does not hide the others. Events
-//!   beyond it are counted and reported as one line.
+//! - Each client has its own budget per [`WINDOW`] for each kind of event, so its flood hides neither other kinds nor other
+//!   clients. Events beyond it are counted and reported as one line. Changes of the metadata are never left out.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::fmt::{self, Display};
 
-use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::{Instant, Micros, Session};
 use corelog_metadata::controller::quota_entity_parts;
@@ -25,9 +24,13 @@ use corelog_wire::sasl::Mechanism;
 
 use super::authorizer::{Host, Resource, key_hash};
 
-const WINDOW: Micros = Micros::from_secs(10);
-/// The name of each kind of event, and the number of lines that a shard writes for it per window.
-const KINDS: [(&str, u64); 4] = [("login", 10_000), ("login_failed", 1_000), ("denied", 1_000), ("change", 20_000)];
+/// The time to which the budgets apply.
+pub const WINDOW: Micros = Micros::from_secs(10);
+/// The name of each kind of event, and the number of lines per window for one principal at one address.
+const KINDS: [(&str, u64); 5] =
+    [("login", 10_000), ("login_failed", 1_000), ("denied", 1_000), ("change", 20_000), ("change", u64::MAX)];
+/// The budget of all clients together, in budgets of one.
+const CLIENT_BUDGETS: u64 = 4;
 /// Characters after which a quoted value is cut off.
 const QUOTED_CHARS_MAX: usize = 256;
 
@@ -36,33 +39,50 @@ const QUOTED_CHARS_MAX: usize = 256;
 pub(crate) enum AuditEvent<'a> {
     /// The session's principal was authenticated by a SASL mechanism, or by a certificate (`SSL`).
     Login { mechanism: &'a str },
+    /// See [`ServerEvent::NodeLogin`].
+    NodeLogin { mechanism: &'a str },
     /// `user` is the name that the client claimed, if it got that far.
     LoginFailed { mechanism: &'a str, user: Option<&'a str>, reason: &'a str },
     /// Repetitions within a window are not recorded.
     Denied { api: ApiKey, operation: AclOperation, resource: Resource<'a> },
     /// A change was accepted and is about to be written. `fields` must use [`Quoted`] for the client's text.
-    Change { api: ApiKey, fields: &'a dyn Display },
+    Change { api: &'a dyn Display, fields: &'a dyn Display },
+    /// A change that clients may make with every request. Repetitions within a window are not recorded.
+    FrequentChange { api: ApiKey, action: &'static str, resource: Resource<'a> },
+    /// Like [`Self::Change`], for a proposed record. The metadata log limits their rate.
+    MetadataChange { api: ApiKey, fields: &'a str },
 }
 
 impl AuditEvent<'_> {
     /// Returns the event's index in [`KINDS`].
     fn kind(self) -> usize {
         match self {
-            Self::Login { .. } => 0,
+            Self::Login { .. } | Self::NodeLogin { .. } => 0,
             Self::LoginFailed { .. } => 1,
             Self::Denied { .. } => 2,
-            Self::Change { .. } => 3,
+            Self::Change { .. } | Self::FrequentChange { .. } => 3,
+            Self::MetadataChange { .. } => 4,
         }
     }
 
-    /// Returns the identity of a denial, or `None` for another event.
-    fn denial(self, session: &Session) -> Option<Denial> {
-        let Self::Denied { api, operation, resource } = self else { return None };
+    /// Returns `None` for an event whose repetitions are recorded too.
+    fn identity(self, session: &Session) -> Option<Identity> {
+        let (api, operation, action, resource) = match self {
+            Self::Denied { api, operation, resource } => (api, Some(operation.code()), None, resource),
+            Self::FrequentChange { api, action, resource } => (api, None, Some(action), resource),
+            Self::NodeLogin { mechanism } => {
+                return Some(Identity { client_and_name: key_hash(session, mechanism), ..Identity::default() });
+            }
+            Self::Login { .. } | Self::LoginFailed { .. } | Self::Change { .. } | Self::MetadataChange { .. } => {
+                return None;
+            }
+        };
         let (resource_type, name) = resource.parts();
-        Some(Denial {
+        Some(Identity {
             client_and_name: key_hash(session, name),
             api: api.key(),
-            operation: operation.code(),
+            operation,
+            action,
             resource_type: resource_type.code(),
         })
     }
@@ -70,7 +90,9 @@ impl AuditEvent<'_> {
     /// Formats the fields that depend on the kind of event.
     fn fields(self) -> String {
         match self {
-            AuditEvent::Login { mechanism } => format!("mechanism={}", Quoted(mechanism)),
+            AuditEvent::Login { mechanism } | AuditEvent::NodeLogin { mechanism } => {
+                format!("mechanism={}", Quoted(mechanism))
+            }
             AuditEvent::LoginFailed { mechanism, user, reason } => {
                 let user = Quoted(user.unwrap_or_default());
                 format!("mechanism={} user={user} reason={}", Quoted(mechanism), Quoted(reason))
@@ -80,17 +102,43 @@ impl AuditEvent<'_> {
                 format!("api={api} operation={operation} resource_type={resource_type} name={}", Quoted(name))
             }
             AuditEvent::Change { api, fields } => format!("api={api} {fields}"),
+            AuditEvent::FrequentChange { api, action, resource } => {
+                let (resource_type, name) = resource.parts();
+                format!("api={api} action={action} resource_type={resource_type} name={}", Quoted(name))
+            }
+            AuditEvent::MetadataChange { api, fields } => format!("api={api} {fields}"),
         }
     }
 }
 
-/// Identifies repetitions of a denial.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Denial {
+/// An event outside the shards: on an HTTP server, or on a connection between nodes.
+#[derive(Clone, Copy, Debug)]
+pub enum ServerEvent<'a> {
+    /// The session's principal was authenticated by this mechanism.
+    Login(&'a str),
+    /// The same for another node. Repetitions within a window are not recorded, because a starting node probes continually.
+    NodeLogin(&'a str),
+    /// Credentials were refused.
+    LoginFailed {
+        /// The SASL mechanism, or another kind of credentials.
+        mechanism: &'a str,
+        /// The name that the client claimed.
+        user: Option<&'a str>,
+        /// The cause.
+        reason: &'a str,
+    },
+    /// The request with this method and path has changed the schema registry, or may have.
+    RegistryChange(&'a str),
+}
+
+/// Identifies repetitions of an event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Identity {
     /// A hash of the client and the resource name.
     client_and_name: u64,
     api: i16,
-    operation: i8,
+    operation: Option<i8>,
+    action: Option<&'static str>,
     resource_type: i8,
 }
 
@@ -106,63 +154,99 @@ impl Display for Quoted<'_> {
     }
 }
 
-/// The audit log of one shard. Recording needs no exclusive access, so that handlers can authorize while they borrow
-/// the metadata.
+/// The audit log of one shard or server. Recording needs no exclusive access, so that handlers can authorize while they
+/// borrow the metadata.
 #[derive(Debug, Default)]
-pub(crate) struct AuditLog(RefCell<State>);
+pub struct AuditLog(RefCell<State>);
 
 #[derive(Debug, Default)]
 struct State {
     lines: Vec<String>,
     /// Set from the first event until the window ends.
     window_end: Option<Instant>,
-    /// Events in this window, by kind.
-    counts: [u64; KINDS.len()],
-    /// The denials that were written in this window.
-    denials: BTreeSet<Denial>,
+    /// By kind.
+    counts: [Counts; KINDS.len()],
+    /// The events that are not written again in this window.
+    written: BTreeSet<Identity>,
+}
+
+/// The events of one kind in one window.
+#[derive(Debug, Default)]
+struct Counts {
+    /// The lines of each client, by a hash of its principal and address.
+    by_client: BTreeMap<u64, u64>,
+    lines: u64,
+    suppressed: u64,
+}
+
+impl Counts {
+    /// Counts an event, and returns whether it gets a line.
+    fn admit(&mut self, client: u64, budget: u64) -> bool {
+        if self.lines == budget.saturating_mul(CLIENT_BUDGETS) || self.by_client.get(&client) == Some(&budget) {
+            self.suppressed += 1;
+            return false;
+        }
+        *self.by_client.entry(client).or_default() += 1;
+        self.lines += 1;
+        true
+    }
 }
 
 impl AuditLog {
+    /// Records an event on the named listener of a server. The line is written by the next [`Self::poll`].
+    pub fn record_server_event(&self, now: Instant, listener: &str, session: &Session, event: ServerEvent<'_>) {
+        let record = |event: AuditEvent<'_>| self.record(now, listener, session, event);
+        match event {
+            ServerEvent::Login(mechanism) => record(AuditEvent::Login { mechanism }),
+            ServerEvent::NodeLogin(mechanism) => record(AuditEvent::NodeLogin { mechanism }),
+            ServerEvent::LoginFailed { mechanism, user, reason } => {
+                record(AuditEvent::LoginFailed { mechanism, user, reason })
+            }
+            ServerEvent::RegistryChange(request) => {
+                let fields = format_args!("action=change_registry request={}", Quoted(request));
+                record(AuditEvent::Change { api: &"HTTP", fields: &fields });
+            }
+        }
+    }
+
     /// Records an event of a client. The line is written by the next [`Self::poll`].
     #[cold]
-    pub(crate) fn record(&self, now: Instant, config: &BrokerConfig, session: &Session, event: AuditEvent<'_>) {
+    pub(crate) fn record(&self, now: Instant, listener: &str, session: &Session, event: AuditEvent<'_>) {
         let state = &mut *self.0.borrow_mut();
-        let denial = event.denial(session);
-        if denial.is_some_and(|denial| state.denials.contains(&denial)) {
+        let identity = event.identity(session);
+        if identity.is_some_and(|identity| state.written.contains(&identity)) {
             return;
         }
 
         let kind = event.kind();
         let (name, budget) = KINDS[kind];
         state.window_end.get_or_insert(now + WINDOW);
-        state.counts[kind] += 1;
-        if state.counts[kind] > budget {
+        if !state.counts[kind].admit(key_hash(session, ""), budget) {
             return;
         }
 
-        state.denials.extend(denial);
+        state.written.extend(identity);
 
         let fields = event.fields();
         let principal = session.principal.to_string();
         let host = Host(session.address.ip());
-        let listener = &config.listeners.get(session.listener).name;
         let line = format!("event={name} principal={} host={host} listener={listener} {fields}", Quoted(&principal));
         state.lines.push(line);
     }
 
     /// Writes the recorded lines and, at the end of a window, the numbers of suppressed events.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub fn poll(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let state = self.0.get_mut();
         let Some(window_end) = state.window_end else { return };
         if window_end <= now {
-            for ((name, budget), count) in KINDS.into_iter().zip(core::mem::take(&mut state.counts)) {
-                if count > budget {
-                    state.lines.push(format!("event=suppressed kind={name} count={}", count - budget));
+            for ((name, _), counts) in KINDS.into_iter().zip(core::mem::take(&mut state.counts)) {
+                if counts.suppressed > 0 {
+                    state.lines.push(format!("event=suppressed kind={name} count={}", counts.suppressed));
                 }
             }
             state.window_end = None;
-            state.denials = BTreeSet::new();
+            state.written = BTreeSet::new();
         }
 
         for message in core::mem::take(&mut state.lines) {
@@ -172,13 +256,13 @@ impl AuditLog {
 
     /// Returns the end of the current window.
     #[inline]
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         self.0.borrow().window_end
     }
 }
 
-/// Describes a proposed record for [`AuditEvent::Change`]; `None` for those that clients do not ask for. `batch` is the
-/// proposal that contains it, which `image` does not reflect yet.
+/// Describes a proposed record for [`AuditEvent::MetadataChange`]; `None` for those that clients do not ask for.
+/// `batch` is the proposal that contains it, which `image` does not reflect yet.
 pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: &MetadataRecord) -> Option<String> {
     let topic = |id: &TopicId| {
         let created = match batch.first() {

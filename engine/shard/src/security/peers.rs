@@ -16,7 +16,6 @@ use corelog_wire::acl::AclOperation;
 use corelog_wire::sasl::Mechanism;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, printable};
 
-use super::audit::Quoted;
 use super::authorizer::{Authorizer, Resource};
 use super::sasl::{Entropy, Exchange, Failure, Realm, Step, initial_users};
 
@@ -36,8 +35,13 @@ pub enum PeerStep {
     Verify(Verification, PeerExchange),
     /// Send this last message.
     Success(Vec<u8>, Principal),
-    /// The cause of the failure, which is for the local log only.
-    Failure(String),
+    /// The authentication has failed. The details are for the local log only.
+    Failure {
+        /// The name that the other node claimed, if it got that far.
+        user: Option<String>,
+        /// The cause.
+        reason: String,
+    },
 }
 
 /// The users and permissions against which other nodes are checked.
@@ -182,12 +186,9 @@ fn peer_step(listener: ListenerId, step: Result<Step, Failure>) -> PeerStep {
         Ok(Step::Verify(work, exchange)) => PeerStep::Verify(work, PeerExchange { listener, exchange }),
         // The connection would outlive the token.
         Ok(Step::Success(_, login)) if login.is_token => {
-            PeerStep::Failure("a node cannot use a delegation token".into())
+            PeerStep::Failure { user: Some(login.user), reason: "a node cannot use a delegation token".into() }
         }
         Ok(Step::Success(message, login)) => PeerStep::Success(message, Principal::User(login.user.as_str().into())),
-        Ok(Step::Reject(_, failure)) | Err(failure) => PeerStep::Failure(match failure.user {
-            Some(user) => alloc::format!("{} (user {})", failure.reason, Quoted(&user)),
-            None => failure.reason,
-        }),
+        Ok(Step::Reject(_, failure)) | Err(failure) => PeerStep::Failure { user: failure.user, reason: failure.reason },
     }
 }

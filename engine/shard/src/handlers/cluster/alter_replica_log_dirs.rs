@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::PerShard;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::security::audit::Quoted;
 
 /// Error codes by topic name and partition.
 pub(crate) type MoveResults = BTreeMap<String, BTreeMap<i32, ErrorCode>>;
@@ -25,7 +26,7 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let local = for_each_entry(request_cx, |path, topic, index| start_move(cx, path, topic, index))?;
+    let local = for_each_entry(request_cx, |path, topic, index| start_move(cx, request_cx, path, topic, index))?;
     let to = request_cx.to;
     if cx.config.log_dir_count() == 1 {
         return Ok(respond(to, [local].into()));
@@ -64,7 +65,13 @@ fn for_each_entry(
 }
 
 /// Validates one entry, and starts its move if this shard has the replica.
-fn start_move(cx: &mut Context<'_>, path: &str, topic: &str, index: i32) -> Result<(), ErrorCode> {
+fn start_move(
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    path: &str,
+    topic: &str,
+    index: i32,
+) -> Result<(), ErrorCode> {
     let log_dir = cx.config.log_dir_number(path).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
     if cx.config.offline_log_dirs.contains(log_dir) {
         return Err(ErrorCode::KAFKA_STORAGE_ERROR);
@@ -83,6 +90,9 @@ fn start_move(cx: &mut Context<'_>, path: &str, topic: &str, index: i32) -> Resu
     if cx.partitions.replica(id).is_in_offline_dir() {
         return Err(ErrorCode::KAFKA_STORAGE_ERROR);
     }
+
+    let [topic, path] = [topic.name(), path].map(Quoted);
+    request_cx.audit_change(cx, format_args!("action=move_replica topic={topic} partition={index} log_dir={path}"));
     cx.partitions.move_replica(id, log_dir);
     Ok(())
 }

@@ -10,6 +10,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::security::Resource;
 
 /// The first version in which several members leave at once.
 const FIRST_WITH_MEMBERS: i16 = 3;
@@ -43,7 +44,14 @@ pub(crate) fn handle(
     } else {
         vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
     };
-    match coordinator.leave(&mut cx.for_coordinator(), index, request.group_id, &leaving) {
+
+    // An administrator's removal of a member looks like the member's own request.
+    let result = coordinator.leave(&mut cx.for_coordinator(), index, request.group_id, &leaving);
+    if result.as_ref().is_ok_and(|errors| errors.contains(&ErrorCode::NONE)) {
+        request_cx.audit_frequent_change(cx, "remove_members", Resource::Group(request.group_id));
+    }
+
+    match result {
         Err(error) => Ok(respond(error)),
         Ok(errors) if !has_members => Ok(respond(errors.first().copied().unwrap_or(ErrorCode::NONE))),
         Ok(errors) => {

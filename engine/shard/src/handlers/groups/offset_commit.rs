@@ -88,7 +88,14 @@ pub(crate) fn handle(
         topics: || request.topics.iter().map(|topic| (topic.name, topic.topic_id, topic.partitions.into_iter())),
     };
     commit(services, cx, request_cx, &requested, |coordinator, cx, index, offsets, waiter| {
-        coordinator.commit(&mut cx.for_coordinator(), index, request.group_id, committer, offsets, waiter)
+        let status =
+            coordinator.commit(&mut cx.for_coordinator(), index, request.group_id, committer, offsets, waiter)?;
+
+        // A reset is a commit from outside the group.
+        if request.generation_id_or_member_epoch < 0 {
+            request_cx.audit_frequent_change(cx, "set_offsets", Resource::Group(request.group_id));
+        }
+        Ok(status)
     })
 }
 

@@ -112,6 +112,10 @@ fn begin(
                 return Err(ErrorCode::NOT_COORDINATOR);
             }
 
+            if !matches!(operation, StateOperation::Read { .. }) {
+                request_cx.audit_frequent_change(cx, "change_share_state", Resource::Group(group));
+            }
+
             let owner = CallOwner::ShareRequest(request_cx.request.id, entry);
             Ok(cx.calls.send(owner, state_topic, index, Call::ShareState { key, operation }))
         });

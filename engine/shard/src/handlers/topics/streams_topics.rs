@@ -74,6 +74,13 @@ impl StreamsTopics {
             }
         }
 
+        for created in topics.iter().filter(|topic| names.contains(topic.name)) {
+            for (key, value) in &created.configs {
+                let [topic, key, value] = [created.name, *key, value.unwrap_or_default()].map(Quoted);
+                request_cx.audit_change(cx, format_args!("action=set_config topic={topic} key={key} value={value}"));
+            }
+        }
+
         let mut reasons = Vec::new();
         if !denied.is_empty() {
             reasons

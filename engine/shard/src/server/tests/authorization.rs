@@ -10,12 +10,16 @@ use corelog_base::io::LogLevel;
 use corelog_base::types::{ConnectionId, ListenerId, Principal, Session, ShardId};
 use corelog_metadata::MetadataRecord;
 use corelog_wire::acl::{AclBinding, AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
+use corelog_wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use corelog_wire::api::create_acls::{AclCreation, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::heartbeat::HeartbeatRequest;
 use corelog_wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+use corelog_wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
@@ -295,10 +299,48 @@ fn audit_log_counts_denials_beyond_its_budget() {
         host.round_trip(mallory, 4, &HeartbeatRequest { group_id: &format!("g{number}"), ..Default::default() });
     }
     assert_eq!(take_audit_lines(&mut host).len(), 1_000);
-    log_in(&mut host, 2, "alice");
+    log_in(&mut host, 2, "mallory");
     assert_eq!(take_audit_lines(&mut host).len(), 1, "other events have their own budget");
+    let alice = log_in(&mut host, 3, "alice");
+    host.round_trip(alice, 4, &HeartbeatRequest { group_id: "g", ..Default::default() });
+    assert_eq!(take_audit_lines(&mut host).len(), 2, "other clients have their own budget");
     host.advance_ms(10_000);
     assert_eq!(take_audit_lines(&mut host), ["event=suppressed kind=denied count=10"]);
     host.round_trip(mallory, 4, &HeartbeatRequest { group_id: "g0", ..Default::default() });
     assert_eq!(take_audit_lines(&mut host).len(), 1);
+}
+
+#[test]
+fn changes_outside_the_metadata_are_audited() {
+    let mut host = TestBroker::with(|config| config.data_dir = "/data".into());
+    host.create_topic("t", 1, &[]);
+    host.create_topic("__consumer_offsets", 1, &[]);
+    let alice = log_in(&mut host, 1, "alice");
+    take_audit_lines(&mut host);
+
+    let topics = [AlterReplicaLogDirTopic { name: "t", partitions: (&[0]).into() }];
+    let dirs = [AlterReplicaLogDir { path: "/data", topics: (&topics).into() }];
+    host.round_trip(alice, 2, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() });
+
+    let partitions = [OffsetCommitRequestPartition::default()];
+    let topics = [OffsetCommitRequestTopic { name: "t", partitions: (&partitions).into(), ..Default::default() }];
+    for _ in 0..2 {
+        host.send(alice, 8, &OffsetCommitRequest { group_id: "g", topics: (&topics).into(), ..Default::default() });
+        host.commit();
+        host.reply(alice);
+    }
+    for topic in ["t", "__consumer_offsets"] {
+        send_produce(&mut host, alice, "__admin_client", topic, 1);
+        assert_eq!(produced(&mut host, alice), [ErrorCode::NONE]);
+    }
+
+    let lines = take_audit_lines(&mut host);
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|line| line.split_once(" action=").unwrap().1)),
+        [
+            r#"move_replica topic="t" partition=0 log_dir="/data""#,
+            r#"set_offsets resource_type=Group name="g""#,
+            r#"write_internal_topic resource_type=Topic name="__consumer_offsets""#,
+        ]
+    );
 }

@@ -73,7 +73,7 @@ pub(super) fn check_append<'r>(
         );
         return Err(Box::new(result.with_error_message(ErrorCode::INVALID_REQUIRED_ACKS, message)));
     }
-    if metadata::is_internal(topic.name()) && !authorization::may_write_internal_topics(cx, params.request_cx) {
+    if metadata::is_internal(topic.name()) && !authorization::admit_internal_write(cx, params.request_cx, topic) {
         let message = format!("Cannot append to internal topic {}", topic.name());
         return Err(Box::new(result.with_error_message(ErrorCode::INVALID_TOPIC_EXCEPTION, message)));
     }

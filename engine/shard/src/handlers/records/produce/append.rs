@@ -18,6 +18,7 @@ use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, par
 use crate::context::Context;
 use crate::epoch_bumps;
 use crate::handlers::topics::metadata;
+use crate::security::Resource;
 
 /// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
@@ -58,6 +59,8 @@ pub(super) fn append(
         Err(result) => return AppendStep::Done(*result),
     };
     if params.is_import {
+        let name = cx.partitions.replica(target.id).topic();
+        params.request_cx.audit_frequent_change(cx, "import_records", Resource::Topic(name));
         return import::append(cx, target, result, records);
     }
     if let Some(work) = work {

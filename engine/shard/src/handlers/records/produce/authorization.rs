@@ -62,12 +62,18 @@ pub(super) fn authorize_topic(
     request_cx.authorize(cx, AclOperation::Write, Resource::Topic(known.map_or(requested.name, TopicImage::name)))
 }
 
+/// Returns whether the client may write to an internal topic, and records that it does.
+///
 /// Any client can choose its id, so unlike in Kafka it also needs ClusterAction. Otherwise Write on all topics would
 /// let it forge the offsets and transactions of other users.
 #[cold]
-pub(super) fn may_write_internal_topics(cx: &Context<'_>, request_cx: &RequestContext<'_>) -> bool {
-    request_cx.client_id == Some(ADMIN_CLIENT_ID)
-        && request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster).is_ok()
+pub(super) fn admit_internal_write(cx: &Context<'_>, request_cx: &RequestContext<'_>, topic: &TopicImage) -> bool {
+    let is_allowed = request_cx.client_id == Some(ADMIN_CLIENT_ID)
+        && request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster).is_ok();
+    if is_allowed {
+        request_cx.audit_frequent_change(cx, "write_internal_topic", Resource::Topic(topic.name()));
+    }
+    is_allowed
 }
 
 /// Returns the result of a denied partition. The owner reports it too, in case the origin had older ACLs.

@@ -20,6 +20,7 @@ use corelog_wire::schedule::{BATCH_BYTES_MAX, ID_HEADER};
 use super::admission::Target;
 use super::{AppendStep, PartitionResult, ProduceParams};
 use crate::context::Context;
+use crate::security::Resource;
 
 /// Checks a validated batch. Returns `None` if it may be appended now.
 #[cold]
@@ -42,6 +43,7 @@ pub(super) fn check(
     let (code, message) = match matching_partitioners(replica.config(), allowed, batch, index, count) {
         Ok(matching) if matching == allowed => return None,
         Ok(matching) => {
+            params.request_cx.audit_frequent_change(cx, "set_key_partitioner", Resource::Topic(replica.topic()));
             let changes = cx.partitions.partitioner_changes();
             changes.propose(image, topic_id, matching.to_string());
             if changes.try_wait(topic_id, params.request_cx.request.id.connection) {
