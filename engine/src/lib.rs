@@ -10,6 +10,7 @@ mod log;
 pub mod metrics;
 pub mod net;
 pub mod node;
+pub mod panics;
 pub mod peer;
 pub mod reactor;
 pub mod remote;

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use corelog_base::config::Loggers;
+use nix::sys::stat::{Mode, umask};
 
 use self::exit::Failure;
 
@@ -139,6 +140,7 @@ impl Command {
 ///
 /// Sets up logging and signal handling for the whole process, so it must be called once, before any thread is spawned.
 pub fn main() -> ExitCode {
+    corelog_engine::panics::install_hook(log::write_panic);
     let Err(failure) = run() else { return ExitCode::SUCCESS };
     if !failure.message.is_empty() {
         log::write_fatal(&denial::explain(&failure.message));
@@ -157,6 +159,11 @@ fn run() -> Result<(), Failure> {
     };
     if matches!(&cli.command, Command::Start(start) if start.has_json_option()) {
         log::use_json();
+    }
+
+    // These commands write data directories, which hold credentials and the records that ACLs protect.
+    if matches!(cli.command, Command::Start(_) | Command::Dev(_) | Command::Export(_)) {
+        umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
 
     // Dropping the guard flushes the log, so that a fatal error is the last line.

@@ -1,6 +1,7 @@
 //! Logging to stderr, as text or as one JSON object per line.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +12,9 @@ use corelog_engine::runtime::stop::without_signals;
 use serde_json::json;
 use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{Targets, dynamic_filter_fn};
-use tracing_subscriber::fmt::format::{self, Json, Writer};
+use tracing_subscriber::fmt::format::{self, DefaultFields, Json, Writer};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::prelude::*;
@@ -40,7 +42,7 @@ struct Formats {
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Formats {
-    fn format_event(&self, cx: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> std::fmt::Result {
+    fn format_event(&self, cx: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         if IS_JSON.load(Ordering::Relaxed) {
             self.json.format_event(cx, writer, event)
         } else {
@@ -49,15 +51,46 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
     }
 }
 
+/// Formats the message and fields of a text line. Any of them may have text from a client, such as a group id.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut Escaping(&mut writer)), fields)
+    }
+}
+
+/// Escapes the characters that could start a line, control a terminal or change the direction of text.
+struct Escaping<'a>(&'a mut dyn fmt::Write);
+
+impl fmt::Write for Escaping<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for char in text.chars() {
+            if char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+                write!(self.0, "{}", char.escape_default())?;
+            } else {
+                self.0.write_char(char)?;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Switches log lines, fatal errors and panics to JSON.
 pub(crate) fn use_json() {
     IS_JSON.store(true, Ordering::Relaxed);
-    std::panic::set_hook(Box::new(|panic| {
-        let thread = std::thread::current();
-        let trace = Backtrace::capture();
-        let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
-        write_fatal(&format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>")));
-    }));
+}
+
+/// Writes the message of a panic that ends the process, and the backtrace if `RUST_BACKTRACE` asks for it.
+pub(crate) fn write_panic(message: &str) {
+    let mut text = String::new();
+    let _ = Escaping(&mut text).write_str(message);
+
+    let trace = Backtrace::capture();
+    if trace.status() == BacktraceStatus::Captured {
+        text = format!("{text}\n{trace}");
+    }
+    write_fatal(&text);
 }
 
 /// Returns whether the environment or the arguments, which may be invalid otherwise, select JSON for a broker.
@@ -123,7 +156,7 @@ pub(crate) fn init(filter: Option<&str>, is_broker: bool) -> Result<(Arc<Loggers
     // Reporting a failed log write would panic if stderr is closed.
     let output = tracing_subscriber::fmt::layer().with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
     let json = format::format().json().flatten_event(true).with_current_span(false).with_span_list(false);
-    let output = output.event_format(Formats { text: format::format(), json });
+    let output = output.fmt_fields(EscapedFields).event_format(Formats { text: format::format(), json });
     tracing_subscriber::registry().with(output.with_writer(writer).with_filter(filter)).init();
     Ok((loggers, guard))
 }

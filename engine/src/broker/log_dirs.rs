@@ -2,8 +2,9 @@
 //!
 //! The order in `log.dirs` does not matter. Recovery verifies each directory, and takes a failed or empty one offline.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -42,6 +43,7 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
     }
 
     arrange(config)?;
+    restrict_metadata(config);
     for (path, error) in failed {
         tracing::error!("log directory {} has failed: {error}", path.display());
         let number = config.log_dir_number(&absolute(&path.to_string_lossy()));
@@ -49,6 +51,17 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
         config.offline_log_dirs.insert(number);
     }
     Ok(locks)
+}
+
+/// Closes the metadata log, which holds credentials, to other users. Release 0.4.0 or a copy may have left it open.
+fn restrict_metadata(config: &BrokerConfig) {
+    let path = Path::new(&config.data_dir).join(paths::METADATA);
+    let Ok(mode) = fs::metadata(&path).map(|it| it.permissions().mode()) else { return };
+    if mode & 0o077 != 0
+        && let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode & !0o077))
+    {
+        tracing::warn!("{} holds credentials, but cannot be closed to other users: {error}", path.display());
+    }
 }
 
 /// Returns a log directory that has failed and is not among the `offline` ones, if the node can run without it.

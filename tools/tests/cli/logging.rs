@@ -56,6 +56,19 @@ fn json_log_records_start_recovery_audit_and_shutdown() {
 }
 
 #[test]
+fn client_text_cannot_start_a_line() {
+    let broker = small().set("group.initial.rebalance.delay.ms", "0").start();
+    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    cli.run_ok(&["topic", "create", "orders"]);
+    cli.run_ok_with(&["produce", "orders"], b"first\n");
+    let group = "g\u{2028}\r\nforged";
+    corelog(&["consume", "orders", "--group", group, "--exit", "--bootstrap", &broker.bootstrap()]);
+
+    let log = broker.stderr_when(|log| log.contains("forged"));
+    assert_eq!(log.matches("forged").count(), log.matches(r"g\u{2028}\r\nforged").count(), "{log}");
+}
+
+#[test]
 fn normal_stops_and_starts_log_nothing_alarming() {
     let (mut nodes, cli) = start_nodes_with(1, small());
     create_topic(&cli, "orders", 2, 1);

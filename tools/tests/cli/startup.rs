@@ -1,6 +1,7 @@
 //! Broker startup: I/O backend selection, the epoll fallback, the data directory lock and notifications to systemd.
 
 use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
@@ -134,4 +135,22 @@ fn lifecycle_is_reported_to_systemd() {
         assert!(broker.stop().success());
         receive_until("STOPPING=1");
     }
+}
+
+#[test]
+fn data_directory_is_private_under_any_umask() {
+    let mut broker = corelog_harness::cluster::Cluster::small().after("umask 0").start();
+    assert!(broker.stop().success());
+
+    let mode = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o777;
+    let metadata = broker.data_dir().join("metadata");
+    for entry in metadata.read_dir().unwrap().chain(broker.data_dir().read_dir().unwrap()) {
+        let path = entry.unwrap().path();
+        assert_eq!(mode(&path), if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
+    }
+
+    // Release 0.4.0 created the directory with this mode.
+    std::fs::set_permissions(&metadata, PermissionsExt::from_mode(0o755)).unwrap();
+    broker.restart();
+    assert_eq!(mode(&metadata), 0o700);
 }
