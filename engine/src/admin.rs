@@ -4,9 +4,11 @@
 //! REST services use the same accept loop, on threads of their own.
 
 pub(crate) mod access;
+mod bodies;
 mod connections;
 mod console;
 mod load;
+mod logins;
 mod probes;
 pub(crate) mod service;
 mod thread;

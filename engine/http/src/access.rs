@@ -119,6 +119,11 @@ impl Login {
     }
 }
 
+/// Returns the user name in the credentials of a request, without verifying them. For a token, it is `OAuth token`.
+pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
+    Login::parse(headers).map(|login| login.user().to_owned())
+}
+
 /// The reason that a request is not admitted.
 #[derive(Debug)]
 pub struct Denial {
@@ -137,7 +142,7 @@ impl Denial {
         Self { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_string() }
     }
 
-    fn unauthorized() -> Self {
+    pub(crate) fn unauthorized() -> Self {
         let message = "Log in with your Kafka user name and password. For OAuth, leave the user name empty and enter \
                        the token as the password.";
         Self { status: StatusCode::UNAUTHORIZED, message: message.to_owned() }
@@ -157,13 +162,23 @@ pub struct Session {
     pub deadline: Instant,
     /// When the service last confirmed that the user may see what it has cached. It lasts from one request to the next.
     pub authorized_at: Option<Instant>,
+    /// The method and path of each call by which the current request has changed the schema registry, for the audit log.
+    pub registry_changes: Vec<String>,
     pub(crate) is_reusable: bool,
 }
 
 impl Session {
     /// Creates the session of an anonymous user who may be anywhere.
     pub fn new(driver: Driver, deadline: Instant) -> Self {
-        Self { driver, user: None, is_local: false, deadline, authorized_at: None, is_reusable: true }
+        Self {
+            driver,
+            user: None,
+            is_local: false,
+            deadline,
+            authorized_at: None,
+            registry_changes: Vec::new(),
+            is_reusable: true,
+        }
     }
 
     /// Returns the time until the deadline.

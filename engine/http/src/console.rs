@@ -11,6 +11,10 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The samples that a node must keep for the longest time range.
 pub const SAMPLES_MAX: usize = 3_600 / SAMPLE_INTERVAL.as_secs() as usize;
 
+/// An extension of a response, which tells that the credentials of the request were accepted.
+#[derive(Clone, Copy, Debug)]
+pub struct LoggedIn;
+
 /// The HTML pages that a node serves at its metrics address.
 pub trait WebConsole: Send + Sync {
     /// Returns the paths of the pages.

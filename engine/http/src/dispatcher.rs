@@ -14,7 +14,7 @@ use corelog_client::producer::ProducerConfig;
 use corelog_wire::sasl::SecretBytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use crate::access::{Access, CHALLENGE, Denial, Gate, Session, Transport};
+use crate::access::{Access, CHALLENGE, Denial, Gate, Session, Transport, claimed_user};
 use crate::origins::{METHODS, Origin};
 use crate::service::{Metric, Service, ServiceInfo};
 
@@ -29,13 +29,27 @@ const LOGIN_VALIDITY: Duration = Duration::from_secs(5);
 const SESSION_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Time for which an unused session keeps its connections and its credentials.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// Limit on the credentials whose last login is remembered.
+const VERIFIED_MAX: usize = 256;
+
+/// The result of the checks that need only the head of a request.
+#[derive(Debug)]
+pub enum Admission {
+    /// Send this response, and do not read the body.
+    Respond(Response<Vec<u8>>),
+    /// Call [`Dispatcher::log_in`] before reading the body.
+    NeedsLogin,
+    /// The same, for credentials that were valid within about a minute.
+    NeedsRenewal,
+    /// Read the body, and call [`Dispatcher::respond`].
+    Admitted,
+}
 
 struct Idle {
     /// The Authorization header of its login, or nothing if none was needed.
     credentials: SecretBytes,
     session: Session,
     created_at: Instant,
-    verified_at: Instant,
     used_at: Instant,
 }
 
@@ -48,6 +62,9 @@ pub struct Dispatcher {
     is_serving: AtomicBool,
     /// The least recently used first.
     idle: Mutex<Vec<Idle>>,
+    /// Credentials with the start of their last successful login. An open Kafka connection outlives its user, so only a new
+    /// one shows that they are still valid.
+    verified: Mutex<Vec<(SecretBytes, Instant)>>,
 }
 
 impl Dispatcher {
@@ -70,7 +87,15 @@ impl Dispatcher {
         };
         let mut gate = Gate::new(access, config);
         gate.allows_any_host = is_public;
-        Self { service, info, gate, allowed_origins, is_serving: AtomicBool::new(false), idle: Mutex::default() }
+        Self {
+            service,
+            info,
+            gate,
+            allowed_origins,
+            is_serving: AtomicBool::new(false),
+            idle: Mutex::default(),
+            verified: Mutex::default(),
+        }
     }
 
     /// Returns the properties of the service.
@@ -88,8 +113,28 @@ impl Dispatcher {
         self.is_serving.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the response to a request that needs no broker. Never blocks. Otherwise call [`Self::respond`].
-    pub fn respond_at_once(&self, request: &Request<Bytes>, transport: Transport) -> Option<Response<Vec<u8>>> {
+    /// Decides on a request by its head. Never blocks.
+    pub fn admit(&self, request: &Request<Bytes>, transport: Transport) -> Admission {
+        if let Some(response) = self.respond_without_login(request) {
+            return Admission::Respond(response);
+        }
+        if let Err(denial) = self.gate.check(request.headers(), transport) {
+            return Admission::Respond(self.deny(&denial));
+        }
+
+        let credentials = self.credentials(request.headers());
+        if self.gate.needs_login() {
+            match self.verified().iter().find(|(known, _)| *known == credentials) {
+                Some((_, at)) if at.elapsed() < LOGIN_VALIDITY => {}
+                Some(_) => return Admission::NeedsRenewal,
+                None if claimed_user(request.headers()).is_some() => return Admission::NeedsLogin,
+                None => return Admission::Respond(self.deny(&Denial::unauthorized())),
+            }
+        }
+        self.respond_from_cache(request, &credentials).map_or(Admission::Admitted, Admission::Respond)
+    }
+
+    fn respond_without_login(&self, request: &Request<Bytes>) -> Option<Response<Vec<u8>>> {
         if Origin::of(request.headers(), &self.allowed_origins) == Origin::Foreign {
             let message = "Requests from the pages of other sites need an entry in corelog.http.allowed.origins.";
             return Some(self.info.refuse(StatusCode::FORBIDDEN, message));
@@ -99,7 +144,7 @@ impl Dispatcher {
         let is_options = request.method() == Method::OPTIONS;
         let is_root = request.uri().path() == "/" && matches!(*request.method(), Method::GET | Method::POST);
         if !is_options && !is_root {
-            return self.respond_from_cache(request, transport);
+            return None;
         }
         if !self.is_serving.load(Ordering::Relaxed) {
             return Some(self.info.refuse(StatusCode::SERVICE_UNAVAILABLE, "The broker is starting."));
@@ -112,14 +157,35 @@ impl Dispatcher {
         Some(response)
     }
 
-    fn respond_from_cache(&self, request: &Request<Bytes>, transport: Transport) -> Option<Response<Vec<u8>>> {
-        self.gate.check(request.headers(), transport).ok()?;
-        let credentials = self.credentials(request.headers());
-        let now = Instant::now();
-
-        let is_current = |it: &&Idle| it.credentials == credentials && !self.must_verify(it, now);
-        let authorized_at = self.idle().iter().filter(is_current).filter_map(|it| it.session.authorized_at).max()?;
+    fn respond_from_cache(&self, request: &Request<Bytes>, credentials: &SecretBytes) -> Option<Response<Vec<u8>>> {
+        let is_own = |it: &&Idle| it.credentials == *credentials;
+        let authorized_at = self.idle().iter().filter(is_own).filter_map(|it| it.session.authorized_at).max()?;
         self.service.respond_from_cache(request, authorized_at)
+    }
+
+    /// Has the broker verify the credentials of a request. Blocks for up to [`REQUEST_TIMEOUT`].
+    ///
+    /// # Errors
+    /// If they are wrong or the broker does not respond. See [`Self::deny`].
+    pub fn log_in(&self, headers: &HeaderMap, transport: Transport) -> Result<(), Denial> {
+        let credentials = self.credentials(headers);
+        let now = Instant::now();
+        let result = self.gate.admit(headers, transport, now + REQUEST_TIMEOUT);
+
+        let mut verified = self.verified();
+        verified.retain(|(known, _)| *known != credentials);
+        let session = result?;
+        if verified.len() == VERIFIED_MAX {
+            verified.remove(0);
+        }
+        verified.push((credentials.clone(), now));
+        drop(verified);
+
+        // An existing session is preferable, because it has its producer id already.
+        if !self.idle().iter().any(|it| it.credentials == credentials) {
+            self.release(Idle { credentials, session, created_at: now, used_at: now });
+        }
+        Ok(())
     }
 
     /// Adds the headers of a response that depend on those of the `request`.
@@ -132,29 +198,39 @@ impl Dispatcher {
         }
     }
 
-    /// Authenticates a request that [`Self::respond_at_once`] has left, and has the service handle it. Blocks for up to
-    /// [`REQUEST_TIMEOUT`] after `received`, plus the time of DNS lookups.
-    pub fn respond(&self, request: &Request<Bytes>, transport: Transport, received: Instant) -> Response<Vec<u8>> {
+    /// Has the service handle a request that was admitted or has logged in, and passes each of its
+    /// [changes](Session::registry_changes) to `audit`. Blocks for up to [`REQUEST_TIMEOUT`] after `received`, plus the time of
+    /// DNS lookups.
+    pub fn respond(
+        &self,
+        request: &Request<Bytes>,
+        transport: Transport,
+        received: Instant,
+        audit: &dyn Fn(&str),
+    ) -> Response<Vec<u8>> {
         let mut lease = match self.lease(request.headers(), transport, received + REQUEST_TIMEOUT) {
             Ok(lease) => lease,
             Err(denial) => return self.deny(&denial),
         };
 
         let response = self.service.respond(request, &mut lease.session);
+        for change in lease.session.registry_changes.drain(..) {
+            audit(&change);
+        }
         if lease.session.is_reusable {
-            lease.used_at = Instant::now();
-            let mut idle = self.idle();
-            if idle.len() == REQUESTS_MAX {
-                idle.remove(0);
-            }
-            idle.push(lease);
+            self.release(Idle { used_at: Instant::now(), ..lease });
         }
         response
     }
 
-    /// Closes the sessions that have not been used for a while. Call every few seconds.
+    /// Drops the sessions and credentials that have not been used for a while. Call every few seconds.
     pub fn close_idle_sessions(&self) {
         self.idle().retain(|idle| idle.used_at.elapsed() < IDLE_TIME_MAX);
+        self.verified().retain(|(_, at)| at.elapsed() < IDLE_TIME_MAX);
+    }
+
+    fn verified(&self) -> MutexGuard<'_, Vec<(SecretBytes, Instant)>> {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
@@ -164,11 +240,6 @@ impl Dispatcher {
     fn credentials(&self, headers: &HeaderMap) -> SecretBytes {
         let header = if self.gate.needs_login() { headers.get(header::AUTHORIZATION) } else { None };
         SecretBytes::new(header.map_or(&[][..], HeaderValue::as_bytes))
-    }
-
-    /// An open Kafka connection outlives its user, so only a new one shows that the credentials are still valid.
-    fn must_verify(&self, idle: &Idle, now: Instant) -> bool {
-        self.gate.needs_login() && now >= idle.verified_at + LOGIN_VALIDITY
     }
 
     fn lease(&self, headers: &HeaderMap, transport: Transport, deadline: Instant) -> Result<Idle, Denial> {
@@ -183,19 +254,24 @@ impl Dispatcher {
         };
         let Some(mut lease) = pooled.filter(|it| now < it.created_at + SESSION_AGE_MAX) else {
             let session = self.gate.admit(headers, transport, deadline)?;
-            return Ok(Idle { credentials, session, created_at: now, verified_at: now, used_at: now });
+            return Ok(Idle { credentials, session, created_at: now, used_at: now });
         };
 
-        if self.must_verify(&lease, now) {
-            self.gate.admit(headers, transport, deadline)?;
-            lease.verified_at = now;
-        }
         lease.session.is_local = is_local;
         lease.session.deadline = deadline;
         Ok(lease)
     }
 
-    fn deny(&self, denial: &Denial) -> Response<Vec<u8>> {
+    fn release(&self, lease: Idle) {
+        let mut idle = self.idle();
+        if idle.len() == REQUESTS_MAX {
+            idle.remove(0);
+        }
+        idle.push(lease);
+    }
+
+    /// Builds the response to a request that is not admitted.
+    pub fn deny(&self, denial: &Denial) -> Response<Vec<u8>> {
         if denial.status != StatusCode::UNAUTHORIZED {
             return self.info.refuse(denial.status, &denial.message);
         }

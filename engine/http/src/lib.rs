@@ -11,7 +11,7 @@ mod dispatcher;
 mod origins;
 mod service;
 
-pub use access::{Access, CHALLENGE, Denial, Gate, Listener, Session, TlsSource, Transport};
-pub use console::{SAMPLE_INTERVAL, SAMPLES_MAX, WebConsole};
-pub use dispatcher::{Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX};
+pub use access::{Access, CHALLENGE, Denial, Gate, Listener, Session, TlsSource, Transport, claimed_user};
+pub use console::{LoggedIn, SAMPLE_INTERVAL, SAMPLES_MAX, WebConsole};
+pub use dispatcher::{Admission, Dispatcher, REQUEST_TIMEOUT, REQUESTS_MAX};
 pub use service::{Metric, Service, ServiceInfo};

@@ -1,11 +1,13 @@
 //! Accept loop of the HTTP servers. Unlike `axum::serve`, it bounds connection count, header size and time.
 //!
-//! At the limit, a new connection evicts an idle or slow one, so that health checks and new clients still get through. If
-//! there is none, it waits, and further ones stay in the listen backlog.
+//! At the limit, a new connection evicts an idle or slow one of the address that has the most, so that health checks and new
+//! clients still get through. If there is none, it waits, and further ones stay in the listen backlog.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONNECTION};
-use axum::http::{HeaderValue, Request, Response};
+use axum::http::{HeaderValue, Request, Response, StatusCode};
+use axum::response::IntoResponse;
 use corelog_http::Transport;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -25,10 +28,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use crate::panics::contain_future;
 use crate::tls::TlsListener;
 
 const HEADERS_MAX: usize = 64;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the client to close its side after the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a client that is reading its response cannot be evicted.
@@ -43,7 +46,7 @@ pub(super) struct Limits {
     pub(super) connections_max: usize,
     /// At least 8 KiB.
     pub(super) header_bytes_max: usize,
-    /// Limit on the wait for the next request's head.
+    /// Limit on the TLS handshake, and on the wait for the next request's head.
     pub(super) header_timeout: Duration,
     /// Limit on a connection, from the handshake to the last response byte. One that is kept alive gets more
     /// time as long as requests arrive or complete.
@@ -63,9 +66,9 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Waits for the body of a request. Meanwhile, the connection may be evicted.
-    pub(super) async fn while_uploading<T>(&self, input: impl Future<Output = T>) -> T {
-        self.state.set(State::Uploading(Instant::now()));
+    /// Waits for the body of a request, or for its turn to log in. Meanwhile, the connection may be evicted.
+    pub(super) async fn while_waiting<T>(&self, input: impl Future<Output = T>) -> T {
+        self.state.set(State::Waiting(Instant::now()));
         let result = input.await;
         self.state.set(State::Handling(Instant::now()));
         result
@@ -84,7 +87,7 @@ enum State {
     Reading(Instant),
     /// This lasts until the next request, so it includes idle connections.
     Responding(Instant),
-    Uploading(Instant),
+    Waiting(Instant),
     Handling(Instant),
 }
 
@@ -135,12 +138,12 @@ pub(super) async fn accept_loop(
     handler: Handler,
     open: OpenConnections,
 ) {
-    let mut connections: Vec<(JoinHandle<()>, SharedState)> = Vec::new();
+    let mut connections: Vec<(JoinHandle<Option<()>>, IpAddr, SharedState)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
         tokio::task::yield_now().await;
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
             Err(error) => {
                 tracing::warn!("an HTTP server cannot accept connections, retrying: {error}");
@@ -150,11 +153,11 @@ pub(super) async fn accept_loop(
         };
 
         while connections.len() == limits.connections_max {
-            connections.retain(|(task, _)| !task.is_finished());
+            connections.retain(|(task, ..)| !task.is_finished());
             if connections.len() < limits.connections_max {
                 break;
             }
-            let states = connections.iter().map(|(_, state)| state.get());
+            let states = connections.iter().map(|(_, address, state)| (*address, state.get()));
             match select_victim(states, Instant::now(), limits.reading_grace) {
                 Some(index) => connections.swap_remove(index).0.abort(),
                 None => sleep(FULL_BACKOFF).await,
@@ -163,19 +166,32 @@ pub(super) async fn accept_loop(
 
         let state = SharedState(Arc::new(Mutex::new(State::Reading(Instant::now()))));
         let served = serve(stream, limits, tls.clone(), handler.clone(), state.clone(), Counted::new(&open));
-        connections.push((tokio::spawn(served), state));
+        connections.push((tokio::spawn(contain_future(served)), address.ip(), state));
     }
 }
 
 /// Returns the index of the connection to evict, if any is eligible.
-fn select_victim(states: impl IntoIterator<Item = State>, now: Instant, reading_grace: Duration) -> Option<usize> {
-    let is_eligible = |(state, _): &(State, usize)| match *state {
+fn select_victim(
+    states: impl IntoIterator<Item = (IpAddr, State)>,
+    now: Instant,
+    reading_grace: Duration,
+) -> Option<usize> {
+    let is_eligible = |state| match state {
         State::Closing => true,
-        State::Reading(since) | State::Uploading(since) => now >= since + reading_grace,
+        State::Reading(since) | State::Waiting(since) => now >= since + reading_grace,
         State::Responding(since) => now >= since + EVICTION_GRACE,
         State::Handling(_) => false,
     };
-    states.into_iter().zip(0..).filter(is_eligible).min().map(|(_, index)| index)
+    let eligible: Vec<_> = states.into_iter().enumerate().filter(|(_, (_, state))| is_eligible(*state)).collect();
+
+    let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+    for (_, (address, _)) in &eligible {
+        *counts.entry(*address).or_default() += 1;
+    }
+    let victim = eligible
+        .iter()
+        .min_by_key(|(_, (address, state))| (*state != State::Closing, Reverse(counts[address]), *state));
+    victim.map(|(index, _)| *index)
 }
 
 async fn serve(
@@ -198,7 +214,7 @@ async fn serve(
 
     match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
         None => exchange(&mut stream, client, limits, handler, &counted.0).await,
-        Some(acceptor) => match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(&mut stream)).await {
+        Some(acceptor) => match timeout(limits.header_timeout, acceptor.accept(&mut stream)).await {
             Ok(Ok(stream)) => exchange(stream, client, limits, handler, &counted.0).await,
             Ok(Err(error)) => tracing::debug!("TLS handshake on an HTTP listener failed: {error}"),
             Err(_) => {}
@@ -222,7 +238,8 @@ async fn exchange(
         state.set(State::Handling(Instant::now()));
         let response = handler(request);
         async move {
-            let mut response = response.await;
+            let response = contain_future(response).await;
+            let mut response = response.unwrap_or_else(|| StatusCode::INTERNAL_SERVER_ERROR.into_response());
             state.set(State::Responding(Instant::now()));
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             if open.count() > limits.keep_alive_max {
@@ -254,19 +271,31 @@ async fn exchange(
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Handling, Reading, Responding, Uploading};
+    use super::State::{Handling, Reading, Responding, Waiting};
     use super::*;
+
+    fn victim<const N: usize>(states: [State; N], now: Instant, reading_grace: Duration) -> Option<usize> {
+        select_victim(states.map(|state| ([10, 0, 0, 1].into(), state)), now, reading_grace)
+    }
+
+    #[test]
+    fn evicts_from_the_address_with_the_most() {
+        let now = Instant::now();
+        let states = [(1, Reading(now)), (2, Waiting(now)), (2, Waiting(now))];
+        let states = states.map(|(host, state)| ([10, 0, 0, host].into(), state));
+        assert_eq!(select_victim(states, now, Duration::ZERO), Some(1));
+    }
 
     #[test]
     fn evicts_idle_connections_then_slow_readers() {
         let start = Instant::now();
         let [early, late] = [start + EVICTION_GRACE / 2, start + EVICTION_GRACE * 2];
-        assert_eq!(select_victim([Responding(early), Responding(start)], early, Duration::ZERO), None);
-        assert_eq!(select_victim([Responding(early), Responding(start)], late, Duration::ZERO), Some(1));
-        assert_eq!(select_victim([Responding(start), Reading(late), Reading(early)], late, Duration::ZERO), Some(2));
-        assert_eq!(select_victim([Reading(late), Responding(start)], late, EVICTION_GRACE), Some(1));
-        assert_eq!(select_victim([Uploading(start), Responding(early)], late, EVICTION_GRACE), Some(1));
-        assert_eq!(select_victim([Uploading(start), Responding(late)], late, EVICTION_GRACE), Some(0));
-        assert_eq!(select_victim([Handling(start)], late, Duration::ZERO), None);
+        assert_eq!(victim([Responding(early), Responding(start)], early, Duration::ZERO), None);
+        assert_eq!(victim([Responding(early), Responding(start)], late, Duration::ZERO), Some(1));
+        assert_eq!(victim([Responding(start), Reading(late), Reading(early)], late, Duration::ZERO), Some(2));
+        assert_eq!(victim([Reading(late), Responding(start)], late, EVICTION_GRACE), Some(1));
+        assert_eq!(victim([Waiting(start), Responding(early)], late, EVICTION_GRACE), Some(1));
+        assert_eq!(victim([Waiting(start), Responding(late)], late, EVICTION_GRACE), Some(0));
+        assert_eq!(victim([Handling(start)], late, Duration::ZERO), None);
     }
 }

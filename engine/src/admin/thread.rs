@@ -9,7 +9,7 @@ use tokio::task::AbortHandle;
 
 use crate::net::listener::Listener;
 
-/// The stack of a worker thread. It has room for the recursion of the schema parsers, whose depth is bounded.
+/// The stack of each thread. It has room for the recursion of the schema parsers, whose depth is bounded.
 pub(super) const STACK_BYTES: usize = 8 << 20;
 
 /// A thread that runs an accept loop. Dropping it closes all sockets and joins the thread.
@@ -32,7 +32,7 @@ impl ServerThread {
             runtime.spawn(accept_loop(TcpListener::from_std(listener.into_nonblocking()?)?)?)
         };
         let accept_task = task.abort_handle();
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(move || {
             drop(runtime.block_on(task));
             // A request may be waiting for the stopped broker.
             runtime.shutdown_background();

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_harness::broker::{Broker, Options, new_work_dir};
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::broker::text;
 use crate::cluster::Cluster;
-use crate::console::{AUTHORIZER, Page, exchange, run};
+use crate::console::{AUTHORIZER, Page, basic, exchange, run};
 use crate::tls::Certificates;
 
 const JSON: &str = "application/vnd.kafka.json.v2+json";
@@ -259,7 +260,8 @@ fn load_balancers_pages_and_prometheus_are_served() {
 
 #[test]
 fn more_clients_than_connections_are_all_served() {
-    let broker = options().start();
+    // This allows 512 connections.
+    let broker = options().after("ulimit -n 4096").start();
     let connect = |_| {
         let stream = TcpStream::connect(Gateway::of(&broker).0).unwrap();
         stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
@@ -350,9 +352,16 @@ fn errors_are_reported_per_request_and_per_record() {
     assert_eq!(error(&gateway.post(JSON, "/topics/t", one())), (404, 40401));
 }
 
+/// Reads the status of a response.
+fn status(stream: &TcpStream) -> String {
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    BufReader::new(stream).lines().next().unwrap().unwrap()[9..12].to_owned()
+}
+
 #[test]
 fn bodies_and_connections_are_limited() {
-    let broker = options().start();
+    // This allows 128 connections.
+    let broker = options().after("ulimit -n 1024").start();
     let gateway = Gateway::of(&broker);
     let connect = |head: &str| {
         let mut stream = TcpStream::connect(gateway.0).unwrap();
@@ -360,33 +369,91 @@ fn bodies_and_connections_are_limited() {
         write!(stream, "POST /topics/t HTTP/1.1\r\nHost: localhost\r\nContent-Type: {JSON}\r\n{head}\r\n\r\n").unwrap();
         stream
     };
-    let status = |stream: &TcpStream| BufReader::new(stream).lines().next().unwrap().unwrap()[9..12].to_owned();
 
     assert_eq!(status(&connect("Content-Length: 8388609")), "413");
     let mut chunked = connect("Transfer-Encoding: chunked");
     write!(chunked, "800001\r\n{}", " ".repeat(0x80_0001)).unwrap();
     assert_eq!(status(&chunked), "413");
 
-    // Eight unfinished bodies take all of the memory for bodies, until their connections close.
+    // Eight of these bodies fill the memory. They give way to smaller ones.
     let padding = vec![b' '; (8 << 20) - 1];
-    let unfinished: Vec<_> = (0..8).map(|_| connect("Content-Length: 8388608")).collect();
-    unfinished.iter().for_each(|mut stream| stream.write_all(&padding).unwrap());
-    drop(padding);
-    let is_refused = || gateway.post(JSON, "/topics/t", json!([])).status == 503;
+    let unfinished: Vec<_> = (0..16).map(|_| connect("Content-Length: 8388608")).collect();
+    for mut stream in &unfinished {
+        // The connection of a refused one may be closed.
+        let _ = stream.write_all(&padding);
+    }
     let has_response = |mut stream: &TcpStream| {
         stream.set_nonblocking(true).unwrap();
         stream.read(&mut [0]).is_ok()
     };
-    // A probe may take the last bytes, so that one of the eight is refused instead.
-    wait_until("a body is refused", || is_refused() || unfinished.iter().any(has_response));
-    gateway.get("/topics");
+    wait_until("a body is refused", || unfinished.iter().any(has_response));
+    let value = "x".repeat(100_000);
+    assert_eq!(gateway.produce("/topics/other", json!([{"value": value}])), json!([[0, 0]]));
+    assert_eq!(gateway.get("/topics/other/partitions/0/records")[0]["value"], value);
     drop(unfinished);
-    wait_until("the memory is free", || !is_refused());
 
     // Clients that stall are evicted in favour of new ones.
-    let stalled: Vec<_> = (0..520).map(|_| connect("Content-Length: 1")).collect();
+    let stalled: Vec<_> = (0..136).map(|_| connect("Content-Length: 1")).collect();
     assert_eq!(gateway.produce("/topics/t", json!([{"value": 1}])), json!([[0, 0]]));
     assert!(stalled.iter().any(|stream| has_response(stream) || stream.peer_addr().is_err()));
+}
+
+#[test]
+fn fleet_that_connects_before_it_sends_is_served() {
+    corelog_engine::runtime::limits::raise_open_files();
+    let broker = options().start();
+    let address = Gateway::of(&broker).0;
+    let fleet: Vec<_> = (0..900).map(|_| TcpStream::connect(address).unwrap()).collect();
+
+    thread::sleep(Duration::from_secs(3));
+    for mut stream in &fleet {
+        stream.write_all(b"GET /brokers HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    }
+    for stream in fleet {
+        assert_eq!(status(&stream), "200");
+    }
+}
+
+#[test]
+fn logins_precede_the_body_and_are_audited_like_registry_changes() {
+    let users = "org.apache.kafka.common.security.plain.PlainLoginModule required user_alice=secret;";
+    let broker = options()
+        .argument("--schema-registry=127.0.0.1:0")
+        .metrics()
+        .without_environment("RUST_LOG")
+        .set("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0")
+        .set("sasl.enabled.mechanisms", "PLAIN")
+        .set("sasl.jaas.config", users)
+        .start();
+    let gateway = Gateway::of(&broker).0;
+    let registry = url_of(&broker, "schema registry").strip_prefix("http://").unwrap().parse().unwrap();
+    let [right, wrong] = ["alice:secret", "alice:wrong"].map(basic);
+
+    for address in [gateway, registry] {
+        for (login, expected) in [("", "401"), (&wrong, "401"), (&right, "100")] {
+            let mut stream = TcpStream::connect(address).unwrap();
+            write!(stream, "POST /a HTTP/1.1\r\n{login}Expect: 100-continue\r\nContent-Length: 9\r\n\r\n").unwrap();
+            assert_eq!(status(&stream), expected);
+        }
+    }
+
+    // The second registration changes nothing.
+    let headers = format!("{right}Content-Type: application/json\r\n");
+    for _ in 0..2 {
+        ok(&exchange(registry, "POST /subjects/s/versions", &headers, r#"{"schema":"\"int\""}"#));
+    }
+    for login in [&wrong, &right] {
+        exchange(broker.metrics(), "GET /topics", login, "");
+    }
+
+    for listener in ["gateway", "registry", "console"] {
+        let from = format!(r#"host=127.0.0.1 listener={listener} mechanism="HTTP""#);
+        let log = broker.stderr_when(|log| log.contains(&format!(r#"event=login principal="User:alice" {from}"#)));
+        assert_eq!(log.matches(&format!(r#"{from} user="alice""#)).count(), 1, "{log}");
+    }
+    let change = "event=change principal=\"User:alice\" host=127.0.0.1 listener=registry api=HTTP \
+                  action=change_registry request=\"POST /subjects/s/versions\"";
+    assert_eq!(broker.stderr().matches(change).count(), 1);
 }
 
 #[test]

@@ -26,7 +26,7 @@ mod transactions;
 use std::sync::Arc;
 use std::time::Instant;
 
-use corelog_http::{Access, CHALLENGE, Gate, Transport, WebConsole};
+use corelog_http::{Access, CHALLENGE, Gate, LoggedIn, Transport, WebConsole};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
 pub use schemas::{DecodedField, RecordDecoder, SchemaError, SchemaSource, SchemaVersion};
@@ -119,7 +119,13 @@ impl WebConsole for Console {
             layout.next_step = session.next_step;
             body
         });
-        html(layout.finish(body))
+
+        let has_logged_in = layout.user.is_some();
+        let mut response = html(layout.finish(body));
+        if has_logged_in {
+            response.extensions_mut().insert(LoggedIn);
+        }
+        response
     }
 
     fn unavailable(&self, request: &Request<()>, reason: &str) -> Response<String> {

@@ -14,7 +14,6 @@ mod read;
 mod schemas;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use corelog_http::{Metric, Service, ServiceInfo, Session};
@@ -35,14 +34,14 @@ const INFO: ServiceInfo = ServiceInfo {
 pub struct Gateway {
     registry: Option<Arc<dyn Service>>,
     produced: RecordCounts,
-    /// Reads that may be waiting for records.
-    waiting_reads: AtomicUsize,
+    /// Each read that may be waiting for records holds a clone.
+    waiting_reads: Arc<()>,
 }
 
 impl Gateway {
     /// Creates a gateway. The formats with schemas need the node's schema `registry`.
     pub fn new(registry: Option<Arc<dyn Service>>) -> Self {
-        Self { registry, produced: RecordCounts::default(), waiting_reads: AtomicUsize::new(0) }
+        Self { registry, produced: RecordCounts::default(), waiting_reads: Arc::default() }
     }
 
     fn route(&self, request: &Request<Bytes>, session: &mut Session) -> Result<Response<Vec<u8>>, Error> {

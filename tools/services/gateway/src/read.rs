@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -140,7 +140,7 @@ pub(crate) fn read(
     topic: &str,
     partition: i32,
     registry: Option<&dyn Service>,
-    waiting_reads: &AtomicUsize,
+    waiting_reads: &Arc<()>,
 ) -> Result<Response<Vec<u8>>, Error> {
     let format = Format::accepted(request.headers())?;
     let schemas = match format {
@@ -155,11 +155,10 @@ pub(crate) fn read(
     };
     let mut page = Page { topic, partition, format, schemas, bytes_max, json: Vec::new(), next };
 
-    let counted = usize::from(!wait.is_zero());
-    let may_wait = waiting_reads.fetch_add(counted, Ordering::Relaxed) < WAITING_READS_MAX;
-    let filled = fill(session, &mut page, leader, if may_wait { wait } else { Duration::ZERO });
-    waiting_reads.fetch_sub(counted, Ordering::Relaxed);
-    filled.map(|()| page.into_response())
+    let _counted = (!wait.is_zero()).then(|| Arc::clone(waiting_reads));
+    let waiting = Arc::strong_count(waiting_reads) - 1;
+    fill(session, &mut page, leader, if waiting <= WAITING_READS_MAX { wait } else { Duration::ZERO })?;
+    Ok(page.into_response())
 }
 
 /// Fetches until the page has a record, or until the end of the log is reached and `wait` is over.

@@ -77,10 +77,17 @@ impl Service for Registry {
         if request.method() == Method::GET && request.uri().path() == "/v1/metadata/id" {
             return to_http(identify(session));
         }
-        to_http(match Operation::new(request) {
-            Ok(mut operation) => self.complete(&mut operation, session),
-            Err(response) => response,
-        })
+        let mut operation = match Operation::new(request) {
+            Ok(operation) => operation,
+            Err(response) => return to_http(response),
+        };
+
+        let response = to_http(self.complete(&mut operation, session));
+        if operation.has_appended() || (operation.is_in_doubt() && response.status().is_server_error()) {
+            let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+            session.registry_changes.push(format!("{} {path}", request.method()));
+        }
+        response
     }
 
     fn respond_from_cache(

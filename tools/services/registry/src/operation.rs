@@ -119,11 +119,20 @@ pub struct Replica {
 
 impl Replica {
     fn read(&self) -> RwLockReadGuard<'_, Loaded> {
-        self.loaded.read().unwrap_or_else(PoisonError::into_inner)
+        if let Ok(loaded) = self.loaded.read() {
+            return loaded;
+        }
+        RwLockWriteGuard::downgrade(self.write())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Loaded> {
-        self.loaded.write().unwrap_or_else(PoisonError::into_inner)
+        self.loaded.write().unwrap_or_else(|poisoned| {
+            // A panic may have left a record half applied, so the topic is loaded again.
+            let mut loaded = poisoned.into_inner();
+            *loaded = Loaded::default();
+            self.loaded.clear_poison();
+            loaded
+        })
     }
 
     /// Returns the number of schemas and the estimate of their memory in bytes, as of the last request.
@@ -244,6 +253,11 @@ impl Operation {
         if is_loaded && !api::is_expensive(&self.request) { api::settled(&loaded.store, &self.request) } else { None }
     }
 
+    /// Returns whether the request's records are committed.
+    pub(crate) fn has_appended(&self) -> bool {
+        matches!(self.state, State::Done(_))
+    }
+
     /// Returns whether an append was tried, and may have succeeded.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.attempt.is_some()
@@ -361,5 +375,28 @@ impl Operation {
     /// Reports that a step was refused, or that its outcome is unknown.
     pub fn handle_failure(&mut self) {
         self.state = State::FindingEnd;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_during_an_update_discards_the_replica() {
+        let replica = Replica::default();
+        let start = Position { topic: TopicId([1; 16]), offset: 0 };
+        let load = || replica.apply(Duration::ZERO, start, &Page { records: Vec::new(), next: 1 }, 1);
+        load();
+
+        let update = || {
+            let _loaded = replica.write();
+            panic!("a bug");
+        };
+        assert!(std::panic::catch_unwind(update).is_err());
+        assert!(!replica.is_beyond(start));
+
+        load();
+        assert!(replica.is_beyond(start));
     }
 }
