@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::config::{BrokerConfig, CLUSTER_ID_KEY, ConfigError, ConfigErrorKind};
+use corelog_base::config::{BrokerConfig, CLUSTER_ID_KEY};
 use corelog_base::io::Disk;
 use corelog_base::types::Offset;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId, Incarnation, TopicId};
@@ -17,9 +17,9 @@ use crate::agreement::{Agreement, Decision, Report};
 use crate::cluster::{ELR_VERSION, METADATA_VERSION, Topic, Voter};
 use crate::files::join;
 use crate::meta_properties::{self, MetaProperties};
-use crate::partition::{self, Source, read_checkpoint_file};
+use crate::partition::{self, Rewrite, Source, read_checkpoint_file};
 use crate::plan::Operation;
-use crate::{Cluster, Directories, Error, Files, Findings, Plan, kraft};
+use crate::{Cluster, Directories, Error, Files, Findings, Plan, configs, kraft};
 
 /// The directory, in each of Kafka's, that keeps everything that Corelog does not use.
 pub const KAFKA_DIR: &str = "kafka";
@@ -42,8 +42,24 @@ const ROOT_FILES: [&str; 6] = [
 /// The level of `metadata.version` in Kafka 4.4.
 const METADATA_VERSION_MAX: i16 = 33;
 
+/// How often a partition is examined before an error counts. A running Kafka replaces and removes segments.
+const CHECK_ATTEMPTS: usize = 3;
+
+/// The facts about a node that are not in its directories.
+pub trait Host {
+    /// Returns the free bytes in a log directory, less those that Corelog's journals will take.
+    fn spare_bytes(&self, dir: &str) -> u64;
+
+    /// Loads the key stores and trust stores of a configuration.
+    ///
+    /// # Errors
+    /// The reason why one is unusable.
+    fn check_tls(&self, config: BrokerConfig) -> Result<(), String>;
+}
+
 /// A node of Kafka.
 pub struct KafkaNode<'a> {
+    host: &'a dyn Host,
     config: &'a BrokerConfig,
     directories: &'a Directories,
     cluster_id: String,
@@ -65,7 +81,12 @@ impl<'a> KafkaNode<'a> {
     ///
     /// # Errors
     /// [`Error::Blocked`] if the directories do not belong together or to this configuration, or the metadata is unreadable.
-    pub fn read(files: &mut Files<'_>, config: &'a BrokerConfig, directories: &'a Directories) -> Result<Self, Error> {
+    pub fn read(
+        files: &mut Files<'_>,
+        host: &'a dyn Host,
+        config: &'a BrokerConfig,
+        directories: &'a Directories,
+    ) -> Result<Self, Error> {
         let first = MetaProperties::read(files, &directories.metadata)?;
         for dir in directories.all() {
             let found = MetaProperties::read(files, dir)?;
@@ -82,7 +103,9 @@ impl<'a> KafkaNode<'a> {
         let mut cluster = kraft::read(files, &directories.metadata)?;
         if cluster.kafka_features.is_empty() {
             let dir = &directories.metadata;
-            return Err(Error::blocked(format!("{dir} has no metadata; check metadata.log.dir, or start Kafka once")));
+            return Err(Error::blocked(format!(
+                "{dir} has no metadata; check metadata.log.dir, start Kafka once, or migrate it from ZooKeeper first"
+            )));
         }
         if cluster.voters.is_empty() {
             let voters = config.cluster.as_ref().map_or(vec![BrokerId(config.node_id)], |it| it.static_voters.clone());
@@ -95,7 +118,7 @@ impl<'a> KafkaNode<'a> {
         // The id must be the same in each attempt, and differ between nodes.
         let derived = || (1 << 64 | u128::from(config.node_id.unsigned_abs())).to_be_bytes();
         let directory_id = first.directory_id.map_or_else(derived, |id| id.0);
-        Ok(Self { config, directories, cluster_id: first.cluster_id, directory_id, cluster })
+        Ok(Self { host, config, directories, cluster_id: first.cluster_id, directory_id, cluster })
     }
 
     /// Describes the node in one line.
@@ -116,14 +139,38 @@ impl<'a> KafkaNode<'a> {
     /// An I/O error.
     pub fn check(&self, files: &mut Files<'_>) -> Result<Findings, Error> {
         let mut findings = self.check_metadata(&self.cluster)?;
-        for (_, source) in self.find_replicas(files, &self.cluster, &mut findings)? {
-            match partition::check_format(files, &source.dir) {
-                // Retention or compaction has just removed the segment.
-                Err(Error::Io(error)) if error.errno == corelog_base::io::ENOENT => {}
-                result => drop(findings.collect(result)?),
+        let mut rewrites: BTreeMap<&str, Vec<Rewrite>> = BTreeMap::new();
+        for (dir, source) in self.find_replicas(files, &self.cluster, &mut findings)? {
+            let mut result = partition::check(files, &source);
+            for _ in 1..CHECK_ATTEMPTS {
+                result = result.or_else(|_| partition::check(files, &source));
+            }
+            rewrites.entry(dir).or_default().extend(findings.collect(result)?.into_iter().flatten());
+        }
+        self.check_rewrites(&rewrites, &mut findings);
+        Ok(findings)
+    }
+
+    /// Announces the segments that are rewritten in each log directory, and checks that there is space for them.
+    fn check_rewrites(&self, rewrites: &BTreeMap<&str, Vec<Rewrite>>, findings: &mut Findings) {
+        let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
+        for (dir, rewrites) in rewrites {
+            let Some(largest) = rewrites.iter().map(|it| it.before).max() else { continue };
+            findings.changes.push(format!(
+                "{} segments in {dir} ({} MiB) have an old message format or unusable leader epochs, and are rewritten",
+                rewrites.len(),
+                mebibytes(rewrites.iter().map(|it| it.before).sum())
+            ));
+
+            // One segment at a time exists twice.
+            let needed = largest + rewrites.iter().map(|it| it.after.saturating_sub(it.before)).sum::<u64>();
+            let missing = needed.saturating_sub(self.host.spare_bytes(dir));
+            if missing > 0 {
+                findings
+                    .blockers
+                    .push(format!("{dir} lacks the space to rewrite segments; free {} MiB", mebibytes(missing)));
             }
         }
-        Ok(findings)
     }
 
     /// Waits until the cluster has agreed on its adoption, and stores this node's plan. Returns it with the behaviour that changes.
@@ -162,22 +209,23 @@ impl<'a> KafkaNode<'a> {
         }
 
         let Some(image) = findings.collect(cluster.to_image(Vec::new(), 1, |_, _| None))? else { return Ok(findings) };
-        let mut config = self.config.clone();
-        for error in config.set_dynamic(image.broker_configs(), &image.configs_of_broker(BrokerId(config.node_id))) {
-            note_config(&mut findings, "the dynamic broker config", &error);
+        let config = configs::check(self.config, cluster, &image, &mut findings);
+
+        // In place of an unusable dynamic store, the broker would keep that of the file, which may trust more clients.
+        if let Err(problem) = self.host.check_tls(config) {
+            findings
+                .blockers
+                .push(format!("Corelog cannot use the TLS settings, including the dynamic ones: {problem}"));
+        }
+        for Topic { name, .. } in cluster.topics.iter().filter(|topic| topic.is_tiered) {
+            findings.blockers.push(format!("topic {name} uses Kafka's tiered storage, which Corelog cannot read"));
         }
 
-        for topic in &cluster.topics {
-            if topic.is_tiered {
-                findings
-                    .blockers
-                    .push(format!("topic {} uses Kafka's tiered storage, which Corelog cannot read", topic.name));
-            }
-            for error in config.topic_defaults.with_stored(&topic.configs).1 {
-                note_config(&mut findings, &format!("the config of topic {}", topic.name), &error);
-            }
+        if cluster.is_kafka_3() {
+            let change = "old API versions and message formats are refused, as in Kafka 4 (KIP-896), so clients from before \
+                Kafka 2.1 may fail; Kafka's metric DeprecatedRequestsPerSec names them";
+            findings.changes.push(change.to_owned());
         }
-
         if !cluster.kafka_features.contains_key(ELR_VERSION) {
             let change = "min.insync.replicas becomes a cluster-wide dynamic config, as in Kafka 4.1";
             findings
@@ -185,10 +233,6 @@ impl<'a> KafkaNode<'a> {
                 .push(format!("{change}, with the highest of the brokers' values unless it is one already"));
         }
 
-        let unused: Vec<&str> = config.unused().filter(|key| *key != "metadata.log.dir").collect();
-        if !unused.is_empty() {
-            findings.changes.push(format!("these settings have no effect: {}", unused.join(", ")));
-        }
         for feature in ["group.version", "share.version", "streams.version", "transaction.version"] {
             if !cluster.kafka_features.contains_key(feature) {
                 findings.changes.push(format!("{feature} is 0 in Kafka, and Corelog enables that feature"));
@@ -311,6 +355,7 @@ impl<'a> KafkaNode<'a> {
             changes.set_aside.push(Operation::Write(join(&aside, meta_properties::FILE), original));
         }
 
+        let mut rewrites: BTreeMap<&str, Vec<Rewrite>> = BTreeMap::new();
         for (dir, source) in self.find_replicas(files, cluster, &mut findings)? {
             let name = format!("{}-{}", source.topic, source.index);
             let target = join(dir, paths::partition_dir(&source.topic, source.index));
@@ -322,20 +367,12 @@ impl<'a> KafkaNode<'a> {
             changes.arrange.push(Operation::Rename(join(&join(dir, KAFKA_DIR), name), target));
             changes.arrange.extend(scanned.repairs);
             changes.logs.push(scanned.state.encode().into());
+            rewrites.entry(dir).or_default().extend(scanned.rewrites);
         }
+        self.check_rewrites(&rewrites, &mut findings);
 
         changes.notes = findings.into_changes()?;
         Ok((report, changes))
-    }
-}
-
-/// A value that Corelog rejects would give way to a default, which could delete or expose records. An unknown key has no such effect.
-fn note_config(findings: &mut Findings, owner: &str, error: &ConfigError) {
-    match error.kind {
-        ConfigErrorKind::UnknownKey(..) | ConfigErrorKind::NotDynamic => {
-            findings.changes.push(format!("{} in {owner} has no effect", error.key));
-        }
-        _ => findings.blockers.push(format!("Corelog rejects {owner}: {error}")),
     }
 }
 
@@ -426,5 +463,8 @@ fn first_image(decision: &Decision) -> Result<MetadataImage, Error> {
 
     // Otherwise the controller's value would become the cluster's, and a dedicated controller of Kafka 3.9 often has none.
     let min_isr = brokers().map(|report| report.min_isr).max().unwrap_or(1);
-    decision.cluster.to_image(brokers().map(broker).collect(), min_isr, |node, key| decision.log_end(node, key))
+
+    let mut cluster = decision.cluster.clone();
+    configs::drop_unsupported(&mut cluster)?;
+    cluster.to_image(brokers().map(broker).collect(), min_isr, |node, key| decision.log_end(node, key))
 }

@@ -17,6 +17,9 @@ use crate::Error;
 pub(crate) const METADATA_VERSION: &str = "metadata.version";
 pub(crate) const ELR_VERSION: &str = "eligible.leader.replicas.version";
 
+/// The level of `metadata.version` in Kafka 3.9.
+pub(crate) const METADATA_VERSION_3_9: i16 = 21;
+
 /// The fact with the feature levels that the cluster had under Kafka, as `name=level` separated by commas.
 const KAFKA_FEATURES_FACT: &str = "#kafka.features";
 
@@ -194,6 +197,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether the feature levels are those of a release before Kafka 4.0.
+    pub(crate) fn is_kafka_3(&self) -> bool {
+        self.kafka_features.get(METADATA_VERSION).is_some_and(|level| *level <= METADATA_VERSION_3_9)
+    }
+
     /// Returns the records of [`Self::settings`].
     pub(crate) fn settings(&self) -> Result<Vec<MetadataRecord>, Error> {
         let batches: Result<Vec<_>, _> = self.settings.iter().map(|batch| encoding::decode(batch)).collect();
@@ -270,6 +278,11 @@ pub(crate) fn encode_settings(image: &MetadataImage) -> Vec<Vec<u8>> {
     records.extend(users.chain(tokens).map(MetadataRecord::Credential));
     records.extend(image.acls().iter().map(Arc::clone).map(MetadataRecord::Acl));
 
+    encode_records(&records)
+}
+
+/// Encodes records that were part of an image.
+pub(crate) fn encode_records(records: &[MetadataRecord]) -> Vec<Vec<u8>> {
     let encode = |batch| encoding::encode(batch).expect("each record has been encoded before");
-    encoding::split(&records).into_iter().map(encode).collect()
+    encoding::split(records).into_iter().map(encode).collect()
 }

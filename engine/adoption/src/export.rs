@@ -23,13 +23,13 @@ use corelog_wire::ids::DirectoryId;
 
 use crate::adopt::{CLEANER_FILE, HIGH_WATERMARK_FILE, LOG_START_FILE, RECOVERY_POINT_FILE};
 use crate::agreement::{Agreement, Decision, Report};
-use crate::cluster::{ELR_VERSION, LogEnd, METADATA_VERSION, Position, Topic};
+use crate::cluster::{ELR_VERSION, LogEnd, METADATA_VERSION, METADATA_VERSION_3_9, Position, Topic};
 use crate::files::join;
 use crate::kraft::snapshot::{DynamicVoter, Snapshot};
 use crate::meta_properties::{self, MetaProperties};
 use crate::partition::{EPOCH_FILE, METADATA_FILE};
 use crate::plan::Operation;
-use crate::{Cluster, Directories, Error, Files, Findings, Plan, kraft};
+use crate::{Cluster, Directories, Error, Files, Findings, Overlay, Plan, kraft};
 
 /// The directory, in each of Kafka's, that keeps everything that Kafka does not use. Kafka refuses to start beside a directory of
 /// another form.
@@ -38,9 +38,6 @@ pub const CORELOG_DIR: &str = "corelog-0.00000000000000000000000000000000-stray"
 /// The beginnings of the names of Corelog's files in the root of a directory.
 const ROOT_FILE_PREFIXES: [&str; 8] =
     [INCARNATION_PREFIX, "superblock-", "founding.", "cluster.id", "needs-repair", "stale", "offline.", "log-dir"];
-
-/// The level of `metadata.version` in Kafka 3.9.
-const METADATA_VERSION_3_9: i16 = 21;
 
 /// The topic configs of Kafka 3.9.1. With any other, it refuses every later change of the topic's configs.
 const TOPIC_KEYS_3_9: &str = "cleanup.policy compression.gzip.level compression.lz4.level compression.type \
@@ -91,7 +88,7 @@ pub fn check_version(plan: &Plan, version: KafkaVersion) -> Result<(), Error> {
     ))
 }
 
-/// A log whose records are all in segment files.
+/// A recovered log.
 struct Log {
     topic: String,
     topic_id: [u8; 16],
@@ -103,36 +100,32 @@ struct Log {
     high_watermark: Offset,
     first_dirty: Offset,
     end: LogEnd,
-    /// Those that have batches.
-    segments: Vec<Segment>,
-    epoch_file: String,
-    producer_snapshot: Vec<u8>,
+    /// The result of [`arrange_log`], and the reasons why there is none.
+    arrange: Vec<Operation>,
+    blockers: Vec<String>,
 }
 
 impl Log {
-    fn of(log: &PartitionLog, dirs: &[&str]) -> Self {
-        assert_eq!(log.written_point().offset, log.log_end(), "a layout change writes every log back");
+    /// `files` is the data directory.
+    fn read(files: &mut Files<'_>, log: &PartitionLog, dirs: &[&str]) -> Result<Self, Error> {
+        let dir = dirs[usize::from(log.log_dir())].trim_end_matches('/');
+        let mut findings = Findings::default();
+        let arrange = findings.collect(arrange_log(files, log, dir))?.unwrap_or_default();
 
-        let segments: Vec<Segment> = log.segments().iter().filter(|segment| segment.len > 0).cloned().collect();
-        let epoch = if segments.is_empty() { None } else { log.epochs().latest() };
-        Self {
+        let epoch = if log.size_bytes() == 0 { None } else { log.epochs().latest() };
+        Ok(Self {
             topic: log.topic().to_owned(),
             topic_id: log.topic_id().0,
             index: log.index(),
-            dir: dirs[usize::from(log.log_dir())].trim_end_matches('/').to_owned(),
+            dir: dir.to_owned(),
             identity: log.assigned_at(),
             log_start: log.log_start(),
             high_watermark: log.high_watermark_hint().clamp(log.log_start(), log.log_end()),
             first_dirty: log.compaction().first_dirty,
             end: LogEnd { epoch: epoch.map(|epoch| epoch.0), offset: log.log_end().0 },
-            segments,
-            epoch_file: log.epochs().to_checkpoint_file(log.log_end()),
-            producer_snapshot: producer_snapshot::encode(&producer_snapshot::producers_at_end(log)),
-        }
-    }
-
-    fn name(&self) -> String {
-        format!("{}-{}", self.topic, self.index)
+            arrange,
+            blockers: findings.blockers,
+        })
     }
 }
 
@@ -147,6 +140,8 @@ pub struct CorelogNode<'a> {
     logs: Vec<Log>,
     /// The reasons why its own directories cannot be exported.
     blockers: Vec<String>,
+    /// Whether all records are in segment files.
+    is_written_back: bool,
 }
 
 impl<'a> CorelogNode<'a> {
@@ -161,8 +156,38 @@ impl<'a> CorelogNode<'a> {
         disk: &mut dyn Disk,
         config: &'a BrokerConfig,
         directories: &'a Directories,
+        options: StartOptions,
+        target: Option<KafkaVersion>,
+    ) -> Result<Self, Error> {
+        // A change of the shard count empties the journals.
+        Self::recover(disk, config, directories, options, target, |shards| if shards == 1 { 2 } else { 1 })
+    }
+
+    /// Like [`Self::read`] followed by [`Self::check`], but changes nothing. `host` has the log directories under their configured
+    /// paths.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if recovery fails, or an I/O error.
+    pub fn dry_run(
+        host: &mut dyn Disk,
+        config: &'a BrokerConfig,
+        directories: &'a Directories,
+        options: StartOptions,
+        target: Option<KafkaVersion>,
+    ) -> Result<Findings, Error> {
+        // With the same shard count, the records stay in the journals and take no memory in the overlay.
+        let mut overlay = Overlay::new(host, &config.log_dirs().collect::<Vec<_>>())?;
+        let node = Self::recover(&mut overlay, config, directories, options, target, |shards| shards)?;
+        node.check(&mut Files::new(host))
+    }
+
+    fn recover(
+        disk: &mut dyn Disk,
+        config: &'a BrokerConfig,
+        directories: &'a Directories,
         mut options: StartOptions,
         target: Option<KafkaVersion>,
+        next_shards: fn(u32) -> u32,
     ) -> Result<Self, Error> {
         let superblock =
             Superblock::read(disk, &mut Ids::of_shard(NO_SHARD)).map_err(|error| Error::Storage(start_error(error)))?;
@@ -170,8 +195,7 @@ impl<'a> CorelogNode<'a> {
             return Err(Error::blocked(format!("{} is not a data directory of Corelog", config.data_dir)));
         };
 
-        // A change of the shard count empties the journals.
-        options.shards = if superblock.contents().shards == 1 { 2 } else { 1 };
+        options.shards = next_shards(superblock.contents().shards);
         let (node, report) = recover(disk, config.clone(), &options).map_err(Error::Storage)?;
 
         let (image, membership) = node.metadata().image_at_log_end();
@@ -196,9 +220,25 @@ impl<'a> CorelogNode<'a> {
         }
 
         let dirs: Vec<&str> = config.log_dirs().collect();
-        let logs = node.logs.iter().flat_map(|(_, logs)| logs.iter()).map(|log| Log::of(log, &dirs)).collect();
+        let files = &mut Files::new(disk);
+        let mut logs = Vec::new();
+        let mut is_written_back = true;
+        for log in node.logs.iter().flat_map(|(_, logs)| logs.iter()) {
+            is_written_back &= log.written_point().offset == log.log_end();
+            logs.push(Log::read(files, log, &dirs)?);
+        }
+
         let directory_id = superblock.contents().directory_id;
-        Ok(Self { config, directories, cluster_id: report.cluster_id, directory_id, cluster, logs, blockers })
+        Ok(Self {
+            config,
+            directories,
+            cluster_id: report.cluster_id,
+            directory_id,
+            cluster,
+            logs,
+            blockers,
+            is_written_back,
+        })
     }
 
     /// Examines the node against its own metadata.
@@ -206,8 +246,7 @@ impl<'a> CorelogNode<'a> {
     /// # Errors
     /// An I/O error.
     pub fn check(&self, files: &mut Files<'_>) -> Result<Findings, Error> {
-        let mut findings = self.check_metadata(&self.cluster)?;
-        self.arrange_logs(files, &self.cluster, &mut findings)?;
+        let mut findings = self.check_against(&self.cluster)?;
 
         // Kafka would refuse to start on a directory that the export has left out.
         let adopted = Plan::read_completed(files, self.directories)?.map(|plan| plan.directories).unwrap_or_default();
@@ -225,14 +264,14 @@ impl<'a> CorelogNode<'a> {
     /// # Errors
     /// [`Error::Blocked`], or an I/O error.
     pub fn plan(&self, files: &mut Files<'_>, agreement: &mut Agreement<'_>) -> Result<Plan, Error> {
+        assert!(self.is_written_back, "a layout change writes every log back");
+
         let (decision, mut arrange) = agreement.run(&self.cluster_id, &self.cluster, |cluster| {
-            let mut findings = self.check_metadata(cluster)?;
-            let arrange = self.arrange_logs(files, cluster, &mut findings)?;
-            findings.into_changes()?;
+            self.check_against(cluster)?.into_changes()?;
 
             let mut report = Report::new(self.config, self.directory_id, self.cluster.position);
             report.logs = self.assigned(cluster).map(|log| ((log.topic_id, log.index), log.end)).collect();
-            Ok((report, arrange))
+            Ok((report, self.arrange_logs(cluster)))
         })?;
 
         // The other nodes fetch the snapshot from the voters.
@@ -281,9 +320,11 @@ impl<'a> CorelogNode<'a> {
         Ok(plan)
     }
 
-    fn check_metadata(&self, cluster: &Cluster) -> Result<Findings, Error> {
+    fn check_against(&self, cluster: &Cluster) -> Result<Findings, Error> {
         let mut findings = Findings { blockers: self.blockers.clone(), changes: Vec::new() };
-        let is_3_9 = is_3_9(cluster);
+        findings.blockers.extend(self.assigned(cluster).flat_map(|log| log.blockers.clone()));
+
+        let is_3_9 = cluster.is_kafka_3();
         for Topic { name, configs, is_tiered, .. } in &cluster.topics {
             if *is_tiered {
                 findings
@@ -343,16 +384,8 @@ impl<'a> CorelogNode<'a> {
     }
 
     /// Returns the operations that give Kafka the partitions and the checkpoint files.
-    fn arrange_logs(
-        &self,
-        files: &mut Files<'_>,
-        cluster: &Cluster,
-        findings: &mut Findings,
-    ) -> Result<Vec<Operation>, Error> {
-        let mut operations = Vec::new();
-        for log in self.assigned(cluster) {
-            operations.extend(findings.collect(arrange_log(files, log))?.into_iter().flatten());
-        }
+    fn arrange_logs(&self, cluster: &Cluster) -> Vec<Operation> {
+        let mut operations: Vec<Operation> = self.assigned(cluster).flat_map(|log| log.arrange.clone()).collect();
 
         type OffsetOf = fn(&Log) -> Offset;
         let offsets: [(&str, OffsetOf); 4] = [
@@ -370,17 +403,22 @@ impl<'a> CorelogNode<'a> {
                     .push(Operation::Write(join(dir, name), format!("0\n{}\n{}", lines.len(), lines.concat()).into()));
             }
         }
-        Ok(operations)
+        operations
     }
 }
 
-/// Returns the operations that move a partition to the root of its log directory, and complete its files.
+/// Returns the operations that move a partition to the root of its log directory `dir`, and complete its files.
 ///
 /// The log ends in an empty segment, which is all that Kafka recovers. It trusts the earlier ones: it deletes records if an index or a
 /// segment is too long, and serves aborted ones if a transaction index is too short.
-fn arrange_log(files: &mut Files<'_>, log: &Log) -> Result<Vec<Operation>, Error> {
-    let old = join(&log.dir, paths::partition_dir(&log.topic, log.index));
-    let new = join(&log.dir, log.name());
+fn arrange_log(files: &mut Files<'_>, log: &PartitionLog, dir: &str) -> Result<Vec<Operation>, Error> {
+    // In a dry run, recovery leaves records in the journal and expired segments in the log.
+    let has_file =
+        |it: &&Segment| it.len > 0 && it.next_offset > log.log_start() && it.next_offset <= log.written_point().offset;
+    let segments: Vec<&Segment> = log.segments().iter().filter(has_file).collect();
+
+    let old = log.dir();
+    let new = join(dir, format!("{}-{}", log.topic(), log.index()));
     let entries = files.list(&old)?;
     let lengths: BTreeMap<_, _> =
         entries.iter().filter_map(|it| Some((paths::parse_name(&it.name)?, it.len))).collect();
@@ -388,20 +426,24 @@ fn arrange_log(files: &mut Files<'_>, log: &Log) -> Result<Vec<Operation>, Error
     let mut operations = vec![match entries.is_empty() {
         true => Operation::CreateDir(new.clone()),
         false => Operation::Rename(
-            join(&join(&log.dir, CORELOG_DIR), paths::partition_dir(&log.topic, log.index)),
+            join(&join(dir, CORELOG_DIR), paths::partition_dir(log.topic(), log.index())),
             new.clone(),
         ),
     }];
 
     // Kafka would load a segment that retention or a truncation has discarded, but that is not removed yet.
-    let end = Offset(log.end.offset);
-    let has_segment =
-        |base_offset| log.segments.binary_search_by_key(&base_offset, |segment| segment.base_offset).is_ok();
+    let end = log.log_end();
+    let has_segment = |base_offset| segments.binary_search_by_key(&base_offset, |segment| segment.base_offset).is_ok();
     for (base_offset, extension) in lengths.keys().filter(|(base_offset, _)| !has_segment(*base_offset)) {
         operations.push(Operation::Remove(paths::file(&new, *base_offset, extension)));
     }
 
-    for segment in &log.segments {
+    // Kafka raises the log start offset to that of the first segment, and consumers below it would lose their position.
+    if log.log_start() < segments.first().map_or(end, |first| first.base_offset) {
+        operations.push(Operation::Write(paths::file(&new, log.log_start(), "log"), Vec::new()));
+    }
+
+    for segment in segments {
         let length = |extension| lengths.get(&(segment.base_offset, extension)).copied();
         let old_path = |extension| paths::file(&old, segment.base_offset, extension);
         let path = |extension| paths::file(&new, segment.base_offset, extension);
@@ -438,18 +480,17 @@ fn arrange_log(files: &mut Files<'_>, log: &Log) -> Result<Vec<Operation>, Error
         }
     }
 
-    let metadata = format!("version: 0\ntopic_id: {}", corelog_wire::ids::TopicId(log.topic_id));
+    let metadata = format!("version: 0\ntopic_id: {}", log.topic_id());
     operations.extend([
         Operation::Write(paths::file(&new, end, "log"), Vec::new()),
-        Operation::Write(paths::file(&new, end, "snapshot"), log.producer_snapshot.clone()),
-        Operation::Write(join(&new, EPOCH_FILE), log.epoch_file.clone().into()),
+        Operation::Write(
+            paths::file(&new, end, "snapshot"),
+            producer_snapshot::encode(&producer_snapshot::producers_at_end(log)),
+        ),
+        Operation::Write(join(&new, EPOCH_FILE), log.epochs().to_checkpoint_file(end).into()),
         Operation::Write(join(&new, METADATA_FILE), metadata.into()),
     ]);
     Ok(operations)
-}
-
-fn is_3_9(cluster: &Cluster) -> bool {
-    cluster.kafka_features.get(METADATA_VERSION).is_some_and(|level| *level <= METADATA_VERSION_3_9)
 }
 
 fn is_exported_topic_key(key: &str, is_3_9: bool) -> bool {
@@ -472,7 +513,7 @@ fn is_exported_setting(record: &MetadataRecord, is_3_9: bool) -> bool {
 /// Builds the snapshot, which is the same on all voters.
 fn snapshot(decision: &Decision, is_dynamic: bool) -> Result<Snapshot, Error> {
     let cluster = &decision.cluster;
-    let is_3_9 = is_3_9(cluster);
+    let is_3_9 = cluster.is_kafka_3();
 
     let mut topics = cluster.topics.clone();
     for topic in &mut topics {

@@ -37,15 +37,29 @@ impl<'a> Files<'a> {
         Ok(entries)
     }
 
+    pub(crate) fn file_len(&mut self, path: &str) -> Result<u64, IoError> {
+        self.disk.file_len(path)
+    }
+
     /// Runs `read` on an open file.
     pub(crate) fn with_file<T, E: From<IoError>>(
         &mut self,
         path: &str,
         read: impl FnOnce(&mut Self, FileId) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.with_mode(path, OpenMode::READ_BUFFERED, read)
+    }
+
+    /// Runs `access` on a file that is opened with `mode`.
+    pub(crate) fn with_mode<T, E: From<IoError>>(
+        &mut self,
+        path: &str,
+        mode: OpenMode,
+        access: impl FnOnce(&mut Self, FileId) -> Result<T, E>,
+    ) -> Result<T, E> {
         let file = self.ids.file();
-        self.run(Step::Open { file, path: path.to_owned(), mode: OpenMode::READ_BUFFERED })?;
-        let result = read(self, file);
+        self.run(Step::Open { file, path: path.to_owned(), mode })?;
+        let result = access(self, file);
         self.run(Step::Close { file })?;
         result
     }

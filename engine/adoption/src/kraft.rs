@@ -10,9 +10,9 @@ use corelog_storage::paths;
 use corelog_wire::record_batch::RecordBatch;
 use replay::Replay;
 
+use crate::batches::{Reading, walk_file};
 use crate::cluster::Position;
 use crate::files::join;
-use crate::partition::{Reading, walk_file};
 use crate::{Cluster, Error, Files};
 
 /// The directory of the log.

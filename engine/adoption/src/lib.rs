@@ -1,4 +1,4 @@
-//! Converts the data directories of a stopped Kafka cluster to Corelog's, and back, without copying records.
+//! Converts the data directories of a stopped Kafka cluster to Corelog's, and back. Only records in obsolete formats are copied.
 //!
 //! Both directions have three stages, which the crate's README describes:
 //!
@@ -10,11 +10,14 @@
 
 pub mod adopt;
 pub mod agreement;
+mod batches;
 mod cluster;
+mod configs;
 pub mod export;
 mod files;
 pub mod kraft;
 mod meta_properties;
+mod overlay;
 pub mod partition;
 mod plan;
 #[cfg(test)]
@@ -24,6 +27,7 @@ pub use cluster::Cluster;
 use corelog_base::io::IoError;
 use corelog_storage::recovery::StartError;
 pub use files::Files;
+pub use overlay::Overlay;
 pub use plan::{Directories, Plan, State};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -37,17 +37,16 @@ impl MetaProperties {
         let values: BTreeMap<&str, &str> =
             lines.filter_map(|line| line.split_once('=')).map(|(key, value)| (key.trim(), value.trim())).collect();
 
-        match values.get("version").copied() {
-            Some("1") => {}
-            None | Some("0") => {
-                return Err(Error::blocked(format!("{dir} is in ZooKeeper mode; migrate the cluster to KRaft first")));
-            }
+        // A broker that was migrated from ZooKeeper keeps version 0 for good.
+        let id_key = match values.get("version").copied() {
+            None | Some("0") => "broker.id",
+            Some("1") => "node.id",
             Some(other) => return Err(Error::blocked(format!("{path} has the unknown version {other}"))),
-        }
+        };
 
-        let node_id = values.get("node.id").and_then(|id| id.parse().ok());
+        let node_id = values.get(id_key).and_then(|id| id.parse().ok());
         let (Some(cluster_id), Some(node_id)) = (values.get("cluster.id"), node_id) else {
-            return Err(Error::damaged(&path, "it lacks cluster.id or node.id"));
+            return Err(Error::damaged(&path, format_args!("it lacks cluster.id or {id_key}")));
         };
         let directory_id = values.get("directory.id").and_then(|id| id.parse().ok());
 

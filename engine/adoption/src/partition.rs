@@ -1,8 +1,11 @@
 //! Derives the state of Corelog's log from a partition directory of Kafka, and changes nothing.
 //!
 //! All segments become sealed ones, and the log continues in a new segment. After a clean shutdown, only a few batches of each are read.
+//!
+//! Corelog requires more of a log than Kafka does, and the repairs establish it:
+//! - All batches have format v2, and leader epochs that are not negative and never decrease.
+//! - A batch ends at the log end offset, unless the log is empty. Readers and followers could not reach the end otherwise.
 
-mod reader;
 mod segment;
 
 use std::collections::BTreeMap;
@@ -14,9 +17,10 @@ use corelog_storage::log::leader_epochs::{EpochStart, LeaderEpochs};
 use corelog_storage::log::producer_snapshot;
 use corelog_storage::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
 use corelog_storage::{AbortedTransaction, paths};
-pub(crate) use reader::{Reading, walk_file};
+use corelog_wire::record_batch::BatchBuilder;
 use segment::{Depth, SegmentFiles, Summary};
 
+use crate::batches::{Reading, walk_file};
 use crate::cluster::LogEnd;
 use crate::files::join;
 use crate::plan::Operation;
@@ -24,6 +28,9 @@ use crate::{Error, Files};
 
 pub(crate) const EPOCH_FILE: &str = "leader-epoch-checkpoint";
 pub(crate) const METADATA_FILE: &str = "partition.metadata";
+
+/// Kafka cannot open a larger segment.
+const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// A partition, with its entries in the checkpoint files of its log directory.
 #[derive(Clone, Debug, Default)]
@@ -54,8 +61,26 @@ pub struct Scanned {
     /// The state with which Corelog continues the log.
     pub state: PartitionCheckpoint,
     pub(crate) end: LogEnd,
-    /// The changes that Kafka's recovery would make too. Their paths are in the new directory.
+    /// The changes that make the files match the state. Their paths are in the new directory.
     pub(crate) repairs: Vec<Operation>,
+    pub(crate) rewrites: Vec<Rewrite>,
+}
+
+/// The sizes of a segment that must be rewritten, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rewrite {
+    pub(crate) before: u64,
+    pub(crate) after: u64,
+}
+
+/// The segments of a partition, and its leader epochs once they are repaired.
+struct Survey {
+    listing: Listing,
+    summaries: Vec<Summary>,
+    epochs: LeaderEpochs,
+    log_start: Offset,
+    log_end: Offset,
+    rewrites: Vec<Rewrite>,
 }
 
 /// The files of a partition directory.
@@ -105,17 +130,20 @@ fn list(files: &mut Files<'_>, dir: &str) -> Result<Listing, Error> {
     Ok(listing)
 }
 
-/// Checks the format of each segment's first batch. Kafka may be running.
+/// Examines a partition as [`scan`] does, but while Kafka may be running. Returns the segments that must be rewritten.
 ///
 /// # Errors
-/// [`Error::Blocked`] if the partition cannot be adopted as it is.
-pub(crate) fn check_format(files: &mut Files<'_>, dir: &str) -> Result<(), Error> {
-    // The last segment may be growing, or preallocated.
-    for segment in list(files, dir)?.segments.iter().rev().skip(1) {
-        let path = paths::file(dir, segment.base_offset, "log");
-        files.with_file(&path, |files, file| reader::Reader::new(files, file, &path, segment.log).header(0))?;
+/// [`Error::Blocked`] if the partition cannot be adopted as it is. Retention and compaction can cause transient errors.
+pub(crate) fn check(files: &mut Files<'_>, source: &Source) -> Result<Vec<Rewrite>, Error> {
+    if source.recovery_point.is_none() {
+        return Ok(scan(files, source, &source.dir, 0)?.rewrites);
     }
-    Ok(())
+
+    let Survey { listing, rewrites, .. } = survey(files, source, true, 0)?;
+    for segment in listing.segments.iter().rev().skip(1).filter(|segment| segment.has_transaction_index) {
+        read_aborted(files, &source.dir, segment.base_offset)?;
+    }
+    Ok(rewrites)
 }
 
 /// Reads a partition that will be moved to the directory `target`.
@@ -123,19 +151,8 @@ pub(crate) fn check_format(files: &mut Files<'_>, dir: &str) -> Result<(), Error
 /// # Errors
 /// [`Error::Blocked`] if it is damaged, or cannot be adopted as it is.
 pub fn scan(files: &mut Files<'_>, source: &Source, target: &str, now_ms: i64) -> Result<Scanned, Error> {
-    let listing = list(files, &source.dir)?;
-    let mut summaries = summarize_all(files, source, &listing, Depth::Indexed, now_ms)?;
-    let first_base = listing.segments.first().map_or(Offset(0), |first| first.base_offset);
-    let log_start = source.log_start.max(first_base);
-    let log_end = summaries.last().map_or(log_start, |last| last.segment.next_offset.max(log_start));
-
-    let mut epochs = read_epochs(files, &source.dir, log_end)?;
-    let is_listed =
-        |(offset, epoch): &(Offset, i32)| *offset < log_start || epochs.epoch_at(*offset) == Some(LeaderEpoch(*epoch));
-    if !summaries.iter().flat_map(|summary| &summary.epochs).all(is_listed) {
-        summaries = summarize_all(files, source, &listing, Depth::Headers, now_ms)?;
-        epochs = rebuild_epochs(&source.dir, &summaries)?;
-    }
+    let Survey { listing, mut summaries, mut epochs, log_start, log_end, rewrites } =
+        survey(files, source, false, now_ms)?;
 
     let mut repairs: Vec<Operation> =
         listing.leftovers.iter().map(|name| Operation::Remove(join(target, name))).collect();
@@ -145,7 +162,10 @@ pub fn scan(files: &mut Files<'_>, source: &Source, target: &str, now_ms: i64) -
 
     let (producers, mut rebuilt) = replay_producers(files, &source.dir, &listing, &summaries, log_end)?;
     let mut indexes = Vec::new();
-    for (found, summary) in listing.segments.iter().zip(&summaries) {
+    for (found, summary) in listing.segments.iter().zip(&mut summaries) {
+        if summary.needs_rewrite {
+            summary.segment.len = summary.converted_len;
+        }
         let aborted = match summary.depth {
             Depth::Recovered => rebuilt.remove(&found.base_offset).unwrap_or_default(),
             _ if found.has_transaction_index => read_aborted(files, &source.dir, found.base_offset)?,
@@ -154,10 +174,27 @@ pub fn scan(files: &mut Files<'_>, source: &Source, target: &str, now_ms: i64) -
         if !aborted.is_empty() {
             indexes.push((found.base_offset, AbortedSummary::EMPTY.extended(&aborted)));
         }
-        repair_segment(target, summary, &aborted, &mut repairs);
+        repair_segment(target, summary, &epochs, &aborted, &mut repairs);
     }
 
-    let last_epoch = summaries.iter().rev().find_map(|summary| summary.epochs.last()).map(|(_, epoch)| *epoch);
+    summaries.retain(|summary| summary.segment.len > 0);
+    let mut last_epoch = summaries.last().and_then(|last| last.epochs.last()).map(|(_, epoch)| LeaderEpoch(*epoch));
+
+    // Kafka's cleaner can remove the last batches without leaving an empty one in their place.
+    if log_start < log_end && summaries.last().is_none_or(|last| last.segment.next_offset < log_end) {
+        let epoch = epochs.latest().or(last_epoch).unwrap_or(LeaderEpoch(0));
+        epochs.append(epoch, log_start);
+        let batch = BatchBuilder::new().base_offset(log_end.0 - 1).leader_epoch(epoch.0).last_offset_delta(0).build();
+
+        let mut filler = Summary::new(log_end - 1, now_ms, Depth::Headers);
+        filler.segment.len = batch.len() as u64;
+        summaries.push(filler);
+        repairs.push(Operation::Write(paths::file(target, log_end - 1, "log"), batch));
+    }
+    if !summaries.is_empty() {
+        last_epoch = epochs.latest().or(last_epoch);
+    }
+
     let state = PartitionCheckpoint {
         topic_id: source.topic_id,
         topic: source.topic.clone(),
@@ -186,14 +223,64 @@ pub fn scan(files: &mut Files<'_>, source: &Source, target: &str, now_ms: i64) -
 
     // Recovery would refuse an inconsistent state, and then too late.
     PartitionCheckpoint::decode(&state.encode()).map_err(|error| Error::damaged(&source.dir, error))?;
-    Ok(Scanned { state, end: LogEnd { epoch: last_epoch, offset: log_end.0 }, repairs })
+    Ok(Scanned { state, end: LogEnd { epoch: last_epoch.map(|epoch| epoch.0), offset: log_end.0 }, repairs, rewrites })
+}
+
+/// Reads as little of the segments as their leader epochs allow. `is_live` tells whether Kafka may be writing the last one.
+fn survey(files: &mut Files<'_>, source: &Source, is_live: bool, now_ms: i64) -> Result<Survey, Error> {
+    let listing = list(files, &source.dir)?;
+    let mut summaries = summarize_all(files, source, &listing, is_live, now_ms)?;
+    let first_base = listing.segments.first().map_or(Offset(0), |first| first.base_offset);
+    let log_start = source.log_start.max(first_base);
+    let log_end = summaries.last().map_or(log_start, |last| last.segment.next_offset.max(log_start));
+
+    let mut epochs = read_epochs(files, &source.dir, log_end)?;
+    let is_listed = |&(offset, epoch): &(Offset, i32)| {
+        (offset < log_start && epoch >= 0) || epochs.epoch_at(offset) == Some(LeaderEpoch(epoch))
+    };
+
+    // Kafka erases the file when a topic returns to an older format or epoch, so that shows even if it was within a segment.
+    let mut rewrites = Vec::new();
+    if !summaries.iter().flat_map(|summary| &summary.epochs).all(is_listed) {
+        for (found, summary) in listing.segments.iter().zip(&mut summaries) {
+            let depth = match summary.depth {
+                Depth::First => Depth::Recovered,
+                Depth::Indexed => Depth::Headers,
+                Depth::Headers | Depth::Recovered => continue,
+            };
+            *summary = segment::summarize(files, &source.dir, *found, depth, now_ms)?;
+        }
+        epochs = rebuild_epochs(&summaries);
+        rewrites = select_rewrites(&source.dir, &mut summaries, &epochs)?;
+    }
+    Ok(Survey { listing, summaries, epochs, log_start, log_end, rewrites })
+}
+
+/// Marks the segments that disagree with `epochs`. All of their batches must have been read.
+fn select_rewrites(dir: &str, summaries: &mut [Summary], epochs: &LeaderEpochs) -> Result<Vec<Rewrite>, Error> {
+    let mut rewrites = Vec::new();
+    for summary in summaries {
+        if summary.epochs.iter().all(|&(offset, epoch)| epochs.epoch_at(offset) == Some(LeaderEpoch(epoch))) {
+            continue;
+        }
+        if summary.converted_len > SEGMENT_BYTES_MAX {
+            let path = paths::file(dir, summary.segment.base_offset, "log");
+            return Err(Error::blocked(format!(
+                "{path} would exceed 2 GiB in the current message format; copy its records to another topic, and delete them here"
+            )));
+        }
+
+        summary.needs_rewrite = true;
+        rewrites.push(Rewrite { before: summary.segment.len, after: summary.converted_len });
+    }
+    Ok(rewrites)
 }
 
 fn summarize_all(
     files: &mut Files<'_>,
     source: &Source,
     listing: &Listing,
-    depth_min: Depth,
+    is_live: bool,
     now_ms: i64,
 ) -> Result<Vec<Summary>, Error> {
     let segments = &listing.segments;
@@ -202,13 +289,16 @@ fn summarize_all(
 
     let mut summaries: Vec<Summary> = Vec::new();
     for (at, found) in segments.iter().enumerate() {
-        let depth = if first_unsynced.is_some_and(|first| at >= first) {
+        let is_last = at + 1 == segments.len();
+        let depth = if is_live {
+            if is_last { Depth::First } else { Depth::Indexed }
+        } else if first_unsynced.is_some_and(|first| at >= first) {
             Depth::Recovered
-        } else if source.is_compacted && at + 1 == segments.len() {
+        } else if source.is_compacted && is_last {
             // A follower is copied again if it ends in a segment that may have gaps, so it is worth knowing that this has none.
             Depth::Headers
         } else {
-            depth_min
+            Depth::Indexed
         };
 
         if let Some(previous) = summaries.last() {
@@ -224,9 +314,9 @@ fn summarize_all(
     Ok(summaries)
 }
 
-/// Returns the segments that have batches. Each extends to the next, as Corelog's compacted segments do.
+/// Extends each segment to the next, like Corelog's compacted ones.
 fn seal(summaries: Vec<Summary>, log_end: Offset) -> Vec<corelog_storage::checkpoint::SealedSegment> {
-    let mut sealed: Vec<_> = summaries.into_iter().map(|summary| summary.segment).filter(|it| it.len > 0).collect();
+    let mut sealed: Vec<_> = summaries.into_iter().map(|summary| summary.segment).collect();
     let mut end = log_end;
     for segment in sealed.iter_mut().rev() {
         if segment.next_offset < end {
@@ -241,9 +331,24 @@ fn seal(summaries: Vec<Summary>, log_end: Offset) -> Vec<corelog_storage::checkp
 }
 
 /// Adds the operations that make a segment's files match its summary. Corelog rebuilds a missing offset or time index.
-fn repair_segment(dir: &str, summary: &Summary, aborted: &[AbortedTransaction], repairs: &mut Vec<Operation>) {
+fn repair_segment(
+    dir: &str,
+    summary: &Summary,
+    epochs: &LeaderEpochs,
+    aborted: &[AbortedTransaction],
+    repairs: &mut Vec<Operation>,
+) {
     let path = |extension| paths::file(dir, summary.segment.base_offset, extension);
     let mut removed: &[&str] = &[];
+    if summary.needs_rewrite {
+        let segment = &summary.segment;
+        let starts = epochs.starts();
+        let first = starts.partition_point(|start| start.start_offset <= segment.base_offset).saturating_sub(1);
+        let own = starts[first..].iter().take_while(|start| start.start_offset < segment.next_offset);
+        let epochs = own.map(|start| (start.epoch.0, start.start_offset.0)).collect();
+        repairs.push(Operation::Rewrite { path: path("log"), epochs, len: segment.len as u32 });
+        removed = &["index", "timeindex"];
+    }
     if summary.segment.len == 0 {
         removed = &["log", "index", "timeindex", aborted::EXTENSION];
     } else if summary.depth == Depth::Recovered {
@@ -284,15 +389,24 @@ fn read_epochs(files: &mut Files<'_>, dir: &str, log_end: Offset) -> Result<Lead
     Ok(LeaderEpochs::restore(starts))
 }
 
-fn rebuild_epochs(dir: &str, summaries: &[Summary]) -> Result<LeaderEpochs, Error> {
-    let mut epochs = LeaderEpochs::default();
+/// Derives the epochs from the batches. One without an epoch joins the epoch before it, or else epoch 0.
+///
+/// Epochs decrease where ZooKeeper has lost a topic's state. Clients and other replicas know the later ones, so the earlier are lowered.
+fn rebuild_epochs(summaries: &[Summary]) -> LeaderEpochs {
+    let mut starts: Vec<EpochStart> = Vec::new();
     for &(offset, epoch) in summaries.iter().flat_map(|summary| &summary.epochs) {
-        if epochs.latest() > Some(LeaderEpoch(epoch)) {
-            return Err(Error::damaged(dir, format_args!("the leader epoch decreases at offset {offset}")));
+        if epoch < 0 && !starts.is_empty() {
+            continue;
         }
-        epochs.append(LeaderEpoch(epoch), offset);
+
+        let epoch = LeaderEpoch(epoch.max(0));
+        let mut start_offset = offset;
+        while let Some(merged) = starts.pop_if(|last| last.epoch >= epoch) {
+            start_offset = merged.start_offset;
+        }
+        starts.push(EpochStart { epoch, start_offset });
     }
-    Ok(epochs)
+    LeaderEpochs::restore(starts)
 }
 
 fn read_aborted(files: &mut Files<'_>, dir: &str, base_offset: Offset) -> Result<Vec<AbortedTransaction>, Error> {

@@ -9,7 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::agreement::{self, Decision};
 use crate::files::{join, parent};
 use crate::meta_properties::{self, MetaProperties};
-use crate::{Direction, Error, Files};
+use crate::{Direction, Error, Files, batches};
 
 /// The plan, until the files of the previous broker are set aside.
 const PLANNED: &str = "conversion.planned";
@@ -86,7 +86,16 @@ pub(crate) enum Operation {
     Write(String, Vec<u8>),
     SetLen(String, u64),
     Remove(String),
+    /// The arguments of [`batches::rewrite`].
+    Rewrite {
+        path: String,
+        epochs: Vec<(i32, i64)>,
+        len: u32,
+    },
 }
+
+// A node keeps its completed plan, so those of release 0.4.0 must stay readable.
+const _: () = assert!(size_of::<ArchivedOperation>() == 24);
 
 /// Everything that converts one node.
 #[derive(Clone, Debug, Archive, Serialize, Deserialize)]
@@ -241,6 +250,7 @@ fn apply(files: &mut Files<'_>, operations: &[Operation]) -> Result<(), Error> {
             Operation::Rename(from, to) => files.rename(from, to)?,
             Operation::Write(path, content) => files.write(path, content)?,
             Operation::SetLen(path, len) => files.set_len(path, *len)?,
+            Operation::Rewrite { path, epochs, len } => batches::rewrite(files, path, epochs, (*len).into())?,
             Operation::Remove(path) => files.run(Step::RemoveFile { path: path.clone() })?,
         }
     }

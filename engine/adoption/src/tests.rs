@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corelog_base::config::BrokerConfig;
+use corelog_metadata::MetadataRecord;
+use corelog_metadata::ids::BrokerId;
 use corelog_test_disk::FaultDisk;
 
 use crate::agreement::{Address, Agreement, Decision, Network, Participant, Report, Server};
-use crate::cluster::{LogEnd, Partition, Position, Topic, Voter};
+use crate::cluster::{LogEnd, Partition, Position, Topic, Voter, encode_records};
 use crate::kraft::snapshot::Snapshot;
-use crate::{Cluster, Direction, Error, Files, kraft};
+use crate::{Cluster, Direction, Error, Files, Findings, configs, kraft};
 
 fn partition(isr: &[i32], elr: &[i32], last_known_elr: &[i32]) -> Partition {
     let [isr, elr, last_known_elr] = [isr, elr, last_known_elr].map(<[i32]>::to_vec);
@@ -73,6 +75,51 @@ fn a_snapshot_is_read_back_unless_it_is_incomplete() {
     assert_eq!((cluster.position, cluster.next_producer_id), (snapshot.position, 2000));
     assert_eq!((&cluster.topics, &cluster.kafka_features), (&snapshot.topics, &snapshot.features));
     assert!((0..content.len()).all(|len| read(&content[..len]).is_err()));
+}
+
+/// Checks a node with the settings in `file` and one dynamic config.
+fn check_dynamic(file: &[(&str, &str)], key: &str, value: &str) -> (BrokerConfig, Findings) {
+    let mut config = BrokerConfig::default();
+    for (key, value) in file {
+        config.set(key, value).unwrap();
+    }
+
+    let broker_id = BrokerId(config.node_id);
+    let record = MetadataRecord::PerBrokerConfig { broker_id, key: key.to_owned(), value: Some(value.to_owned()) };
+    let cluster = Cluster { settings: encode_records(&[record]), ..Cluster::default() };
+    let image = cluster.to_image(Vec::new(), 1, |_, _| None).unwrap();
+    let mut findings = Findings::default();
+    (configs::check(&config, &cluster, &image, &mut findings), findings)
+}
+
+#[test]
+fn a_dynamic_security_setting_blocks_until_the_file_has_it() {
+    for (key, weaker, stricter) in [
+        ("listeners", "PLAINTEXT://:9092,SSL://:9094", "SSL://:9094"),
+        ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT", "PLAINTEXT:SSL"),
+        ("ssl.client.auth", "none", "required"),
+        ("listener.name.ssl.ssl.client.auth", "none", "required"),
+        ("listener.name.ssl.ssl.enabled.protocols", "TLSv1.2,TLSv1.3", "TLSv1.3"),
+        ("listener.name.ssl.ssl.cipher.suites", "", "TLS_AES_256_GCM_SHA384"),
+        ("listener.name.sasl.sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512", "SCRAM-SHA-512"),
+        ("listener.name.sasl.plain.sasl.jaas.config", "Module required user_a=old;", "Module required user_a=new;"),
+        ("sasl.kerberos.principal.to.local.rules", "DEFAULT", "RULE:[1:$1@$0]"),
+    ] {
+        for file in [&[][..], &[(key, weaker)]] {
+            let blockers = check_dynamic(file, key, stricter).1.blockers.concat();
+            assert!(blockers.contains(key) && !blockers.contains(stricter), "{key}: {blockers}");
+        }
+        assert!(check_dynamic(&[(key, stricter)], key, stricter).1.blockers.is_empty(), "{key}");
+    }
+    assert!(!check_dynamic(&[], "ssl.vendor.allowed.subjects", "CN=a").1.blockers.is_empty());
+}
+
+#[test]
+fn the_dynamic_trust_store_is_the_one_to_check() {
+    let key = "listener.name.ssl.ssl.truststore.location";
+    let (config, findings) = check_dynamic(&[(key, "old.jks")], key, "new.jks");
+    assert!(findings.blockers.is_empty());
+    assert_eq!(config.prefixed_value(key).unwrap().to_string(), "new.jks");
 }
 
 /// The servers of nodes 1 to 4, whose ports are their ids. A node that waits a thousand times gives up.

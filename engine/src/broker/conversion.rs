@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use corelog_adoption::Findings;
-use corelog_adoption::adopt::{self, KafkaNode};
+use corelog_adoption::adopt::{self, Host, KafkaNode};
 use corelog_adoption::agreement::{Address, Agreement, Network, Participant, Server};
 use corelog_adoption::export::CorelogNode;
 pub use corelog_adoption::export::KafkaVersion;
@@ -21,6 +21,7 @@ use host_disk::HostDisk;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
+use nix::sys::statvfs::statvfs;
 
 use super::{BrokerError, Ports, Stop, cluster_id, log_dirs, membership, start_options};
 use crate::peer::{FoundingId, PeerTransport, WAITING_LOG_INTERVAL};
@@ -63,17 +64,53 @@ fn directories(config: &BrokerConfig) -> Directories {
     }
 }
 
-/// Returns the owner of the directories. One that has failed is left to recovery.
+/// Returns whether Corelog has run on the directories.
+fn has_superblock(directories: &Directories) -> bool {
+    directories.logs.iter().any(|dir| log_dirs::number_of(Path::new(dir)) == Some(0))
+}
+
+/// Returns the owner of the directories. One that has failed is left to recovery, unless it may be Kafka's.
 fn read_state(directories: &Directories) -> Result<State, Error> {
+    let is_formatted = || directories.all().any(|dir| Path::new(dir).join("meta.properties").is_file());
     match State::read(&mut Files::new(&mut HostDisk::new(directories)), directories) {
-        Err(Error::Io(_)) => Ok(State::Corelog),
+        Err(Error::Io(_)) if has_superblock(directories) || !is_formatted() => Ok(State::Corelog),
         result => result,
+    }
+}
+
+/// This machine.
+struct LocalHost {
+    /// The space that the journals take at first in a log directory, with their reserve.
+    journal_bytes: u64,
+}
+
+impl LocalHost {
+    fn new(config: &BrokerConfig, shards: u32) -> Self {
+        let journals = u64::from(shards.div_ceil(config.log_dir_count().into()));
+        Self { journal_bytes: 4 * journals * config.journal.file_bytes + 2 * config.journal.metadata_file_bytes }
+    }
+}
+
+impl Host for LocalHost {
+    fn spare_bytes(&self, dir: &str) -> u64 {
+        match statvfs(dir) {
+            Ok(space) if space.blocks() > 0 => {
+                space.blocks_available().saturating_mul(space.fragment_size()).saturating_sub(self.journal_bytes)
+            }
+            // The file system does not report its space.
+            Ok(_) | Err(_) => u64::MAX,
+        }
+    }
+
+    fn check_tls(&self, mut config: BrokerConfig) -> Result<(), String> {
+        membership::start_tls(&mut config).map(drop).map_err(|error| error.to_string())
     }
 }
 
 /// Reads a node of Kafka. Corelog does not follow a link to a partition, which may be on another file system.
 fn read_kafka_node<'a>(
     files: &mut Files<'_>,
+    host: &'a LocalHost,
     config: &'a BrokerConfig,
     directories: &'a Directories,
 ) -> Result<KafkaNode<'a>, Error> {
@@ -82,7 +119,7 @@ fn read_kafka_node<'a>(
     let links = entries.filter(|path| path.is_symlink() && path.is_dir());
     let blockers: Vec<String> =
         links.map(|path| format!("{} is a symbolic link; put the directory in its place", path.display())).collect();
-    if blockers.is_empty() { KafkaNode::read(files, config, directories) } else { Err(Error::Blocked(blockers)) }
+    if blockers.is_empty() { KafkaNode::read(files, host, config, directories) } else { Err(Error::Blocked(blockers)) }
 }
 
 /// Takes the lock that Kafka takes in each directory. That is a record lock, which `flock` does not see.
@@ -168,7 +205,7 @@ impl Network for Peers<'_> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn check_adoption(config: &BrokerConfig) -> Result<Option<(String, Findings)>, BrokerError> {
+pub fn check_adoption(config: &BrokerConfig, shards: u32) -> Result<Option<(String, Findings)>, BrokerError> {
     let directories = directories(config);
     let mut disk = HostDisk::new(&directories);
     let files = &mut Files::new(&mut disk);
@@ -177,7 +214,8 @@ pub fn check_adoption(config: &BrokerConfig) -> Result<Option<(String, Findings)
         if matches!(read_state(&directories)?, State::Corelog) {
             return Ok(None);
         }
-        let node = read_kafka_node(files, config, &directories)?;
+        let host = LocalHost::new(config, shards);
+        let node = read_kafka_node(files, &host, config, &directories)?;
         Ok(Some((node.summary(), node.check(files)?)))
     };
     match check() {
@@ -212,6 +250,12 @@ pub(super) fn begin_adoption(
 
     let options = match (read_state(&directories).map_err(BrokerError::Adoption)?, options) {
         (State::Corelog, None) => return Ok(None),
+        (State::Corelog, Some(_)) if !has_superblock(&directories) => {
+            return Err(BrokerError::Adoption(Error::Blocked(vec![format!(
+                "there is no data in {}; check log.dirs and the mounts, or start a new node without --adopt",
+                directories.logs.join(" or ")
+            )])));
+        }
         (State::Corelog, Some(_)) => {
             // Other nodes may not have received the decision yet.
             if let Some(plan) = Plan::read_completed(files, &directories).map_err(BrokerError::Adoption)? {
@@ -236,7 +280,8 @@ pub(super) fn begin_adoption(
                 plan
             }
             State::Corelog | State::Converting(_) | State::Kafka(_) => {
-                let node = read_kafka_node(files, config, &directories)?;
+                let host = LocalHost::new(config, shards);
+                let node = read_kafka_node(files, &host, config, &directories)?;
                 tracing::info!("adopting Kafka's {}", node.summary());
                 let (plan, changes) = node.plan(files, agreement, shards)?;
                 changes.iter().for_each(|change| tracing::warn!("{change}"));
@@ -283,7 +328,7 @@ pub struct ExportOptions {
     pub conversion: ConversionOptions,
     /// Replaces the feature levels that the cluster had under Kafka.
     pub version: Option<KafkaVersion>,
-    /// Stop after the findings.
+    /// Only report the findings, and change nothing.
     pub is_dry_run: bool,
 }
 
@@ -324,12 +369,16 @@ pub fn export(
     // The links between the log directories must not be made again once they have been set aside.
     let mut locks = Vec::new();
     if stored.is_none() {
-        if !config.log_dirs().any(|dir| log_dirs::number_of(Path::new(dir)) == Some(0)) {
+        if !has_superblock(&directories) {
             return Err(BrokerError::Export(Error::Blocked(vec![format!(
                 "{} has no data of Corelog",
                 config.data_dir
             )])));
         }
+        if options.is_dry_run {
+            return dry_run(config, &directories, options.version, stop, report);
+        }
+
         locks = log_dirs::open(&mut config)?;
         cluster_id::load(&mut config)?;
         let metadata = Path::new(&directories.metadata);
@@ -350,9 +399,6 @@ pub fn export(
                 let findings = node.check(files)?;
                 report(&findings);
                 findings.into_changes()?;
-                if options.is_dry_run {
-                    return Ok(());
-                }
                 node.plan(files, agreement)?
             }
         };
@@ -370,4 +416,23 @@ pub fn export(
         thread::sleep(RETRY);
     }
     Ok(())
+}
+
+/// Passes the findings of an export to `report`, without writing to the directories or contacting other nodes.
+fn dry_run(
+    mut config: BrokerConfig,
+    directories: &Directories,
+    version: Option<KafkaVersion>,
+    stop: &Stop,
+    report: impl FnOnce(&Findings),
+) -> Result<(), BrokerError> {
+    let _locks = log_dirs::open_read_only(&mut config)?;
+    cluster_id::load(&mut config)?;
+    let ports = Ports::bind(&mut config, stop)?;
+    let start = start_options(&config, &ports.advertised)?;
+
+    let examine = || CorelogNode::dry_run(&mut HostDisk::new(directories), &config, directories, start, version);
+    let findings = stop.run_interruptible(examine).map_err(BrokerError::Export)?;
+    report(&findings);
+    findings.into_changes().map(drop).map_err(BrokerError::Export)
 }

@@ -44,6 +44,11 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
 
     arrange(config)?;
     restrict_metadata(config);
+    for (target, number) in config.other_log_dirs.iter().zip(1..=u8::MAX) {
+        let path = Path::new(&config.data_dir).join(paths::log_dir(number));
+        link(&path, Path::new(target)).map_err(|error| BrokerError::Directory(path, error))?;
+    }
+
     for (path, error) in failed {
         tracing::error!("log directory {} has failed: {error}", path.display());
         let number = config.log_dir_number(&absolute(&path.to_string_lossy()));
@@ -62,6 +67,14 @@ fn restrict_metadata(config: &BrokerConfig) {
     {
         tracing::warn!("{} holds credentials, but cannot be closed to other users: {error}", path.display());
     }
+}
+
+/// Locks and numbers the log directories, but neither creates, tests nor links them.
+pub(super) fn open_read_only(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> {
+    let existing = config.log_dirs().map(Path::new).filter(|dir| dir.exists());
+    let locks = existing.map(lock_directory).collect::<Result<_, _>>()?;
+    arrange(config)?;
+    Ok(locks)
 }
 
 /// Returns a log directory that has failed and is not among the `offline` ones, if the node can run without it.
@@ -105,8 +118,7 @@ pub(super) fn absolute(dir: &str) -> String {
     path.unwrap_or_else(|| dir.to_owned())
 }
 
-/// Puts the log directories of `config` in the order of their numbers, as absolute paths, and updates the links. The
-/// directories must be locked.
+/// Puts the log directories of `config` in the order of their numbers, as absolute paths. The directories must be locked.
 fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     // DescribeLogDirs reports the paths to clients.
     let dirs: Vec<String> = config.log_dirs().map(absolute).collect();
@@ -138,11 +150,6 @@ fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     let mut unnumbered = unnumbered.into_iter();
     config.other_log_dirs = slots.into_iter().filter_map(|slot| slot.or_else(|| unnumbered.next())).collect();
     config.data_dir = config.other_log_dirs.remove(0);
-
-    for (target, number) in config.other_log_dirs.iter().zip(1..=u8::MAX) {
-        let path = Path::new(&config.data_dir).join(paths::log_dir(number));
-        link(&path, Path::new(target)).map_err(|error| BrokerError::Directory(path, error))?;
-    }
     Ok(())
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use corelog_adoption::adopt::{self, KafkaNode};
+use corelog_adoption::adopt::{self, Host, KafkaNode};
 use corelog_adoption::agreement::{Address, Agreement, Network, Participant, Server};
 use corelog_adoption::export::CorelogNode;
-use corelog_adoption::{Direction, Directories, Error, Files, State};
+use corelog_adoption::{Direction, Directories, Error, Files, Findings, State};
 use corelog_base::config::{BrokerConfig, CLUSTER_ID_KEY, MemoryBudget};
 use corelog_base::types::{Instant, Now};
 use corelog_shard::recovery::StartOptions;
@@ -22,8 +22,9 @@ pub fn config() -> BrokerConfig {
         ("node.id", "1"),
         (CLUSTER_ID_KEY, "AAAAAAAAAAAAAAAAAAAAAA"),
         ("controller.listener.names", "CONTROLLER"),
+        ("listeners", "PLAINTEXT://127.0.0.1:23281"),
         ("log.retention.ms", "-1"),
-        ("log.cleaner.min.compaction.lag.ms", "86400000"),
+        ("log.cleaner.min.compaction.lag.ms", "4000000000000"),
         ("message.max.bytes", "8192"),
         ("corelog.journal.file.bytes", "32768"),
         ("corelog.journal.files.max", "4"),
@@ -54,6 +55,19 @@ impl Network for Alone {
     }
 }
 
+/// A machine with this many spare bytes, and without TLS.
+struct Space(u64);
+
+impl Host for Space {
+    fn spare_bytes(&self, _: &str) -> u64 {
+        self.0
+    }
+
+    fn check_tls(&self, _: BrokerConfig) -> Result<(), String> {
+        Ok(())
+    }
+}
+
 fn agree<T>(direction: Direction, step: impl FnOnce(&mut Agreement<'_>) -> T) -> T {
     let participant = Participant { node: 1, now_ms: NOW.wall_ms, random: [[3; 16], [4; 16]], ..Default::default() };
     step(&mut Agreement { direction, participant: &participant, server: &Server::default(), network: &mut Alone })
@@ -65,6 +79,13 @@ pub fn state(disk: &mut FaultDisk) -> Result<State, Error> {
     State::read(&mut Files::new(disk), &Directories::of(&config()))
 }
 
+/// Does the work of `corelog check --config`.
+pub fn check(disk: &mut FaultDisk, config: &BrokerConfig, spare_bytes: u64) -> Result<Findings, Error> {
+    disk.allow_id_reuse();
+    let files = &mut Files::new(disk);
+    KafkaNode::read(files, &Space(spare_bytes), config, &Directories::of(config))?.check(files)
+}
+
 /// Does the work of `corelog start --adopt` before recovery.
 pub fn adopt(disk: &mut FaultDisk, shards: u32) -> Result<(), Error> {
     let config = config();
@@ -74,7 +95,7 @@ pub fn adopt(disk: &mut FaultDisk, shards: u32) -> Result<(), Error> {
         State::Converting(plan) if adopt::is_resumable(&mut Files::new(disk), &plan)? => *plan,
         State::Converting(_) | State::Kafka(_) => {
             let files = &mut Files::new(disk);
-            let node = KafkaNode::read(files, &config, &directories)?;
+            let node = KafkaNode::read(files, &Space(u64::MAX), &config, &directories)?;
             agree(Direction::Adopt, |agreement| node.plan(files, agreement, shards))?.0
         }
     };
@@ -82,6 +103,29 @@ pub fn adopt(disk: &mut FaultDisk, shards: u32) -> Result<(), Error> {
     plan.set_aside(&mut Files::new(disk))?;
     adopt::create_data_directory(disk, &config, &plan)?;
     plan.finish(&mut Files::new(disk))
+}
+
+fn start_options() -> StartOptions {
+    StartOptions {
+        now: NOW,
+        seed: 7,
+        entropy: [9; 32],
+        cluster_id: [7; 16],
+        directory_id: [8; 16],
+        advertised: vec![("broker.example".to_owned(), 9092)],
+        shards: 1,
+        accept_loss: false,
+        is_joining: false,
+        initial_voters: Vec::new(),
+        force_new_quorum: false,
+    }
+}
+
+/// Does the work of `corelog export --to-kafka --dry-run`.
+pub fn dry_run(disk: &mut FaultDisk) -> Result<Findings, Error> {
+    let config = config();
+    disk.allow_id_reuse();
+    CorelogNode::dry_run(disk, &config, &Directories::of(&config), start_options(), None)
 }
 
 /// Does the work of `corelog export --to-kafka`.
@@ -92,20 +136,7 @@ pub fn export(disk: &mut FaultDisk) -> Result<(), Error> {
         State::Kafka(_) => return Ok(()),
         State::Converting(plan) => *plan,
         State::Corelog => {
-            let options = StartOptions {
-                now: NOW,
-                seed: 7,
-                entropy: [9; 32],
-                cluster_id: [7; 16],
-                directory_id: [8; 16],
-                advertised: vec![("broker.example".to_owned(), 9092)],
-                shards: 1,
-                accept_loss: false,
-                is_joining: false,
-                initial_voters: Vec::new(),
-                force_new_quorum: false,
-            };
-            let node = CorelogNode::read(disk, &config, &directories, options, None)?;
+            let node = CorelogNode::read(disk, &config, &directories, start_options(), None)?;
             agree(Direction::Export, |agreement| node.plan(&mut Files::new(disk), agreement))?
         }
     };

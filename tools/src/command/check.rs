@@ -68,7 +68,8 @@ impl Check {
         results.extend(self.remote_storage.as_deref().map(object_store));
 
         let adoption = match self.config {
-            Some(_) => conversion::check_adoption(&config).map_err(|error| Failure::new(error.to_string()))?,
+            Some(_) => conversion::check_adoption(&config, shards(&config, self.cores))
+                .map_err(|error| Failure::new(error.to_string()))?,
             None => None,
         };
 

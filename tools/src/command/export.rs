@@ -28,7 +28,7 @@ pub(crate) struct Export {
     /// Do not wait for these nodes, which are gone for good. Give the same list on all nodes
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<i32>,
-    /// Only list what blocks the export and what Kafka cannot represent
+    /// Only list what blocks the export and what Kafka cannot represent, and change nothing
     #[arg(long)]
     dry_run: bool,
 }

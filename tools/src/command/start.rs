@@ -89,7 +89,7 @@ pub(crate) struct Start {
     /// a failed start has reported the loss
     #[arg(long)]
     accept_loss: bool,
-    /// If the directories are those of a stopped Kafka node, take them over. All nodes of its cluster must do so together
+    /// Take over the directories of a stopped Kafka node, and refuse empty ones. All nodes of its cluster must do so together
     #[arg(long)]
     adopt: bool,
     /// Do not wait for these nodes of Kafka, which are gone for good. Give the same list on all nodes

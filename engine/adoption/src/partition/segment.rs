@@ -5,10 +5,11 @@ use corelog_base::io::FileId;
 use corelog_base::limits::SCANNED_BATCH_BYTES_MAX;
 use corelog_base::types::Offset;
 use corelog_storage::checkpoint::SealedSegment;
+use corelog_storage::log::segment::can_span;
 use corelog_storage::paths;
 use corelog_wire::record_batch::find_max_timestamp;
 
-use super::reader::{Header, Reader, Reading};
+use crate::batches::{Header, Reader, Reading};
 use crate::{Error, Files};
 
 const OFFSET_ENTRY_BYTES: u64 = 8;
@@ -27,6 +28,8 @@ pub(super) struct SegmentFiles {
 /// How much of a segment is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Depth {
+    /// The first batch, if it is complete, since Kafka is writing the segment.
+    First,
     /// The first and the last batches, and the one with the largest timestamp, as far as the indexes lead to them.
     Indexed,
     /// The header of every batch.
@@ -42,12 +45,16 @@ pub(super) struct Summary {
     /// The base offset and leader epoch of the first and the last of each run of batches that were read and share an epoch.
     pub(super) epochs: Vec<(Offset, i32)>,
     pub(super) depth: Depth,
+    /// The size in the current format of the batches that were read.
+    pub(super) converted_len: u64,
+    /// Whether it must be rewritten, because a batch has an older format or the wrong leader epoch.
+    pub(super) needs_rewrite: bool,
     /// The first batch with the largest timestamp.
     newest: Option<Header>,
 }
 
 impl Summary {
-    fn new(base_offset: Offset, now_ms: i64, depth: Depth) -> Self {
+    pub(super) fn new(base_offset: Offset, now_ms: i64, depth: Depth) -> Self {
         let segment = SealedSegment {
             base_offset,
             next_offset: base_offset,
@@ -60,12 +67,12 @@ impl Summary {
             // No file tells whether the topic has ever been compacted.
             has_gaps: depth == Depth::Indexed,
         };
-        Self { segment, epochs: Vec::new(), depth, newest: None }
+        Self { segment, epochs: Vec::new(), depth, converted_len: 0, needs_rewrite: false, newest: None }
     }
 
     fn add(&mut self, path: &str, header: Header) -> Result<(), Error> {
         let segment = &mut self.segment;
-        if header.base_offset < segment.next_offset || header.epoch < 0 {
+        if header.base_offset < segment.next_offset || !can_span(segment.base_offset, header.next_offset) {
             return Err(Error::damaged(path, format_args!("the batch at byte {} is out of order", header.position)));
         }
 
@@ -75,6 +82,7 @@ impl Summary {
         segment.has_gaps |= header.base_offset > segment.next_offset;
         segment.next_offset = header.next_offset;
         segment.len = header.end();
+        self.converted_len += header.converted_size;
         if header.max_timestamp_ms > segment.max_timestamp_ms {
             segment.max_timestamp_ms = header.max_timestamp_ms;
             self.newest = Some(header);
@@ -104,7 +112,13 @@ pub(super) fn summarize(
         let mut reader = Reader::new(files, file, &path, segment.log);
         let mut summary = Summary::new(segment.base_offset, now_ms, depth);
 
-        if depth == Depth::Recovered {
+        if depth == Depth::First {
+            match reader.header(0) {
+                Ok(Some(header)) => summary.add(&path, header)?,
+                Ok(None) | Err(Error::Blocked(_)) => {}
+                Err(error) => return Err(error),
+            }
+        } else if depth == Depth::Recovered {
             reader.walk(Reading::Recovered, |header, _| summary.add(&path, header))?;
         } else if depth == Depth::Headers || !follow_indexes(&mut reader, dir, segment, &mut summary)? {
             summary = Summary::new(segment.base_offset, now_ms, Depth::Headers);
