@@ -186,10 +186,22 @@ pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
 pub(crate) fn seal_segments(files: &mut [(String, Vec<u8>)]) {
     for (_, content) in files.iter_mut().filter(|(path, _)| path.ends_with(".log") || path.ends_with(".checkpoint")) {
         let mut at = 0;
-        while let Some(len) = seal_batch(&mut content[at..]) {
+        while let Some(len) = seal_old_message(&mut content[at..]).or_else(|| seal_batch(&mut content[at..])) {
             at += len;
         }
     }
+}
+
+/// Seals the message at the start of `bytes` if it has format v0 or v1, and returns its size.
+fn seal_old_message(bytes: &mut [u8]) -> Option<usize> {
+    if *bytes.get(16)? > 1 {
+        return None;
+    }
+
+    let len = u32::from_be_bytes(take(bytes, 8)) as usize + 12;
+    let crc = crc_fast::crc32_iso_hdlc(bytes.get(16..len)?);
+    bytes[12..16].copy_from_slice(&crc.to_be_bytes());
+    Some(len)
 }
 
 /// Seals the commit at the start of `commit`. `new_crcs` maps old checksums to their replacements.

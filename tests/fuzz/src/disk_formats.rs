@@ -45,10 +45,10 @@ pub fn data_directory(input: &[u8]) {
 
 /// Adopts a corrupted log directory of Kafka, serves it and exports it. The first byte selects the fixture; the rest are edits.
 pub fn kafka_directory(input: &[u8]) {
-    static DIRS: LazyLock<[Files; 2]> =
-        LazyLock::new(|| ["kafka-4.4-killed", "kafka-4.4-stopped"].map(Files::from_fixture));
+    static DIRS: LazyLock<[Files; 3]> =
+        LazyLock::new(|| ["kafka-4.4-killed", "kafka-4.4-stopped", "kafka-4.4-migrated"].map(Files::from_fixture));
     let Some((mode, edits)) = input.split_first() else { return };
-    let mut files = DIRS[usize::from(mode % 2)].clone();
+    let mut files = DIRS[usize::from(mode % 4).min(2)].clone();
     files.edit(edits);
     seal_segments(&mut files.files);
 

@@ -6,6 +6,7 @@ mod api_versions;
 mod authorization;
 mod bad_input;
 mod config_effects;
+mod conversion;
 mod delete_topics;
 mod group_protocol;
 mod index_files;

@@ -1,8 +1,10 @@
 //! Adopts directories that Kafka 4.4.0 has written, and exports them again. `tests/clients/adoption.sh` runs Kafka on the result.
 //!
-//! In both fixtures, `orders` has three segments. Each has four records of an idempotent producer, a committed transaction and an
+//! In the stopped and the killed fixture, `orders` has three segments. Each has four records of an idempotent producer, a committed transaction and an
 //! aborted one. A further transaction is open at offset 24, and DeleteRecords has removed two records. `users` is compacted, `empty` has
 //! no records, and `removed` was deleted. There are an ACL, a SCRAM user and a group's offset.
+//!
+//! The migrated fixture has the topics of `tests/clients/pipelines/adoption_history.py`. Its `served.txt` lists what Kafka returned.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,6 +18,7 @@ use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, Fetc
 use corelog_wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
+use corelog_wire::compression::decompress;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Request;
 use corelog_wire::primitives::Records;
@@ -23,6 +26,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 
 const STOPPED: &str = "kafka-4.4-stopped";
 const KILLED: &str = "kafka-4.4-killed";
+const MIGRATED: &str = "kafka-4.4-migrated";
 const FIRST_SEGMENT: &str = "orders-0/00000000000000000000";
 const LAST_SEGMENT: &str = "orders-0/00000000000000000016";
 const METADATA_LOG: &str = "__cluster_metadata-0/00000000000000000000.log";
@@ -131,10 +135,37 @@ impl Broker {
         let acls = image.acls().iter().count();
         let users = image.credentials().scram_users().map(|(name, _)| name.to_owned()).collect();
 
-        let reply = self.call(5, &OffsetFetchRequest { group_id: "billing", topics: None, ..Default::default() });
-        let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, 5, &reply);
-        let committed_offset = response.topics.first().unwrap().partitions.first().unwrap().committed_offset;
+        let committed_offset = self.committed_offset("billing");
         Served { topics, acls, users, orders: self.read("orders"), compacted: self.read("users"), committed_offset }
+    }
+
+    fn committed_offset(&mut self, group_id: &str) -> i64 {
+        let reply = self.call(5, &OffsetFetchRequest { group_id, topics: None, ..Default::default() });
+        let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, 5, &reply);
+        response.topics.first().unwrap().partitions.first().unwrap().committed_offset
+    }
+
+    /// Returns the content of the migrated fixture in the form of its `served.txt`.
+    fn history(&mut self) -> String {
+        let mut text = String::new();
+        for topic in ["v0", "v1", "append-time", "upgraded", "downgraded", "cleaned", "head", "emptied"] {
+            let Partition { offsets: [start, _, end], batches: bytes, .. } = self.read(topic);
+            text += &format!("{topic} {start}..{end}\n");
+            for batch in batches(&bytes).map(Result::unwrap) {
+                let payload = decompress(batch.attributes().compression().unwrap(), batch.payload(), 1000).unwrap();
+                for record in batch.records(&payload).map(Result::unwrap) {
+                    let [key, value] =
+                        [record.key, record.value].map(|it| str::from_utf8(it.unwrap_or(b"null")).unwrap());
+                    text += &format!("{topic} {} {} {key} {value}\n", record.offset, record.timestamp.max(0));
+                }
+            }
+        }
+        format!("{text}committed {}\n", self.committed_offset("old"))
+    }
+
+    /// Returns the leader epoch of each batch.
+    fn epochs(&mut self, topic: &str) -> Vec<i32> {
+        batches(&self.read(topic).batches).map(|batch| batch.unwrap().partition_leader_epoch()).collect()
     }
 
     /// Returns the base offset of the batch.
@@ -148,6 +179,23 @@ impl Broker {
         assert_eq!(result.error_code, ErrorCode::NONE);
         result.base_offset
     }
+}
+
+/// Returns the changes that `corelog check` announces.
+fn check(disk: &mut FaultDisk) -> Result<String, Error> {
+    Ok(conversion::check(disk, &conversion::config(), u64::MAX)?.into_changes()?.join("\n"))
+}
+
+fn served_by_kafka() -> String {
+    String::from_utf8(load(MIGRATED).bytes("served.txt").unwrap()).unwrap()
+}
+
+/// Returns the migrated fixture as it is while Kafka runs, or after a kill.
+fn migrated_and_running() -> FaultDisk {
+    let mut disk = load(MIGRATED);
+    disk.erase(".kafka_cleanshutdown");
+    disk.corrupt("upgraded-0/00000000000000000000.log", |log| log.resize(5000, 0));
+    disk
 }
 
 /// Adopts a copy of `disk`, and starts it.
@@ -221,16 +269,17 @@ fn an_export_has_everything_written_since() {
     assert_eq!(adopted(&disk).served(), served);
 }
 
-/// Interrupts `convert` at every step, by a power cut or a kill, and passes the disk to `check` after running it again.
+/// Interrupts `convert` at every `stride`th step, by a power cut or a kill, and passes the disk to `check` after running it again.
 fn interrupt_everywhere(
     start: &FaultDisk,
+    stride: usize,
     convert: fn(&mut FaultDisk) -> Result<(), Error>,
     check: impl Fn(&FaultDisk),
 ) {
     let mut whole = start.kill(0);
     convert(&mut whole).unwrap();
 
-    for boundary in (0..whole.boundaries()).step_by(by_tier(5, 1, 1)) {
+    for boundary in (0..whole.boundaries()).step_by(stride) {
         for seed in 0..by_tier(2, 2, 12) {
             let mut disk = start.kill(seed);
             disk.cut_at(boundary);
@@ -255,6 +304,7 @@ fn an_interrupted_adoption_is_completed() {
         let served = adopted(&load(fixture)).served();
         interrupt_everywhere(
             &load(fixture),
+            by_tier(5, 1, 1),
             |disk| adopt(disk, 2),
             |disk| {
                 assert!(matches!(conversion::state(&mut disk.kill(0)), Ok(State::Corelog)));
@@ -267,7 +317,7 @@ fn an_interrupted_adoption_is_completed() {
 #[test]
 fn an_interrupted_export_is_completed() {
     let (start, served) = killed_after_a_write();
-    interrupt_everywhere(&start, export, |disk| assert_eq!(adopted(disk).served(), served));
+    interrupt_everywhere(&start, by_tier(5, 1, 1), export, |disk| assert_eq!(adopted(disk).served(), served));
 }
 
 #[test]
@@ -292,11 +342,11 @@ fn a_torn_tail_and_unusable_indexes_lose_nothing() {
 fn a_refused_directory_is_unchanged() {
     type Change = fn(&mut FaultDisk);
     let changes: [(&str, Change); 10] = [
-        ("ZooKeeper", |disk| disk.replace("meta.properties", b"version=0\nbroker.id=1\n")),
+        ("ZooKeeper", |disk| disk.erase(METADATA_LOG)),
         ("belongs to node 2", |disk| disk.replace("meta.properties", b"version=1\ncluster.id=a\nnode.id=2\n")),
         ("no valid batch", |disk| disk.corrupt(METADATA_LOG, |log| log[1000] ^= 1)),
         ("no valid batch", |disk| disk.corrupt(&format!("{LAST_SEGMENT}.log"), |log| log.truncate(700))),
-        ("before Kafka 0.11", |disk| disk.corrupt(&format!("{FIRST_SEGMENT}.log"), |log| log[16] = 1)),
+        ("no valid batch", |disk| disk.corrupt(&format!("{FIRST_SEGMENT}.log"), |log| log[16] = 1)),
         ("is incomplete", |disk| disk.corrupt(&format!("{FIRST_SEGMENT}.txnindex"), |index| index.truncate(20))),
         ("missing or damaged", |disk| disk.replace("orders-0/partition.metadata", b"junk")),
         ("such as orders-0", |disk| disk.replace("orders-0/partition.metadata", b"topic_id: AQEBAQEBAQEBAQEBAQEBAQ")),
@@ -308,8 +358,113 @@ fn a_refused_directory_is_unchanged() {
         change(&mut disk);
         let before = files(&disk);
 
+        assert!(check(&mut disk).unwrap_err().to_string().contains(reason), "{reason}");
         let error = adopt(&mut disk, 1).unwrap_err().to_string();
         assert!(error.contains(reason), "{reason}: {error}");
         assert!(files(&disk) == before, "{reason}");
     }
+}
+
+#[test]
+fn a_directory_from_zookeeper_serves_what_kafka_served() {
+    for kafka in [load(MIGRATED), migrated_and_running()] {
+        let mut broker = adopted(&kafka);
+        assert_eq!(broker.history(), served_by_kafka());
+
+        // A follower refuses a negative or decreasing epoch, and reaches the log end only through a batch.
+        assert_eq!(broker.epochs("cleaned"), [0, 0, 0, 4]);
+        assert_eq!(broker.epochs("downgraded"), [0, 0, 0, 0, 4]);
+        assert_eq!(broker.epochs("emptied"), [0]);
+
+        // With `message.format.version` or `listeners`, no other config could be changed.
+        let image = broker.0.shard().metadata().image();
+        assert!(image.topic_by_name("v0").unwrap().configs().is_empty());
+        assert!(image.per_broker_configs().keys().all(|(_, key)| key != "listeners"));
+    }
+}
+
+#[test]
+fn an_interrupted_rewrite_is_completed() {
+    let served = served_by_kafka();
+    interrupt_everywhere(
+        &migrated_and_running(),
+        // Nine segments take the same steps.
+        by_tier(23, 7, 1),
+        |disk| adopt(disk, 1),
+        |disk| assert_eq!(Broker::start(disk, 1).history(), served),
+    );
+}
+
+#[test]
+fn a_segment_larger_than_a_read_is_rewritten() {
+    let mut disk = load(MIGRATED);
+    disk.corrupt("v1-0/00000000000000000000.log", |log| {
+        // The first message has 75 bytes, and its checksum does not cover its offset.
+        *log = (0..15_000_i64).flat_map(|offset| [&offset.to_be_bytes(), &log[8..75]].concat()).collect();
+    });
+    let partition = adopted(&disk).read("v1");
+    assert!(batches(&partition.batches).map(|batch| batch.unwrap().base_offset()).eq(0..15_000));
+}
+
+#[test]
+fn leader_epochs_that_decrease_are_lowered() {
+    let mut disk = load(STOPPED);
+    disk.corrupt(&format!("{FIRST_SEGMENT}.log"), |log| log[15] = 9);
+    disk.erase("log-start-offset-checkpoint");
+
+    let orders = adopted(&disk).read("orders");
+    assert_eq!(orders.batches, content(&load(STOPPED), "orders", ".log"));
+    assert_eq!(orders.aborted, [6, 14, 22]);
+}
+
+#[test]
+fn a_log_whose_last_batches_were_compacted_away_is_read_to_its_end() {
+    let mut disk = load(STOPPED);
+    disk.replace("users-0/00000000000000001000.log", b"");
+    let users = adopted(&disk).read("users");
+
+    let added = users.batches.strip_prefix(&content(&disk, "users", ".log")[..]).unwrap();
+    let added: Vec<_> = batches(added).map(Result::unwrap).map(|it| (it.next_offset(), it.record_count())).collect();
+    assert_eq!(added, [(1000, 0)]);
+}
+
+/// Kafka 4.4.0 raises the log start offset to the name of the first segment, and so does the second adoption.
+#[test]
+fn an_export_keeps_the_log_start_offset_before_a_gap() {
+    let mut disk = adopted(&load(MIGRATED)).0.disk.restart(0);
+    export(&mut disk).unwrap();
+    assert_eq!(disk.bytes("head-0/00000000000000000000.log"), Some(Vec::new()));
+    assert_eq!(adopted(&disk).history(), served_by_kafka());
+}
+
+#[test]
+fn the_check_announces_rewrites_and_their_obstacles() {
+    for mut disk in [load(MIGRATED), migrated_and_running()] {
+        let changes = check(&mut disk).unwrap();
+        for expected in ["9 segments", "over an hour ahead", "old API versions"] {
+            assert!(changes.contains(expected), "{expected}: {changes}");
+        }
+
+        let blockers = conversion::check(&mut disk, &conversion::config(), 500).unwrap().blockers;
+        assert!(blockers.concat().contains("lacks the space"), "{blockers:?}");
+
+        disk.corrupt("v1-0/00000000000000000000.log", |log| log[140] ^= 1);
+        assert!(check(&mut disk).unwrap_err().to_string().contains("no valid batch at byte 75"));
+    }
+
+    for fixture in [STOPPED, KILLED] {
+        let changes = check(&mut load(fixture)).unwrap();
+        assert!(!changes.contains("rewritten") && !changes.contains("Kafka 4"), "{changes}");
+    }
+}
+
+#[test]
+fn a_dry_run_finds_damage_and_changes_no_byte() {
+    let (mut disk, _) = killed_after_a_write();
+    let before = files(&disk);
+    assert!(conversion::dry_run(&mut disk).unwrap().blockers.is_empty());
+    assert!(files(&disk) == before);
+
+    disk.corrupt(&format!("topics/{LAST_SEGMENT}.txnindex"), |index| index[9] ^= 1);
+    assert!(conversion::dry_run(&mut disk).unwrap().blockers.concat().contains("txnindex is damaged"));
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use corelog_adoption::Overlay;
 use corelog_base::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
 use corelog_base::types::Now;
 use corelog_engine::net::listener::Listener;
@@ -320,6 +321,19 @@ fn as_chain(disk: &mut FaultDisk, op: OpId, steps: Vec<Step>) -> Outcome {
     }
 }
 
+/// Runs the steps that succeeded. The overlay does not model misuse.
+fn replay_on_overlay(script: &Script, seed: u64) {
+    let mut lower = FaultDisk::new(512, seed);
+    let mut overlay = Overlay::new(&mut lower, &[""]).unwrap();
+    for RecordedChain { steps, outcome, dir, entries } in script {
+        let succeeded = outcome.as_ref().err().map_or(steps.len(), |(failed, _)| *failed);
+        let reads = step_by_step(&mut overlay, &steps[..succeeded]).unwrap();
+        assert!(outcome.as_ref().ok().is_none_or(|expected| reads == *expected), "seed {seed}: {steps:?}");
+        assert!(entries.is_err() || list(&mut overlay, dir) == *entries, "seed {seed}: {steps:?}");
+    }
+    assert!(lower.paths().is_empty());
+}
+
 #[test]
 fn simulated_disk_matches_real_files() {
     // Use the build directory, because the temporary directory may be a tmpfs.
@@ -346,6 +360,7 @@ fn simulated_disk_matches_real_files() {
         let expected = real_tree(&syscall_dir);
         assert_eq!(difference(&expected, &simulated_tree(&mut stepped)), None, "seed {seed}");
         assert_eq!(difference(&expected, &simulated_tree(&mut chained)), None, "seed {seed}, chains");
+        replay_on_overlay(&script, seed);
         let epoll = dir.path().join("epoll");
         corelog_harness::without_io_uring(|| replay_on_reactor(&epoll, script.clone(), seed, Features::EPOLL));
         assert_eq!(difference(&expected, &real_tree(&epoll)), None, "seed {seed}, epoll");
