@@ -73,6 +73,12 @@ mod pipelines {
     fn adoption() {
         super::run("tests/clients/adoption.sh");
     }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn adoption_after_zookeeper() {
+        super::run("tests/clients/adoption_history.sh");
+    }
 }
 
 mod upstream {
