@@ -5,6 +5,7 @@
 extern crate alloc;
 
 pub mod config;
+pub mod fair_limit;
 pub mod ids;
 pub mod internal_topics;
 pub mod io;

@@ -1,6 +1,6 @@
 //! Fixed resource limits. Reaching one causes back-pressure or an error response.
 //!
-//! Configurable limits are in `config`.
+//! Configurable limits are in `config`. Those that clients share have a [reserve](crate::fair_limit) for small holders.
 
 use crate::types::Micros;
 
@@ -31,8 +31,11 @@ pub const WOKEN_FETCHES_PER_ITERATION: usize = 32;
 /// Partitions per incremental fetch session (KIP-227). Larger fetches get no session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;
 
-/// Partitions in all fetch sessions together.
-pub const FETCH_SESSIONS_PARTITIONS_MAX: usize = 500_000;
+/// Fetch sessions, and share sessions, may each use 1/N of the node's memory.
+pub const SESSIONS_MEMORY_DIVISOR: u64 = 16;
+
+/// Delayed requests may use 1/N of the node's memory before long polls end early, and twice that before connections close.
+pub const DELAYED_MEMORY_DIVISOR: u64 = 16;
 
 /// Minimum idle time or age before a fetch session can be evicted. Same as in Kafka.
 pub const FETCH_SESSION_EVICTION_MS: u64 = 120_000;
@@ -116,7 +119,6 @@ pub const PRODUCER_STATE_LIMIT_MIN: usize = 16_384;
 const _: () = assert!(PIPELINED_REQUESTS_MAX >= 2 && PIPELINED_BYTES_MAX >= 2, "half of each limit must be nonzero");
 // One request can name a group, the largest topic and all its partitions.
 const _: () = assert!(corelog_metadata::limits::PARTITIONS_PER_TOPIC_MAX + 2 <= REQUEST_ENTRIES_MAX);
-const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 
 /// Smaller responses are not charged to the read budget while being sent.
 pub const RESPONSE_COUNTED_BYTES_MIN: usize = 16 << 10;
@@ -192,7 +194,7 @@ pub const OFFSETS_MEMORY_DIVISOR: u64 = 8;
 /// Member metadata may use 1/N of the node's memory. A separate budget, so that abandoned groups cannot block joins.
 pub const MEMBERS_MEMORY_DIVISOR: u64 = 16;
 
-/// Transactional ids may use 1/N of the node's memory, and twice that with their open transactions.
+/// Transactional ids may use 1/N of the node's memory, including their open transactions.
 pub const TRANSACTIONS_MEMORY_DIVISOR: u64 = 32;
 
 /// Operations of one transactional id that may wait for its previous transaction. More get CONCURRENT_TRANSACTIONS.
@@ -232,11 +234,15 @@ pub const GROUP_TIMERS_PER_ITERATION: usize = 256;
 /// Pending members per group (KIP-394). At the limit, the one closest to expiry is evicted.
 pub const GROUP_PENDING_MEMBERS_MAX: usize = 10_000;
 
-/// Offsets and their metadata per OffsetFetch response, counting duplicates. Further entries get an error.
-pub const FETCHED_OFFSETS_BYTES_MAX: usize = 64 << 20;
-
-/// Configs, members or producers per Describe response, counting duplicates. Further entries get an error.
+/// Configs per response, and members, offsets or producers per event loop iteration, counting duplicates. Further
+/// entries of large responses get an error.
 pub const DESCRIBED_BYTES_MAX: usize = 64 << 20;
+
+/// The members, offsets and producers may also use at most 1/N of the node's memory.
+pub const DESCRIBED_MEMORY_DIVISOR: u64 = 8;
+
+/// A response up to this size is never refused for lack of memory.
+pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Telemetry client instances per shard.
 pub const TELEMETRY_INSTANCES_MAX: usize = 16_384;
@@ -277,8 +283,8 @@ pub const JOURNAL_FILE_BYTES_MAX: u64 = 4 << 30;
 /// The share coordinator, and the loaded share partitions, may each use 1/N of the node's memory.
 pub const SHARE_MEMORY_DIVISOR: u64 = 16;
 
-/// Estimated memory of a loaded share partition.
-pub const SHARE_PARTITION_BYTES: u64 = 1 << 10;
+/// Estimated memory of a loaded share partition, without its group id and window.
+pub const SHARE_PARTITION_BYTES: usize = 1 << 10;
 
 /// Offsets from a share partition's start offset that can be acquired, if a batch extends beyond the lock limit.
 pub const SHARE_WINDOW_MAX: i64 = 20_000;

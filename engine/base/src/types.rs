@@ -238,9 +238,10 @@ pub struct PeerIdentity {
 pub struct ListenerId(pub u8);
 
 /// The identity of a client. Displayed in Kafka's form, such as `User:alice`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Principal {
     /// An unauthenticated client.
+    #[default]
     Anonymous,
     /// An authenticated user.
     User(Arc<str>),

@@ -58,6 +58,11 @@ impl<'a> Context<'a> {
         self.authorizer.is_none_or(|authorizer| authorizer.may_describe(self.metadata.image().acls(), session, topic))
     }
 
+    /// Returns 1/`divisor` of this shard's memory, in bytes.
+    pub(crate) fn memory_part(&self, divisor: u64) -> usize {
+        self.config.memory.shard_part(divisor, self.topology.shard_count)
+    }
+
     /// Emits a line to the broker's log.
     pub fn log(&mut self, level: LogLevel, message: String) {
         self.actions.push(Action::Log { level, message });

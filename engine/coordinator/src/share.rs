@@ -24,11 +24,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::config::{ShareOffsetReset, ShareOrder};
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
 use corelog_base::metrics::{ShareCounts, SharePartitionStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, Principal, RequestId};
 use corelog_partition::rpc::{CallId, CallOutput};
-use corelog_partition::share_state::StateKey;
 use corelog_partition::{LogEvents, PartitionId, ReadId, ReadOwner, ReplicaHandle, Slices};
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
@@ -188,8 +188,8 @@ pub fn lock_duration_ms(cx: &Context<'_>, group: &str) -> i32 {
     i32::try_from(Settings::of(cx, group).lock_duration.as_millis()).unwrap_or(i32::MAX)
 }
 
-/// Returns the bytes that a shard's share partitions may use, and separately their key indexes.
-fn memory_limit(cx: &Context<'_>) -> u64 {
+/// Returns the bytes that a shard's key indexes may use.
+fn key_memory_limit(cx: &Context<'_>) -> u64 {
     cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count)
 }
 
@@ -229,7 +229,7 @@ impl Shared {
 
     /// Returns the number of runs that the key indexes may still add.
     fn free_key_runs(&self, cx: &Context<'_>) -> usize {
-        ((memory_limit(cx) / limits::SHARE_KEY_RUN_BYTES) as usize).saturating_sub(self.key_runs)
+        ((key_memory_limit(cx) / limits::SHARE_KEY_RUN_BYTES) as usize).saturating_sub(self.key_runs)
     }
 
     /// Updates the read-ahead memory and the key runs that are accounted to a share partition.
@@ -260,11 +260,41 @@ impl Shared {
     }
 }
 
+/// The bytes of the loaded share partitions.
+#[derive(Debug, Default)]
+struct Usage {
+    by_principal: Ledger<Principal>,
+    by_group: Ledger<Arc<str>>,
+}
+
+impl Usage {
+    /// Charges the current size of a share partition. Returns false, and changes nothing, if there is no room for it.
+    fn try_charge(&mut self, cx: &Context<'_>, partition: &mut SharePartition, demand: Demand) -> bool {
+        let bytes = partition.measure();
+        if bytes > partition.charged_bytes {
+            let limit = cx.memory_part(limits::SHARE_MEMORY_DIVISOR);
+            let held = self.by_group.held(&partition.key().1);
+            if bytes - partition.charged_bytes > self.by_principal.room(limit, &partition.owner, held, demand) {
+                return false;
+            }
+        }
+        self.charge(partition, bytes);
+        true
+    }
+
+    fn charge(&mut self, partition: &mut SharePartition, bytes: usize) {
+        self.by_principal.resize(&partition.owner, partition.charged_bytes, bytes);
+        self.by_group.resize(&partition.key().1, partition.charged_bytes, bytes);
+        partition.charged_bytes = bytes;
+    }
+}
+
 /// The loaded share partitions, and the queue of those that must be advanced.
 #[derive(Debug, Default)]
 struct Table {
     partitions: BTreeMap<Key, SharePartition>,
     queue: Vec<Key>,
+    usage: Usage,
 }
 
 impl Table {
@@ -282,16 +312,16 @@ impl Table {
     ///
     /// # Errors
     /// `NOT_LEADER_OR_FOLLOWER`, which clients retry, if there is no memory for it.
-    fn load(&mut self, cx: &Context<'_>, key: &Key) -> Result<(), ErrorCode> {
+    fn load(&mut self, cx: &Context<'_>, key: &Key, sender: &Principal) -> Result<(), ErrorCode> {
         if self.partitions.contains_key(key) {
             return Ok(());
         }
 
-        let entries = self.partitions.len() * StateKey::weight(&key.1);
-        if entries as u64 >= memory_limit(cx) / limits::SHARE_PARTITION_BYTES {
+        let mut partition = SharePartition::new(cx, key.clone(), sender.clone());
+        if !self.usage.try_charge(cx, &mut partition, Demand::New) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        self.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));
+        self.partitions.insert(key.clone(), partition);
         Ok(())
     }
 
@@ -350,7 +380,7 @@ impl SharePartitions {
                 break;
             }
             let result = key_of(cx, partition, holder).and_then(|key| {
-                self.table.load(cx, &key)?;
+                self.table.load(cx, &key, &holder.principal)?;
                 let partition = self.table.touch(&key).expect("loaded above");
                 visited.push(key);
                 partition.acquire(cx, &mut self.shared, (id, entry), holder, &mut budget)
@@ -411,6 +441,7 @@ impl SharePartitions {
         partition.release_chunks();
         partition.keys = KeyIndex::default();
         self.shared.account(&mut partition);
+        self.table.usage.charge(&mut partition, 0);
         partition.unload(&mut self.shared);
     }
 
@@ -438,7 +469,10 @@ impl SharePartitions {
         while let Some(key) = self.table.queue.pop() {
             let Some(partition) = self.table.partitions.get_mut(&key) else { continue };
             partition.is_queued = false;
-            if cx.partitions.is_stopping() || !partition.advance(cx, &mut self.shared) {
+
+            // Unloading a window that has outgrown its room loses nothing that was confirmed, as in a leader change.
+            let fits = self.table.usage.try_charge(cx, partition, Demand::Ongoing);
+            if cx.partitions.is_stopping() || !fits || !partition.advance(cx, &mut self.shared) {
                 self.unload(&key);
                 continue;
             }

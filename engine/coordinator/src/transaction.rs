@@ -16,10 +16,11 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::Demand;
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, Now, RequestId};
+use corelog_base::types::{Instant, Micros, Now, Principal, RequestId};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::rpc::{AddPartitions, CallId, CallTicket};
 use corelog_partition::{LogEvents, PartitionId, ReadOwner};
@@ -27,7 +28,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::transaction_state::TransactionLogKey;
 
 pub use self::entry::COMPLETION_DELAY;
-use self::entry::{Entry, Key, Scope, Shared};
+use self::entry::{ENTRY_OVERHEAD, Entry, Key, Scope, Shared};
 use self::state::{Operation, Producer, Transaction};
 use crate::context::Context;
 use crate::interface::{Coordinator, Stage};
@@ -124,30 +125,37 @@ impl TransactionCoordinator {
         index: i32,
         id: &str,
         operation: Operation,
+        sender: &Principal,
         requester: Requester,
     ) -> Result<(), ErrorCode> {
-        let budget = cx.config.memory.total / limits::TRANSACTIONS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+        let limit = cx.memory_part(limits::TRANSACTIONS_MEMORY_DIVISOR);
         let entries = &mut self.partitions.get_mut(&index).expect("located by the caller").entries;
-        let known = entries.get_key_value(id).map(|(id, _)| Arc::clone(id));
+        let known = entries.get_key_value(id);
 
-        // Known ids have a larger budget, so that abandoned ids do not stop running producers.
-        let is_full = match operation {
-            Operation::Init { .. } => known.is_none() && self.shared.memory as u64 >= budget,
-            _ if known.is_none() => return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-            Operation::Add { .. } => self.shared.memory as u64 >= 2 * budget,
-            Operation::Verify { .. } | Operation::End { .. } => false,
+        let fits = match (&operation, known) {
+            (Operation::Init { .. }, None) => {
+                ENTRY_OVERHEAD + id.len() <= self.shared.memory.room(limit, sender, 0, Demand::New)
+            }
+            (_, None) => return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+            (Operation::Add { partitions, .. }, Some((_, entry))) => {
+                partitions.memory() <= entry.room(&self.shared, limit)
+            }
+            (Operation::Init { .. } | Operation::Verify { .. } | Operation::End { .. }, Some(_)) => true,
         };
-        if is_full {
+        if !fits {
             self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
 
-        let id = known.unwrap_or_else(|| {
+        let id = known.map(|(id, _)| Arc::clone(id)).unwrap_or_else(|| {
             let id: Arc<str> = id.into();
             entries.insert(Arc::clone(&id), Entry::default());
             id
         });
-        self.update(cx, &(index, id), |entry, scope| entry.submit(scope, operation, requester));
+        self.update(cx, &(index, id), |entry, scope| {
+            entry.claim(scope.shared, sender);
+            entry.submit(scope, operation, requester);
+        });
         Ok(())
     }
 
@@ -170,7 +178,7 @@ impl TransactionCoordinator {
 
         let result = match self.locate(cx, id) {
             Ok(_) if !exists => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-            Ok(index) => self.submit(cx, index, id, operation, Requester::Call(ticket)),
+            Ok(index) => self.submit(cx, index, id, operation, &Principal::Anonymous, Requester::Call(ticket)),
             Err(LocateError::OtherShard(_)) => Err(ErrorCode::NOT_COORDINATOR),
             Err(LocateError::Rejected(error)) => Err(error),
         };
@@ -330,7 +338,7 @@ impl TransactionCoordinator {
             let message = format!(
                 "transaction coordinator memory is full, rejecting producers: transactional ids use {} KiB; lower \
                  transactional.id.expiration.ms or raise --memory",
-                self.shared.memory >> 10
+                self.shared.memory.total() >> 10
             );
             cx.log(LogLevel::Warn, message);
         }

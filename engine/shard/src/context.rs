@@ -61,6 +61,12 @@ impl Context<'_> {
         }
     }
 
+    /// Returns 1/`divisor` of this shard's memory, in bytes.
+    #[inline]
+    pub(crate) fn memory_part(&self, divisor: u64) -> usize {
+        self.config.memory.shard_part(divisor, self.topology.shard_count)
+    }
+
     /// Returns the shard of this node that owns a partition.
     #[inline]
     pub(crate) fn owner(&self, topic: &TopicImage, partition: &PartitionAssignment) -> ShardId {

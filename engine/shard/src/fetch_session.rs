@@ -6,11 +6,13 @@
 //! - A partition that returned records or an error moves to the end of the fetch order, so that none starves under a
 //!   small `max_bytes`.
 //! - A session belongs to the principal that created it. For any other, it does not exist.
-//! - Sessions and cached partitions are bounded. Clients beyond the limits are served without a session.
+//! - The number of sessions is bounded, and their memory has a [fair limit](corelog_base::fair_limit). Clients beyond the
+//!   limits are served without a session.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
 use corelog_base::types::{LeaderEpoch, Offset, Principal};
 use corelog_wire::error_code::ErrorCode;
@@ -25,12 +27,27 @@ pub(crate) const NO_SESSION: i32 = 0;
 const INITIAL_EPOCH: i32 = 0;
 /// Closes the session, if any, and fetches without one.
 const FINAL_EPOCH: i32 = -1;
+/// Estimated memory of a session without partitions, most of which is the first nodes of its trees.
+const SESSION_BYTES: usize = 1_536;
+/// Estimated memory of a cached partition, without its topic's name.
+const PARTITION_BYTES: usize = 224;
 
 /// Identifies a topic: by id from Fetch v13, by name before.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKey {
     Id(TopicId),
     Name(Arc<str>),
+}
+
+impl TopicKey {
+    /// Returns the bytes that the key owns, assuming that its name is not shared.
+    #[inline]
+    pub(crate) fn memory(&self) -> usize {
+        match self {
+            Self::Id(_) => 0,
+            Self::Name(name) => name.len(),
+        }
+    }
 }
 
 /// The partitions of a fetch. A single partition needs no allocation.
@@ -90,13 +107,14 @@ pub(crate) struct SessionRequest<'a> {
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
     slots_max: usize,
+    bytes_max: usize,
     sessions: BTreeMap<i32, FetchSession>,
     /// Session ids ordered by time of last use.
     by_last_use: BTreeSet<(u64, i32)>,
     /// Ids of the sessions old enough to be evicted by a larger one, ordered by size.
     evictable: BTreeSet<(usize, i32)>,
-    /// The number of cached partitions, over all sessions.
-    partitions: usize,
+    /// Estimated bytes of all sessions.
+    memory: Ledger<Principal>,
     random: SplitMix64,
 }
 
@@ -113,7 +131,9 @@ struct FetchSession {
     /// Each partition's key in `order`.
     positions: BTreeMap<(TopicKey, i32), u64>,
     next_position: u64,
-    /// The partition count included in the cache's total.
+    /// Estimated size in bytes.
+    memory: usize,
+    /// The partition count when it was last used.
     cached_size: usize,
     /// Whether it is listed in [`FetchSessions::evictable`].
     is_evictable: bool,
@@ -129,14 +149,15 @@ struct CachedPartition {
 }
 
 impl FetchSessions {
-    /// Creates a cache of at most `slots_max` sessions. `seed` determines their ids.
-    pub(crate) fn new(slots_max: usize, seed: u64) -> Self {
+    /// Creates a cache of at most `slots_max` sessions, with a limit of `bytes_max`. `seed` determines their ids.
+    pub(crate) fn new(slots_max: usize, bytes_max: usize, seed: u64) -> Self {
         Self {
             slots_max,
+            bytes_max,
             sessions: BTreeMap::new(),
             by_last_use: BTreeSet::new(),
             evictable: BTreeSet::new(),
-            partitions: 0,
+            memory: Ledger::default(),
             random: SplitMix64::seed_from_u64(seed),
         }
     }
@@ -173,10 +194,16 @@ impl FetchSessions {
             return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
         }
 
+        let before = session.memory;
         session.update(partitions, forgotten);
+        let mut fits = true;
+        if session.memory != before {
+            fits = session.memory <= before + self.memory.room(self.bytes_max, &session.owner, before, Demand::Ongoing);
+            self.memory.resize(&session.owner, before, session.memory);
+        }
+
         let size = session.order.len();
-        let others = self.partitions - session.cached_size;
-        if size > limits::FETCH_SESSION_PARTITIONS_MAX || others + size > limits::FETCH_SESSIONS_PARTITIONS_MAX {
+        if size > limits::FETCH_SESSION_PARTITIONS_MAX || !fits {
             // The client retries with a full fetch, which is served without a session.
             self.remove(request.id);
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
@@ -224,7 +251,8 @@ impl FetchSessions {
     /// Returns the numbers of sessions and cached partitions.
     #[cfg(test)]
     fn size(&self) -> (usize, usize) {
-        (self.sessions.len(), self.partitions)
+        assert_eq!(self.memory.total(), self.sessions.values().map(|session| session.memory).sum::<usize>());
+        (self.sessions.len(), self.sessions.values().map(|session| session.order.len()).sum())
     }
 
     /// Caches the partitions of a full fetch. Returns the new session's id, or [`NO_SESSION`] if there is no room.
@@ -239,7 +267,7 @@ impl FetchSessions {
         if partitions.is_empty() || partitions.len() > limits::FETCH_SESSION_PARTITIONS_MAX {
             return NO_SESSION;
         }
-        if !self.make_room(now_ms, partitions.len()) {
+        if !self.make_room(now_ms, owner, partitions) {
             return NO_SESSION;
         }
 
@@ -252,6 +280,7 @@ impl FetchSessions {
             order: BTreeMap::new(),
             positions: BTreeMap::new(),
             next_position: 0,
+            memory: SESSION_BYTES,
             cached_size: 0,
             is_evictable: false,
         };
@@ -260,22 +289,39 @@ impl FetchSessions {
         }
 
         let id = self.unused_id();
+        self.memory.resize(owner, 0, session.memory);
         self.sessions.insert(id, session);
         self.by_last_use.insert((now_ms, id));
         self.touch(id, now_ms);
         id
     }
 
-    /// Returns whether a new session of `size` partitions fits, after evicting at most one other.
-    fn make_room(&mut self, now_ms: u64, size: usize) -> bool {
-        if !self.has_room(size) {
-            self.evict_one(now_ms, size);
+    /// Returns whether a new session fits, after evicting at most one other.
+    fn make_room(&mut self, now_ms: u64, owner: &Principal, partitions: &[FetchPartition]) -> bool {
+        let bytes = SESSION_BYTES + partitions.iter().map(|it| PARTITION_BYTES + it.topic.memory()).sum::<usize>();
+        let fits = |cache: &Self| bytes <= cache.memory.room(cache.bytes_max, owner, 0, Demand::New);
+        if !fits(self) {
+            // Only a stale session gives up its memory. A smaller one would not free enough.
+            self.evict_one(now_ms, 0);
+        } else if self.sessions.len() >= self.slots_max {
+            self.evict_one(now_ms, partitions.len());
         }
-        self.has_room(size)
+        fits(self) && (self.sessions.len() < self.slots_max || self.evict_from_largest(owner, bytes))
     }
 
-    fn has_room(&self, size: usize) -> bool {
-        self.sessions.len() < self.slots_max && self.partitions + size <= limits::FETCH_SESSIONS_PARTITIONS_MAX
+    /// Evicts the least recently used session of the principal that holds the most, unless that would leave it with less
+    /// than `owner` has with `bytes` more. Returns whether it did.
+    fn evict_from_largest(&mut self, owner: &Principal, bytes: usize) -> bool {
+        let Some((largest, held)) = self.memory.largest().filter(|(largest, _)| *largest != owner) else {
+            return false;
+        };
+        let oldest = self.by_last_use.iter().find(|(_, id)| self.sessions[id].owner == *largest);
+        let &(_, id) = oldest.expect("a principal is charged only for its sessions");
+        if held - self.sessions[&id].memory < self.memory.held(owner) + bytes {
+            return false;
+        }
+        self.remove(id);
+        true
     }
 
     /// Evicts a stale session, or else an evictable one with fewer than `size` partitions, if there is one.
@@ -301,7 +347,6 @@ impl FetchSessions {
         if session.is_evictable {
             self.evictable.remove(&(session.cached_size, id));
         }
-        self.partitions = self.partitions - session.cached_size + session.order.len();
         session.cached_size = session.order.len();
         session.is_evictable = now_ms.saturating_sub(session.created_ms) > limits::FETCH_SESSION_EVICTION_MS;
         if session.is_evictable {
@@ -315,7 +360,7 @@ impl FetchSessions {
         if session.is_evictable {
             self.evictable.remove(&(session.cached_size, id));
         }
-        self.partitions -= session.cached_size;
+        self.memory.resize(&session.owner, session.memory, 0);
     }
 
     /// Draws a positive id that is not in use.
@@ -353,6 +398,7 @@ impl FetchSession {
 
         for key in forgotten {
             if let Some(position) = self.positions.remove(&key) {
+                self.memory -= PARTITION_BYTES + key.0.memory();
                 self.order.remove(&position);
             }
         }
@@ -363,6 +409,8 @@ impl FetchSession {
         let high_watermark = if state.error.is_none() { state.high_watermark } else { Offset::NONE };
         if let Some(position) = self.positions.insert(key(&requested), self.next_position) {
             self.order.remove(&position);
+        } else {
+            self.memory += PARTITION_BYTES + requested.topic.memory();
         }
         self.order.insert(
             self.next_position,

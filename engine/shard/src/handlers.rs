@@ -18,6 +18,7 @@
 pub(crate) mod access;
 mod client_info;
 pub(crate) mod delayed;
+mod described;
 mod gather;
 mod leader_endpoints;
 pub(crate) mod messages;

@@ -4,7 +4,7 @@
 //! - An operation is removed exactly once. Its deadline and watches are removed with it; its other registrations are
 //!   discarded when they fire.
 //! - Each event finds its waiters through an index. Only [`Purgatory::insert_short_lived`] causes a scan, once per timeout.
-//! - The size is bounded by the per-connection limits in [`corelog_base::limits`].
+//! - [`Purgatory::bytes`] is the sum of the weights of all operations. The server keeps it bounded.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -28,6 +28,7 @@ pub(crate) struct Purgatory<T> {
     watches: BTreeMap<(PartitionId, RequestId), usize>,
     reads: BTreeMap<ReadId, ReadWaiter>,
     proposals: BTreeMap<ProposalId, Vec<RequestId>>,
+    bytes: usize,
 }
 
 /// An operation that waits for a disk read or timestamp lookup.
@@ -53,6 +54,8 @@ struct Deadlines {
 #[derive(Debug)]
 struct Entry<T> {
     operation: T,
+    /// The bytes that are kept for as long as the operation waits.
+    weight: usize,
     deadline: Option<Instant>,
     /// Whether `deadline` is missing from the index.
     is_unindexed: bool,
@@ -69,6 +72,7 @@ impl<T> Default for Purgatory<T> {
             watches: BTreeMap::new(),
             reads: BTreeMap::new(),
             proposals: BTreeMap::new(),
+            bytes: 0,
         }
     }
 }
@@ -82,25 +86,47 @@ impl<T> Purgatory<T> {
         self.by_id.len()
     }
 
-    /// Adds an operation with an optional monotonic deadline.
-    pub(crate) fn insert(&mut self, id: RequestId, operation: T, deadline: Option<Instant>) {
+    /// Returns the total weight.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Iterates over the operations with their weights, in no particular order.
+    pub(crate) fn weights(&self) -> impl Iterator<Item = (RequestId, usize)> {
+        self.by_id.iter().map(|(id, key)| (*id, self.entries[*key].weight))
+    }
+
+    /// Adds to the weight of an operation, if it exists.
+    pub(crate) fn add_weight(&mut self, id: RequestId, bytes: usize) {
+        if let Some(entry) = self.entry(id) {
+            entry.weight += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    /// Adds an operation that holds `weight` bytes, with an optional monotonic deadline.
+    pub(crate) fn insert(&mut self, id: RequestId, operation: T, weight: usize, deadline: Option<Instant>) {
         if let Some(deadline) = deadline {
             self.deadlines.indexed.insert((deadline, id));
         }
-        self.insert_entry(id, Entry { operation, deadline, is_unindexed: false, watched: Vec::new() });
+        self.insert_entry(id, Entry { operation, weight, deadline, is_unindexed: false, watched: Vec::new() });
     }
 
     /// Like [`Self::insert`], but cheaper for an operation that usually ends long before its deadline. The deadline must be
     /// distant, because all operations are scanned when the earliest such deadline passes.
     #[inline]
-    pub(crate) fn insert_short_lived(&mut self, id: RequestId, operation: T, deadline: Instant) {
+    pub(crate) fn insert_short_lived(&mut self, id: RequestId, operation: T, weight: usize, deadline: Instant) {
         self.deadlines.unindexed += 1;
         self.deadlines.unindexed_from = Some(self.deadlines.unindexed_from.map_or(deadline, |from| from.min(deadline)));
-        self.insert_entry(id, Entry { operation, deadline: Some(deadline), is_unindexed: true, watched: Vec::new() });
+        self.insert_entry(
+            id,
+            Entry { operation, weight, deadline: Some(deadline), is_unindexed: true, watched: Vec::new() },
+        );
     }
 
     #[inline]
     fn insert_entry(&mut self, id: RequestId, entry: Entry<T>) {
+        self.bytes += entry.weight;
         let key = self.entries.insert(entry);
         let before = self.by_id.insert(id, key);
         assert!(before.is_none(), "operation inserted twice");
@@ -113,7 +139,9 @@ impl<T> Purgatory<T> {
     /// Removes an operation with its deadline and watches.
     pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
         let key = self.by_id.remove(&id)?;
-        Self::unregister(&mut self.deadlines, &mut self.watches, id, &mut self.entries[key]);
+        let entry = &mut self.entries[key];
+        self.bytes -= entry.weight;
+        Self::unregister(&mut self.deadlines, &mut self.watches, id, entry);
         Some(self.entries.remove(key).operation)
     }
 
@@ -277,9 +305,9 @@ mod tests {
     #[test]
     fn deadlines_pass_in_order_and_once() {
         let mut purgatory = Purgatory::default();
-        purgatory.insert(id(1, 0), "late", Some(Instant(20)));
-        purgatory.insert(id(1, 1), "early", Some(Instant(10)));
-        purgatory.insert(id(1, 2), "never", None);
+        purgatory.insert(id(1, 0), "late", 0, Some(Instant(20)));
+        purgatory.insert(id(1, 1), "early", 0, Some(Instant(10)));
+        purgatory.insert(id(1, 2), "never", 0, None);
         assert_eq!(purgatory.next_deadline(), Some(Instant(10)));
         assert_eq!(purgatory.next_expired(Instant(9)), None);
         assert_eq!(purgatory.next_expired(Instant(30)), Some(id(1, 1)));
@@ -295,16 +323,16 @@ mod tests {
     fn short_lived_operations_expire_on_time() {
         let mut purgatory = Purgatory::default();
         for (number, deadline) in [(0, 10), (1, 40), (2, 20)] {
-            purgatory.insert_short_lived(id(1, number), (), Instant(deadline));
+            purgatory.insert_short_lived(id(1, number), (), 0, Instant(deadline));
         }
-        purgatory.insert(id(2, 0), (), Some(Instant(30)));
+        purgatory.insert(id(2, 0), (), 0, Some(Instant(30)));
         purgatory.take(id(1, 0));
         assert_eq!((purgatory.next_deadline(), purgatory.next_expired(Instant(10))), (Some(Instant(10)), None));
         assert_eq!(purgatory.next_deadline(), Some(Instant(20)));
-        purgatory.insert_short_lived(id(1, 3), (), Instant(35));
+        purgatory.insert_short_lived(id(1, 3), (), 0, Instant(35));
         let expired: Vec<_> = core::iter::from_fn(|| purgatory.next_expired(Instant(39))).collect();
         assert_eq!(expired, [id(1, 2), id(2, 0), id(1, 3)]);
-        purgatory.insert_short_lived(id(1, 4), (), Instant(50));
+        purgatory.insert_short_lived(id(1, 4), (), 0, Instant(50));
         purgatory.ids().into_iter().for_each(|id| assert!(purgatory.take(id).is_some()));
         assert_eq!((purgatory.next_deadline(), purgatory.size()), (None, (0, 0, 0)));
     }
@@ -316,7 +344,7 @@ mod tests {
         for (number, point) in
             [AckPoint::of(5, fsync), AckPoint::of(6, fsync), AckPoint::of(5, Durability::Write)].into_iter().enumerate()
         {
-            purgatory.insert(id(1, number as u64), number, None);
+            purgatory.insert(id(1, number as u64), number, 0, None);
             purgatory.wait_for_ack(id(1, number as u64), point);
         }
         let reached =
@@ -334,7 +362,7 @@ mod tests {
         let hot = PartitionId(7);
         let cold = PartitionId(8);
         for number in 0..3 {
-            purgatory.insert(id(number, 0), number, Some(Instant(100)));
+            purgatory.insert(id(number, 0), number, 0, Some(Instant(100)));
             purgatory.watch(id(number, 0), hot, 4);
         }
         purgatory.watch(id(1, 0), cold, 5);
@@ -353,7 +381,7 @@ mod tests {
     #[test]
     fn reads_and_proposals_find_their_waiters() {
         let mut purgatory = Purgatory::default();
-        purgatory.insert(id(1, 0), (), None);
+        purgatory.insert(id(1, 0), (), 0, None);
         let awaited = ReadWaiter { id: id(1, 0), index: 2, bytes: 7 };
         purgatory.wait_for_read(ReadId(3), awaited);
         assert_eq!(purgatory.take_read_waiter(ReadId(3)), Some(awaited));
@@ -368,7 +396,7 @@ mod tests {
     #[should_panic(expected = "inserted twice")]
     fn inserting_twice_panics() {
         let mut purgatory = Purgatory::default();
-        purgatory.insert(id(1, 0), (), None);
-        purgatory.insert(id(1, 0), (), None);
+        purgatory.insert(id(1, 0), (), 0, None);
+        purgatory.insert(id(1, 0), (), 0, None);
     }
 }

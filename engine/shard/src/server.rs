@@ -13,6 +13,7 @@ mod affinity;
 mod authentication;
 mod connection;
 mod connections;
+mod delayed_memory;
 mod drains;
 mod isolation;
 mod metadata_writes;
@@ -46,6 +47,7 @@ use corelog_partition::transaction_writes::Verdict;
 use corelog_partition::{Fetched, LogEvents, PartitionId, ReadOwner};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::{ErrorCode, ErrorCounts};
+use delayed_memory::DelayedMemory;
 use drains::Drains;
 use isolation::Isolation;
 use metadata_writes::MetadataWriteQueue;
@@ -82,6 +84,7 @@ pub(crate) struct KafkaServer {
     forwarded: ForwardedRequests,
     metadata_writes: MetadataWriteQueue,
     memory: ReadMemory,
+    delayed_memory: DelayedMemory,
     /// Long polls that have ended and wait for their turn to read, in order.
     woken: VecDeque<RequestId>,
     /// The number of those that have had their turn in this iteration.
@@ -107,8 +110,10 @@ struct RejectionCount {
 }
 
 impl KafkaServer {
-    pub(crate) fn new(config: &BrokerConfig) -> Self {
-        Self { authenticator: Authenticator::new(config), ..Self::default() }
+    pub(crate) fn new(config: &BrokerConfig, shards: u32) -> Self {
+        let limit = config.memory.shard_part(limits::DELAYED_MEMORY_DIVISOR, shards);
+        let delayed_memory = DelayedMemory { limit, added_bytes: 0 };
+        Self { authenticator: Authenticator::new(config), delayed_memory, ..Self::default() }
     }
 
     /// Registers a connection. Its session already has a principal if the client presented a certificate.
@@ -222,6 +227,7 @@ impl KafkaServer {
             self.log_and_close(env, id, LogLevel::Warn, reason);
         } else if had_backlog {
             update_input(&mut env.cx, id, connection);
+            self.charge_backlog(env, id, 1);
         } else {
             self.dispatch_next(env, id);
         }
@@ -433,6 +439,7 @@ impl KafkaServer {
     /// Dispatches queued requests, one per connection at a time.
     pub(crate) fn poll_requests(&mut self, env: &mut Env<'_>) {
         self.scheduler.renew_budget();
+        env.services.described.reset();
         for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
             // A metadata write is validated only while no proposal is in flight.
             let write = if self.purgatory.awaits_proposals() { None } else { self.metadata_writes.pop() };
@@ -509,8 +516,15 @@ impl KafkaServer {
 
     /// Dispatches the next request in a connection's backlog, if the scheduler admits it.
     fn dispatch_next(&mut self, env: &mut Env<'_>, id: ConnectionId) {
+        let connections = self.connections.len();
         let Some(connection) = self.connections.get(id) else { return };
         if !self.scheduler.admit(&mut env.cx, id, connection, &self.memory, &self.forwarded) {
+            update_input(&mut env.cx, id, connection);
+            return self.charge_backlog(env, id, 1);
+        }
+        let limit = self.delayed_memory.limit;
+        if self.purgatory.bytes() > limit && connection.held_bytes() > limit / connections {
+            // Retried when one of its requests completes.
             return update_input(&mut env.cx, id, connection);
         }
         if self.drains.is_active() && self.drains.hold(&env.cx, id, connection) {
@@ -536,8 +550,50 @@ impl KafkaServer {
             }
         }
 
+        let has_backlog = connection.has_backlog();
         self.dispatch(env, &request);
         self.flush(env, id);
+        if has_backlog {
+            self.charge_backlog(env, id, usize::MAX);
+        }
+        self.limit_delayed(env);
+    }
+
+    /// Charges the last `frames` of a connection's backlog to the request that they wait for.
+    fn charge_backlog(&mut self, env: &mut Env<'_>, id: ConnectionId, frames: usize) {
+        let Some(connection) = self.connections.get_open(id) else { return };
+        let Some(number) = connection.oldest() else { return };
+        let request = RequestId { connection: id, number };
+        if self.purgatory.get_mut(request).is_some() {
+            let bytes = connection.unpool_backlog(frames);
+            self.purgatory.add_weight(request, bytes);
+            self.delayed_memory.added_bytes += bytes;
+            self.limit_delayed(env);
+        }
+    }
+
+    /// Enforces the limit of [`delayed_memory`].
+    #[inline]
+    fn limit_delayed(&mut self, env: &mut Env<'_>) {
+        if self.delayed_memory.poll_ranking(self.purgatory.bytes()) {
+            self.shed_delayed(env);
+        }
+    }
+
+    #[cold]
+    fn shed_delayed(&mut self, env: &mut Env<'_>) {
+        let limit = self.delayed_memory.limit;
+        for connection in delayed_memory::excess(&self.purgatory, &mut self.connections, limit) {
+            let Some(number) = self.connections.get_open(connection).and_then(|it| it.oldest()) else { continue };
+            let id = RequestId { connection, number };
+            if matches!(self.purgatory.get_mut(id), Some(Delayed::Fetch(_) | Delayed::ShareFetch(_))) {
+                self.trigger(env, id, Trigger::Interrupted(Interrupted));
+            }
+        }
+
+        for connection in delayed_memory::excess(&self.purgatory, &mut self.connections, 2 * limit) {
+            self.reject(env, connection, "waiting requests use too much memory, and its own are among the largest");
+        }
     }
 
     /// Applies a step of an authentication. Unless it closes the connection, its request is the only one in flight.
@@ -662,6 +718,10 @@ impl KafkaServer {
                 response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
                 if response.has_records {
                     connection.last_progress = now;
+                } else if self.memory.is_overrun(&env.cx)
+                    && response.pieces.iter().map(Piece::memory).sum::<usize>() > limits::SMALL_RESPONSE_BYTES
+                {
+                    return self.reject(env, id.connection, "unread responses leave no memory for a large one");
                 }
 
                 let throttle_ms = response.throttle_ms();
@@ -687,11 +747,20 @@ impl KafkaServer {
             HandlerResult::Forward(shard) => {
                 connection.expect("requests are forwarded only once").set_weight(id.number, original().frame.len());
                 self.forwarded.forward(env, shard, original().clone());
-                self.purgatory.insert(id, Forwarded::default().into(), None);
+
+                // During a rebalance the frame is gone, and the group is charged for its contents.
+                let frame = &original().frame;
+                let weight =
+                    if ApiSpec::of_frame(frame).is_some_and(|api| api.awaits_rebalance) { 0 } else { frame.len() };
+                self.delayed_memory.added_bytes += weight;
+                self.purgatory.insert(id, Forwarded::default().into(), weight, None);
             }
             HandlerResult::Delay(mut operation, registrations) => {
+                let mut weight = 0;
                 if let Some(connection) = connection {
-                    connection.set_weight(id.number, registrations.weight);
+                    weight = size_of::<Delayed>() + registrations.weight;
+                    connection.set_weight(id.number, weight);
+                    self.delayed_memory.added_bytes += weight;
 
                     // A producer that keeps writing to one other shard is cheaper to serve there.
                     if let Delayed::Produce(produce) = &operation
@@ -715,8 +784,10 @@ impl KafkaServer {
                 }
 
                 match (&operation, registrations.deadline) {
-                    (Delayed::Produce(_), Some(deadline)) => self.purgatory.insert_short_lived(id, operation, deadline),
-                    (_, deadline) => self.purgatory.insert(id, operation, deadline),
+                    (Delayed::Produce(_), Some(deadline)) => {
+                        self.purgatory.insert_short_lived(id, operation, weight, deadline)
+                    }
+                    (_, deadline) => self.purgatory.insert(id, operation, weight, deadline),
                 }
                 self.register(id, registrations);
             }

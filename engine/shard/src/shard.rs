@@ -104,7 +104,7 @@ impl Shard {
         assert_eq!(superblock.is_some(), topology.is_metadata_shard(), "only the metadata shard owns the superblock");
 
         let node = BrokerId(config.node_id);
-        let server = KafkaServer::new(&config);
+        let server = KafkaServer::new(&config, topology.shard_count);
         let sync = ShardSync::new(topology);
         let quotas = Quotas::new(metadata.image(), &config, topology.shard_count);
         for (resource, configs) in metadata.image().resource_configs() {

@@ -136,7 +136,7 @@ impl Appender {
                 Ok(SequenceCheck::UnknownProducer) => {
                     cx.refusals.check_first_batch(cx.now.monotonic, partition, producer)?;
                     cx.refusals.check(cx.now.monotonic, partition, producer)?;
-                    if cx.producer_limit.is_full() || partition.refuses_new_producers {
+                    if !cx.producer_limit.admits(partition) {
                         return Err(AppendError::TooManyProducers);
                     }
                 }
@@ -169,7 +169,7 @@ impl Appender {
 
         if validated.is_transactional
             && partition.open_transaction(validated.producer_id).is_none()
-            && !cx.producer_limit.can_open(partitions)
+            && !cx.producer_limit.can_open(partitions, partition.topic_id())
         {
             return Err(AppendError::TooManyTransactions);
         }
@@ -392,7 +392,7 @@ impl Appender {
         let position = log.active().len;
         let producers_before = log.producers.len();
         cx.tails.append(log, new, journaled, pieces, cx.now.wall_ms);
-        cx.producer_limit.add(log.producers.len() - producers_before);
+        cx.producer_limit.add(log, log.producers.len() - producers_before);
 
         match route {
             PayloadRoute::Copied => {}

@@ -7,21 +7,24 @@
 //! |---|---|
 //! | above 1/2 of the limit | the producers that have been idle for the retry window are evicted, oldest first |
 //! | above 7/8 | so are recovered and copied producers that are that old by their timestamps |
-//! | the limit | the partitions that the shard leads or follows refuse new producers |
-//! | above 5/4 | states without a batch are evicted |
+//! | the limit | the topics with [the most states](fair_limit) refuse new producers, whether the shard leads or follows them |
+//! | 5/4 | all topics do, and states without a batch are evicted |
 //! | 3/2 | followers stop copying a partition at a new producer |
 //!
 //! Eviction starts early because a restart renews every window, and must leave room for new producers. Producers with an
-//! open transaction are never evicted; instead, a leader refuses to open transactions beyond half of the limit.
+//! open transaction are never evicted; instead, half of the limit applies to open transactions, by the same rule.
 
 use alloc::format;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::{self, Ledger};
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
 use corelog_base::types::{Instant, Micros, Now};
+use corelog_wire::ids::TopicId;
 
 use crate::LogLimits;
+use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{LastWrite, Producer};
 use crate::log_table::LogTable;
 
@@ -36,8 +39,8 @@ const SCANS: usize = 32;
 pub(crate) struct ProducerLimit {
     pub(crate) limit: usize,
     pub(crate) retry_window: Micros,
-    /// Upper bound on the number of producers; exact after a scan.
-    count: usize,
+    /// Upper bound on the number of producers of each topic; exact after a scan.
+    states: Ledger<TopicId>,
     /// Likewise for open transactions.
     open: usize,
     /// The result of the last scan.
@@ -53,7 +56,7 @@ impl ProducerLimit {
         Self {
             limit: limits.producers_max.unwrap_or(by_memory.max(PRODUCER_STATE_LIMIT_MIN)),
             retry_window: Micros::from_millis(limits.producer_expiration_min_ms),
-            count: 0,
+            states: Ledger::default(),
             open: 0,
             scanned_count: 0,
             next_scan: Instant::ZERO,
@@ -61,8 +64,11 @@ impl ProducerLimit {
         }
     }
 
-    pub(crate) fn add(&mut self, producers: usize) {
-        self.count += producers;
+    #[inline]
+    pub(crate) fn add(&mut self, log: &PartitionLog, producers: usize) {
+        if producers > 0 {
+            self.states.resize(&log.topic_id(), 0, producers);
+        }
     }
 
     pub(crate) fn add_open(&mut self, transactions: usize) {
@@ -74,24 +80,40 @@ impl ProducerLimit {
         self.next_scan = Instant::ZERO;
     }
 
-    /// Returns whether leaders must refuse new producers.
+    /// Returns whether this shard and the followers of `log` have room for another producer of its topic.
+    pub(crate) fn admits(&self, log: &PartitionLog) -> bool {
+        let held = self.states.held(&log.topic_id());
+        let fits_followers = log.follower_producer_reserve.is_none_or(|reserve| held < reserve as usize);
+        fits_followers && fair_limit::room(self.limit, self.states.total(), held) > 0
+    }
+
+    /// Returns the number of states that are left for small topics, or `None` below the limit.
     #[inline]
-    pub(crate) fn is_full(&self) -> bool {
-        self.count >= self.limit
+    pub(crate) fn reserve(&self) -> Option<usize> {
+        self.is_full().then(|| fair_limit::free_reserve(self.limit, self.states.total()))
+    }
+
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.states.total() >= self.limit
     }
 
     /// Returns whether followers must wait too. Their margin covers the time until their leaders learn of the limit.
     #[inline]
     pub(crate) fn is_full_for_followers(&self) -> bool {
-        self.count >= self.limit + self.limit / 2
+        self.states.total() >= self.limit + self.limit / 2
     }
 
-    /// Returns whether another transaction may be opened.
-    pub(crate) fn can_open(&mut self, partitions: &LogTable) -> bool {
-        if self.open >= self.limit / 2 {
-            self.count_open(partitions);
+    /// Returns whether another transaction may be opened in `topic`.
+    pub(crate) fn can_open(&mut self, partitions: &LogTable, topic: TopicId) -> bool {
+        let limit = self.limit / 2;
+        if self.open < limit {
+            return true;
         }
-        self.open < self.limit / 2
+
+        let of_topic = partitions.iter().filter(|log| log.topic_id() == topic);
+        let held = of_topic.map(|log| log.producers.open_transactions()).sum();
+        fair_limit::room(limit, self.count_open(partitions), held) > 0
     }
 
     /// Returns the number of open transactions, counting each partition.
@@ -105,10 +127,10 @@ impl ProducerLimit {
     /// Evicts idle producers if there are many.
     #[inline]
     pub(crate) fn poll(&mut self, now: Now, partitions: &mut LogTable, actions: &mut Vec<Action>) {
-        if self.count <= self.limit / 2 {
+        if self.states.total() <= self.limit / 2 {
             return;
         }
-        if self.next_scan <= now.monotonic || self.count > self.scanned_count + self.limit / SCANS {
+        if self.next_scan <= now.monotonic || self.states.total() > self.scanned_count + self.limit / SCANS {
             self.scan(now, partitions, actions);
             self.warn_if_full(now.monotonic, actions);
         }
@@ -116,19 +138,19 @@ impl ProducerLimit {
 
     #[cold]
     fn scan(&mut self, now: Now, partitions: &mut LogTable, actions: &mut Vec<Action>) {
-        self.count = 0;
+        self.states = Ledger::default();
         for log in partitions.iter_mut() {
             log.producers.start_windows(now.monotonic);
-            self.count += log.producers.len();
+            self.add(log, log.producers.len());
         }
 
         // Each stage evicts an extra eighth to amortize the scan.
         let limit = self.limit;
         let window = self.retry_window;
-        if self.count > limit / 2 {
+        if self.states.total() > limit / 2 {
             self.evict(now, partitions, limit * 3 / 8, |producer, _| producer.idle_since(now.monotonic, window));
         }
-        if self.count > limit * 7 / 8 {
+        if self.states.total() > limit * 7 / 8 {
             // Without this, a replica that reads a long history would take all of its producers for active ones.
             self.evict(now, partitions, limit * 3 / 4, |producer, newest_ms| {
                 let age_ms = newest_ms.saturating_sub(producer.last_timestamp_ms);
@@ -137,19 +159,19 @@ impl ProducerLimit {
                 (is_old && !is_observed).then_some(producer.last_timestamp_ms)
             });
         }
-        if self.count > limit + limit / 4 {
+        if self.states.total() > limit + limit / 4 {
             // Markers cannot be refused, and must not use up the followers' margin. The states that they create have no
             // batch that could be retried.
-            let count_before = self.count;
+            let count_before = self.states.total();
             self.evict(now, partitions, limit, |producer, _| {
                 producer.batches.is_empty().then_some(producer.last_timestamp_ms)
             });
-            if self.count < count_before {
+            if self.states.total() < count_before {
                 actions.push(Action::Mark(Mark::MarkerStatesEvicted));
             }
         }
 
-        self.scanned_count = self.count;
+        self.scanned_count = self.states.total();
         self.next_scan = now.monotonic.saturating_add(Micros(window.0 / SCANS as u64));
     }
 
@@ -172,14 +194,14 @@ impl ProducerLimit {
                 }
             }
         }
-        let Some(last_surplus) = (self.count - target).min(ranks.len()).checked_sub(1) else { return };
+        let Some(last_surplus) = (self.states.total() - target).min(ranks.len()).checked_sub(1) else { return };
         let cutoff = *ranks.select_nth_unstable(last_surplus).1;
 
-        self.count = 0;
+        self.states = Ledger::default();
         for log in partitions.iter_mut() {
             let newest_ms = log.producers.newest_timestamp_ms().min(now.wall_ms);
             log.remove_producers(|producer| rank(producer, newest_ms).is_some_and(|rank| rank <= cutoff));
-            self.count += log.producers.len();
+            self.add(log, log.producers.len());
         }
     }
 
@@ -187,11 +209,14 @@ impl ProducerLimit {
         if !self.is_full() || now < self.next_warning {
             return;
         }
+        let Some((topic, held)) = self.states.largest() else { return };
         self.next_warning = now.saturating_add(WARNING_INTERVAL);
         let message = format!(
             "refusing new idempotent producers: the shard has {} producer states that may still be needed, and its \
-             limit is {}; reuse producers, increase --memory or lower corelog.producer.id.expiration.min.ms",
-            self.count, self.limit
+             limit is {}; the topic with id {topic} has {held}; reuse producers, \
+             increase --memory or lower corelog.producer.id.expiration.min.ms",
+            self.states.total(),
+            self.limit
         );
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }

@@ -23,7 +23,7 @@ use crate::log::producer_state::{BATCHES_KEPT, ProducerBatch, add_to_sequence, p
 /// Age at which a generation of refusals is replaced. A refusal is kept for one to two such periods.
 const GENERATION_AGE_MAX: Micros = Micros::from_secs(300);
 
-/// Time for which every gap is retriable after a refusal that was forgotten for lack of memory.
+/// Time for which every gap in a topic is retriable after one of its refusals was forgotten for lack of memory.
 const OVERFLOW_PERIOD: Micros = Micros::from_secs(60);
 
 /// Time after a leader change within which the requests to the previous leader fail: librdkafka's `socket.timeout.ms`.
@@ -96,7 +96,9 @@ pub(crate) struct Refusals {
     generation_len_max: usize,
     /// The time at which `current` replaced `previous`.
     rotated_at: Instant,
-    /// Until then, a gap may follow a refusal that was forgotten.
+    /// Until then, a gap in the topic may follow a refusal that was forgotten.
+    overflows: BTreeMap<RefusedTopic, Instant>,
+    /// Likewise for all topics, after `overflows` was full.
     overflow_until: Instant,
     /// Until then, an unknown producer may have sent its first batch to another leader.
     leader_change_until: Instant,
@@ -109,6 +111,7 @@ impl Refusals {
             previous: BTreeMap::new(),
             generation_len_max,
             rotated_at: Instant::ZERO,
+            overflows: BTreeMap::new(),
             overflow_until: Instant::ZERO,
             leader_change_until: Instant::ZERO,
         }
@@ -203,7 +206,9 @@ impl Refusals {
     /// It follows a refused batch. The error is retriable unless the producer has evidently dropped that batch.
     #[cold]
     pub(crate) fn check(&mut self, now: Instant, log: &PartitionLog, batch: ProducerBatch) -> Result<(), AppendError> {
+        let mut has_overflowed = now < self.overflow_until;
         for key in Key::both(log, batch.producer_id) {
+            has_overflowed |= self.overflows.get(&key.topic).is_some_and(|until| now < *until);
             let Some(refusal) = self.get_mut(&key) else { continue };
             if refusal.epoch != batch.producer_epoch || !precedes(refusal.first, batch.base_sequence) {
                 continue;
@@ -217,7 +222,7 @@ impl Refusals {
             return Err(AppendError::FollowsRefusal { is_disk_full: refusal.is_disk_full });
         }
 
-        if now < self.overflow_until && batch.base_sequence > 0 {
+        if has_overflowed && batch.base_sequence > 0 {
             return Err(AppendError::FollowsRefusal { is_disk_full: false });
         }
         Ok(())
@@ -262,9 +267,14 @@ impl Refusals {
     }
 
     fn rotate(&mut self, now: Instant) {
-        if !self.previous.is_empty() {
-            self.overflow_until = self.rotated_at + OVERFLOW_PERIOD;
+        let until = self.rotated_at + OVERFLOW_PERIOD;
+        self.overflows.extend(self.previous.keys().map(|key| (key.topic, until)));
+        self.overflows.retain(|_, until| now < *until);
+        if self.overflows.len() > self.generation_len_max {
+            self.overflows.clear();
+            self.overflow_until = until;
         }
+
         self.previous = core::mem::take(&mut self.current);
         self.rotated_at = now;
     }
@@ -361,6 +371,18 @@ mod tests {
             }
         }
         assert_eq!(refusals.check(NOW, &log(), batch(0, 4)), Err(AppendError::OutOfOrderSequence(batch(0, 4), 3)));
+    }
+
+    #[test]
+    fn overflow_affects_other_topics_only_if_there_are_too_many_to_list() {
+        for (topics, expected) in [(2, Ok(())), (100, RETRY)] {
+            let mut refusals = refused(TOPIC, &[]);
+            for index in 0..100 {
+                let topic = RefusedTopic::Name(index as u32 % topics);
+                refusals.record(NOW, topic, index, batch(0, 0), ErrorCode::NOT_ENOUGH_REPLICAS);
+            }
+            assert_eq!(refusals.check(NOW, &log(), batch(0, 4)), expected);
+        }
     }
 
     #[test]

@@ -797,16 +797,17 @@ impl LogStore {
         self.partitions[id].compaction.retained_from = offset;
     }
 
-    /// Makes appends refuse new idempotent producers, whatever room this shard has for them, or lifts that restriction.
+    /// Sets the smallest [`Self::producer_reserve`] among a partition's followers. Appends refuse new idempotent producers
+    /// while its topic has that many states on this shard.
     #[inline]
-    pub fn set_refuses_new_producers(&mut self, id: PartitionId, refuses: bool) {
-        self.partitions[id].refuses_new_producers = refuses;
+    pub fn set_follower_producer_reserve(&mut self, id: PartitionId, reserve: Option<u32>) {
+        self.partitions[id].follower_producer_reserve = reserve;
     }
 
-    /// Returns whether this shard has no room for new idempotent producers.
+    /// Returns the number of producer states that are left for small topics, or `None` if the shard is below its limit.
     #[inline]
-    pub fn is_at_producer_limit(&self) -> bool {
-        self.producer_limit.is_full()
+    pub fn producer_reserve(&self) -> Option<usize> {
+        self.producer_limit.reserve()
     }
 
     /// Reports a partition in [`LogEvents::advanced`].
@@ -1333,7 +1334,7 @@ impl LogStore {
     pub(crate) fn account_recovered(&mut self, id: PartitionId) {
         self.tails.add(&mut self.partitions[id]);
         let partition = &self.partitions[id];
-        self.producer_limit.add(partition.producers.len());
+        self.producer_limit.add(partition, partition.producers.len());
         self.producer_limit.add_open(partition.producers.open_transactions());
 
         // No journal file may be recycled while it holds an unflushed batch of the partition.

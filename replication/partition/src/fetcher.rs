@@ -123,7 +123,7 @@ struct Session {
     /// The state of the disk that the leader knows.
     is_disk_low: bool,
     /// The state of the producer limit that the leader knows.
-    is_at_producer_limit: bool,
+    producer_reserve_bits: Option<u8>,
     ping_at: Instant,
     /// In the future while an oversized frame is due.
     received_at: Instant,
@@ -220,7 +220,7 @@ impl Fetchers {
             unused: 0,
             throttle: None,
             is_disk_low: false,
-            is_at_producer_limit: false,
+            producer_reserve_bits: None,
             ping_at: cx.now.monotonic + PING_INTERVAL,
             received_at: cx.now.monotonic,
         });
@@ -431,14 +431,14 @@ impl Session {
         let credit = (window - self.outstanding).max(0);
         let is_ping = self.ping_at <= cx.now.monotonic;
         let is_disk_low = cx.logs.is_disk_low();
-        let is_at_producer_limit = cx.logs.is_at_producer_limit();
+        let producer_reserve_bits = cx.logs.producer_reserve().map(|it| (usize::BITS - it.leading_zeros()) as u8);
 
         // A little credit is not worth a request of its own.
         let has_entries =
             !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
         let is_known = self.throttle == throttle
             && self.is_disk_low == is_disk_low
-            && self.is_at_producer_limit == is_at_producer_limit;
+            && self.producer_reserve_bits == producer_reserve_bits;
         if !has_entries && !is_ping && credit < window / 4 && is_known {
             return None;
         }
@@ -447,7 +447,7 @@ impl Session {
         self.unused += credit;
         self.throttle = throttle;
         self.is_disk_low = is_disk_low;
-        self.is_at_producer_limit = is_at_producer_limit;
+        self.producer_reserve_bits = producer_reserve_bits;
         if is_ping {
             self.ping_at = cx.now.monotonic + PING_INTERVAL;
         }
@@ -458,7 +458,8 @@ impl Session {
             throttle,
             is_ping,
             is_disk_low,
-            is_at_producer_limit,
+            is_at_producer_limit: producer_reserve_bits.is_some(),
+            producer_reserve_bits: producer_reserve_bits.unwrap_or(0),
             ..Request::default()
         };
         request.cancellations.extend(take_some(&mut self.to_cancel));

@@ -163,7 +163,7 @@ impl FollowerSessions {
     pub(crate) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, id: ConnectionId) {
         let Some(session) = self.sessions.remove(&id) else { return };
         self.update_low_disk_brokers(table);
-        table.set_at_producer_limit(cx.logs, id, false);
+        table.set_producer_reserve(cx.logs, id, None);
 
         for partition in table.ids() {
             if let Some(follower) = table.leader_mut(partition).and_then(|leader| leader.follower(session.follower))
@@ -299,8 +299,8 @@ impl Session {
         if self.is_disk_low && !table.avoided.low_disk.contains(&self.follower) {
             table.avoided.low_disk.push(self.follower);
         }
-        table.set_at_producer_limit(cx.logs, self.connection, request.is_at_producer_limit);
-        if request.is_at_producer_limit && !cx.logs.is_at_producer_limit() {
+        table.set_producer_reserve(cx.logs, self.connection, request.producer_reserve());
+        if request.is_at_producer_limit && cx.logs.producer_reserve().is_none() {
             cx.actions.push(Action::Mark(Mark::FollowerAtProducerLimit));
         }
 

@@ -61,8 +61,10 @@ pub struct Request {
     pub(crate) is_ping: bool,
     /// The follower's disk is nearly full.
     pub(crate) is_disk_low: bool,
-    /// The follower's shard has no room for new idempotent producers. In 0.2.0 this byte is padding, which is zero.
+    /// The follower's shard has reached its limit on producer states. In 0.2.0 this byte is padding, which is zero.
     pub(crate) is_at_producer_limit: bool,
+    /// At that limit, the bit length of the number of states that are left for small topics. Padding up to 0.4.0.
+    pub(crate) producer_reserve_bits: u8,
     pub(crate) subscriptions: Vec<Subscription>,
     pub(crate) acks: Vec<Ack>,
     pub(crate) cancellations: Vec<StreamId>,
@@ -143,6 +145,12 @@ pub(crate) enum ProtocolError {
 }
 
 impl Request {
+    /// Returns a lower bound of the follower's reserve of producer states, or `None` if it is below its limit.
+    #[inline]
+    pub(crate) fn producer_reserve(&self) -> Option<u32> {
+        self.is_at_producer_limit.then(|| (1 << self.producer_reserve_bits.min(31)) / 2)
+    }
+
     pub(crate) fn encode(&self) -> Pieces {
         Pieces::from_iter([header(MessageKind::Replication, self, 0)])
     }
@@ -360,13 +368,15 @@ mod tests {
     }
 
     #[test]
-    fn producer_limit_occupies_only_a_padding_byte_of_the_released_request() {
+    fn producer_limit_occupies_only_padding_bytes_of_the_released_request() {
         let released = frame(sample_request().encode());
-        let at_limit = Request { is_at_producer_limit: true, ..sample_request() };
+        let at_limit = Request { is_at_producer_limit: true, producer_reserve_bits: 9, ..sample_request() };
         let extended = frame(at_limit.encode());
 
         assert_eq!(released.len(), extended.len());
-        assert_eq!(released.iter().zip(&extended).filter(|(old, new)| old != new).count(), 1);
+        assert_eq!(released.iter().zip(&extended).filter(|(old, new)| old != new).count(), 2);
+        assert_eq!(at_limit.producer_reserve(), Some(256));
+        assert_eq!(Request { is_at_producer_limit: true, ..sample_request() }.producer_reserve(), Some(0));
         assert_eq!(Request::decode(&extended), Ok(at_limit));
     }
 

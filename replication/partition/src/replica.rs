@@ -1,6 +1,6 @@
 //! The roles of a shard's replicas, and the table that holds them.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, Offset};
@@ -112,8 +112,8 @@ pub(crate) struct ReplicaTable {
     /// The time of the next [report of logs](crate::log_reports), while an election may need one.
     pub(crate) report_at: Option<Instant>,
     pub(crate) avoided: AvoidedBrokers,
-    /// The sessions whose follower has no room for new idempotent producers.
-    sessions_at_producer_limit: Vec<ConnectionId>,
+    /// The reserve of each session whose follower is at its limit on producer states.
+    producer_reserves: BTreeMap<ConnectionId, u32>,
 }
 
 impl ReplicaTable {
@@ -202,18 +202,17 @@ impl ReplicaTable {
         let log = logs.partition(id);
         logs.set_replicated_end(id, high_watermark(log).max(log.log_start()));
         logs.set_retained_from(id, None);
-        logs.set_refuses_new_producers(id, false);
+        logs.set_follower_producer_reserve(id, None);
     }
 
-    /// Records whether the follower on a session has room for new idempotent producers.
-    pub(crate) fn set_at_producer_limit(&mut self, logs: &mut LogStore, session: ConnectionId, is_at_limit: bool) {
-        if self.sessions_at_producer_limit.contains(&session) == is_at_limit {
+    /// Records the [`LogStore::producer_reserve`] of the follower on a session.
+    pub(crate) fn set_producer_reserve(&mut self, logs: &mut LogStore, session: ConnectionId, reserve: Option<u32>) {
+        let before = match reserve {
+            Some(reserve) => self.producer_reserves.insert(session, reserve),
+            None => self.producer_reserves.remove(&session),
+        };
+        if before == reserve {
             return;
-        }
-        if is_at_limit {
-            self.sessions_at_producer_limit.push(session);
-        } else {
-            self.sessions_at_producer_limit.retain(|it| *it != session);
         }
 
         for id in self.ids() {
@@ -227,8 +226,8 @@ impl ReplicaTable {
     /// of the ISR for as long as new producers keep coming.
     fn update_producer_admission(&self, logs: &mut LogStore, id: PartitionId) {
         let Some(leader) = self.leader(id) else { return };
-        let mut sessions = leader.followers.iter().filter_map(|follower| follower.session);
-        logs.set_refuses_new_producers(id, sessions.any(|session| self.sessions_at_producer_limit.contains(&session)));
+        let reserves = leader.followers.iter().filter_map(|follower| self.producer_reserves.get(&follower.session?));
+        logs.set_follower_producer_reserve(id, reserves.min().copied());
     }
 
     pub(crate) fn take_offline(&mut self, logs: &mut LogStore, id: PartitionId) {
@@ -254,7 +253,7 @@ impl ReplicaTable {
         if has_proposal {
             self.unsent_proposals.insert(id);
         }
-        if !self.sessions_at_producer_limit.is_empty() {
+        if !self.producer_reserves.is_empty() {
             self.update_producer_admission(cx.logs, id);
         }
     }

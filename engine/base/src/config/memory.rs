@@ -59,6 +59,13 @@ impl MemoryBudget {
         }
     }
 
+    /// Returns 1/`divisor` of the memory of one of `shards` shards, which counts as at least [`MEMORY_BYTES_MIN`].
+    #[inline]
+    #[must_use]
+    pub fn shard_part(&self, divisor: u64, shards: u32) -> usize {
+        ((self.total / u64::from(shards)).max(MEMORY_BYTES_MIN) / divisor) as usize
+    }
+
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
     pub const fn per_shard(self, shards: u64) -> Self {

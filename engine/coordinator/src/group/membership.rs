@@ -4,6 +4,8 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use corelog_base::fair_limit::Demand;
+use corelog_base::types::Principal;
 use corelog_wire::api::consumer_group_heartbeat::JOIN_EPOCH;
 use corelog_wire::error_code::ErrorCode;
 
@@ -25,6 +27,18 @@ pub const UPGRADE: Convert<Consumer> = |gx, id, classic| match classic.size() {
     _ => Some(ConsumerGroup::from_classic(gx, id, classic)),
 };
 
+/// Estimated memory of a subscribed topic, without its name.
+const TOPIC_BYTES: usize = 96;
+
+/// The state that a heartbeat adds to its group.
+#[derive(Clone, Copy, Debug)]
+pub struct HeartbeatSize {
+    /// The size of its fields in a record, or 0 if it changes none.
+    pub bytes: usize,
+    /// The number of topics that it names.
+    pub topics: usize,
+}
+
 impl GroupCoordinator {
     /// Returns a group of type `P` that durably exists. It may include changes that are not committed yet.
     ///
@@ -36,7 +50,7 @@ impl GroupCoordinator {
         P::of(&entry.group).ok_or_else(|| wrong_type::<P>(group))
     }
 
-    /// Checks that the coordinator can take a heartbeat with `bytes` of fields. If not, a member's session is renewed,
+    /// Checks that the coordinator can take a heartbeat of this size. If not, a member's session is renewed,
     /// since it is not at fault.
     ///
     /// # Errors
@@ -48,7 +62,8 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
         request: &Heartbeat<'_, P::Unit>,
-        bytes: usize,
+        sender: &Principal,
+        HeartbeatSize { bytes, topics }: HeartbeatSize,
     ) -> Result<(), Rejection> {
         // Leaving only frees state.
         if request.epoch < JOIN_EPOCH {
@@ -65,15 +80,13 @@ impl GroupCoordinator {
         });
         // An unknown member that is not joining adds nothing either: its heartbeat is going to be rejected.
         let adds_no_state = if is_member { bytes == 0 } else { request.epoch > JOIN_EPOCH };
+        let demand = if is_member { Demand::Ongoing } else { Demand::New };
+        let fits = || bytes + topics * TOPIC_BYTES <= self.store.table.usage.member_room(cx, entry, sender, demand);
         let error = match entry.and_then(|entry| entry.writer.failure()) {
             // Members must expire for an oversized group to recover.
             Some(ErrorCode::UNKNOWN_SERVER_ERROR) => return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into()),
             Some(error) => error,
-            None if adds_no_state
-                || self.store.table.usage.has_memory_for_member(cx, usize::from(is_member), bytes) =>
-            {
-                return Ok(());
-            }
+            None if adds_no_state || fits() => return Ok(()),
             None => {
                 self.store.table.usage.warn_memory_full(cx);
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
@@ -88,8 +101,9 @@ impl GroupCoordinator {
         Err(error.into())
     }
 
-    /// Applies `change` to a group of type `P`. If `create` is given, a missing group is created, and a classic one is
-    /// converted if `create` allows it; neither happens if `change` fails. Follow with [`Self::wait_for_group`].
+    /// Applies `change` to a group of type `P`. If `create` is given, a missing group is created for its principal, and
+    /// a classic one is converted if `create` allows it; neither happens if `change` fails. Follow with
+    /// [`Self::wait_for_group`].
     ///
     /// # Errors
     /// Those of `change`, `GROUP_ID_NOT_FOUND`, or `COORDINATOR_NOT_AVAILABLE` during a deletion or at a limit.
@@ -98,7 +112,7 @@ impl GroupCoordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        create: Option<Convert<P>>,
+        create: Option<(Convert<P>, &Principal)>,
         change: impl FnOnce(&mut HeartbeatGroup<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
     ) -> Result<R, Rejection> {
         self.store.update_group(cx, index, group, create, change)

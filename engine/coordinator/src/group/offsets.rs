@@ -11,6 +11,9 @@ use alloc::vec::Vec;
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_wire::ids::TopicId;
 
+/// Estimated memory of a topic in a group, most of which is the first node of its tree.
+pub(super) const TOPIC_BYTES: usize = 768;
+
 /// A committed offset and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetAndMetadata {
@@ -68,6 +71,11 @@ impl Offsets {
     /// Returns the estimated size in bytes.
     pub fn memory(&self) -> usize {
         self.memory
+    }
+
+    /// Returns [`Self::memory`] plus the bytes of the index.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.memory + (self.topics.len() + self.pending.len()) * TOPIC_BYTES
     }
 
     /// Returns whether there are neither committed nor pending offsets.

@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use corelog_base::types::{Instant, Now};
+use corelog_base::types::{Instant, Now, Principal};
 use corelog_partition::rpc::CallTicket;
 
 use super::offsets::Offsets;
@@ -36,6 +36,10 @@ pub(super) struct GroupEntry {
     pub(super) group_memory: usize,
     /// Bytes accounted to the members and their assignments.
     pub(super) members_memory: usize,
+    /// Bytes accounted to offsets that are not committed yet.
+    pub(super) reserved_memory: usize,
+    /// The principal that the group's memory is charged to.
+    pub(super) owner: Principal,
 }
 
 impl GroupEntry {
@@ -52,6 +56,8 @@ impl GroupEntry {
             timer: None,
             group_memory: 0,
             members_memory: 0,
+            reserved_memory: 0,
+            owner: Principal::Anonymous,
         }
     }
 
@@ -65,7 +71,7 @@ impl GroupEntry {
 
     /// Returns the bytes accounted to the group and its offsets.
     pub(super) fn memory(&self) -> usize {
-        self.group_memory + self.offsets.memory()
+        self.group_memory + self.offsets.allocated_bytes() + self.reserved_memory
     }
 
     /// Returns whether the group has changes that are not encoded as records yet.

@@ -4,15 +4,16 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::Demand;
 use corelog_base::ids::random_topic_id;
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
-use corelog_base::types::RequestId;
+use corelog_base::types::{Principal, RequestId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::changes::ChangeSet;
-use super::offsets::{OffsetAndMetadata, Offsets};
+use super::offsets::{OffsetAndMetadata, Offsets, TOPIC_BYTES};
 use super::partition::GroupEntry;
 use super::state::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 use super::state::consumer::{Consumer, ConsumerGroup};
@@ -32,6 +33,8 @@ use crate::transaction::state::Producer;
 /// The sender of an OffsetCommit or TxnOffsetCommit request.
 #[derive(Clone, Copy, Debug)]
 pub struct Committer<'a> {
+    /// The client's identity.
+    pub principal: &'a Principal,
     /// Empty for a non-member.
     pub member_id: &'a str,
     /// The `group.instance.id` of a static member.
@@ -105,15 +108,16 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
         params: JoinParams<'_>,
+        sender: &Principal,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let is_new = self.store.table.entry(index, group).is_none();
         if is_new && !params.member_id.is_empty() {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
-        self.check_admission(cx, index, group, &params)?;
+        self.check_admission(cx, index, group, &params, sender)?;
 
-        let name = self.store.table.get_or_create_group(cx, index, group)?;
+        let name = self.store.table.get_or_create_group(cx, index, group, sender)?;
         let entry = self.store.table.entry(index, &name).expect("created above");
         if let Some(group) = entry.group.heartbeat_group() {
             if let Some(error) = entry.writer.failure() {
@@ -154,15 +158,15 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
         params: &JoinParams<'_>,
+        sender: &Principal,
     ) -> Result<(), ErrorCode> {
-        let sizes = params.protocols.iter().map(|(_, metadata)| metadata.len());
-        if sizes.clone().any(|bytes| bytes > self.store.runtime.batch_bytes_max(cx, index)) {
+        if params.protocols.iter().any(|(_, metadata)| metadata.len() > self.store.runtime.batch_bytes_max(cx, index)) {
             // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
 
-        let existing = self.store.table.entry(index, group).map(|entry| &entry.group);
-        let before = match existing {
+        let entry = self.store.table.entry(index, group);
+        let before = match entry.map(|entry| &entry.group) {
             Some(AnyGroup::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
             Some(AnyGroup::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
             Some(AnyGroup::Streams(group)) if group.members().is_empty() => 0,
@@ -170,8 +174,8 @@ impl GroupCoordinator {
             None => 0,
         };
 
-        let has_room_for_group = existing.is_some() || !self.store.table.usage.is_offset_memory_full(cx);
-        if !has_room_for_group || !self.store.table.usage.has_memory_for_member(cx, before, sizes.sum()) {
+        let demand = if before > 0 { Demand::Ongoing } else { Demand::New };
+        if params.growth(before) > self.store.table.usage.member_room(cx, entry, sender, demand) {
             self.store.table.usage.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
@@ -216,6 +220,14 @@ impl GroupCoordinator {
         params: SyncParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
+        if let Some(entry) = self.store.table.entry(index, group)
+            && let Some(classic) = entry.group.classic()
+            && classic.assignment_growth(&params) > self.store.table.usage.rebalance_room(cx, entry)
+        {
+            self.store.table.usage.warn_memory_full(cx);
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        }
+
         let (name, entry) = self.store.table.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let Some(group) = entry.group.classic_mut() else {
             let response = self.update_classic_member(cx, index, &name, |group, gx| group.classic_sync(gx, &params))?;
@@ -289,7 +301,11 @@ impl GroupCoordinator {
             return Err(committer.unknown_group_error);
         }
 
-        let name = self.store.table.get_or_create_group(cx, index, group)?;
+        let name = match self.store.table.get_or_create_group(cx, index, group, committer.principal) {
+            // Offsets are kept for days, so a retry would not help.
+            Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) => return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
+            created => created?,
+        };
         let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
         self.store.set_timer(index, &name);
         self.store.remove_if_unused(index, &name);
@@ -305,21 +321,21 @@ impl GroupCoordinator {
         offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
-        let is_full = self.store.table.usage.is_offset_memory_full(cx);
-        let entry = self.store.table.entry_mut(index, name).expect("created by the caller");
+        let table = &mut self.store.table;
+        let entry = table.partitions.get_mut(&index).and_then(|it| it.entry_mut(name)).expect("created by the caller");
         check_committer(&mut entry.group, cx, &committer, &offsets)?;
         if offsets.is_empty() {
             return Ok(WriteStatus::NotNeeded);
         }
 
         // At a limit, a group can still overwrite the offsets that it has.
-        let may_grow = !is_full && entry.offsets.len() + entry.pending + offsets.len() <= limits::OFFSETS_PER_GROUP_MAX;
-        let is_known =
-            |(topic, partition, _): &(&str, i32, OffsetAndMetadata)| entry.offsets.get(topic, *partition).is_some();
-        if !may_grow && !offsets.iter().all(is_known) {
-            if is_full {
-                self.store.table.usage.warn_memory_full(cx);
-            }
+        let (growth, demand) = commit_growth(&entry.offsets, &offsets, committer.producer.is_some());
+        if demand == Demand::New && entry.offsets.len() + entry.pending + offsets.len() > limits::OFFSETS_PER_GROUP_MAX
+        {
+            return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+        }
+        if growth > 0 && growth > table.usage.offset_room(cx, entry, demand) {
+            table.usage.warn_memory_full(cx);
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
 
@@ -345,6 +361,9 @@ impl GroupCoordinator {
         }
 
         self.store.write(cx, index, set, Some(waiter))?;
+        if growth > 0 {
+            self.store.table.reserve_offsets(index, name, growth);
+        }
         Ok(WriteStatus::Pending)
     }
 
@@ -436,9 +455,10 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
         positions: Vec<(TopicId, i32, i64)>,
+        sender: &Principal,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
-        self.share_tasks.reset_offsets(cx, &mut self.store, (index, group.into()), positions, waiter)
+        self.share_tasks.reset_offsets(cx, &mut self.store, (index, group.into()), positions, sender, waiter)
     }
 
     /// Deletes an empty share group's state for `topics`, or else all of it and the group. On `Ok`, a [`Reply::Written`]
@@ -481,6 +501,35 @@ impl GroupCoordinator {
         };
         Ok(groups.filter(|(_, entry)| entry.is_stored).map(listed).collect())
     }
+}
+
+/// Returns the bytes that a commit adds to the `stored` offsets, and [`Demand::New`] if it has a new partition.
+fn commit_growth(
+    stored: &Offsets,
+    offsets: &[(&str, i32, OffsetAndMetadata)],
+    is_transactional: bool,
+) -> (usize, Demand) {
+    let mut growth = 0;
+    let mut demand = Demand::Ongoing;
+    let mut last_topic = None;
+    for (topic, partition, offset) in offsets {
+        match stored.get(topic, *partition) {
+            Some(known) if !is_transactional => {
+                growth += offset.memory().saturating_sub(known.memory());
+                continue;
+            }
+            // A pending offset is kept beside the committed one.
+            Some(_) => {}
+            None => demand = Demand::New,
+        }
+
+        growth += offset.memory();
+        if last_topic != Some(topic) && (is_transactional || stored.topic_name(topic).is_none()) {
+            growth += TOPIC_BYTES;
+        }
+        last_topic = Some(topic);
+    }
+    (growth, demand)
 }
 
 /// Checks that the sender of a commit may write these offsets of the group.

@@ -10,7 +10,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use corelog_base::types::{Instant, Micros};
+use corelog_base::types::{Instant, Micros, Principal};
 use corelog_metadata::MetadataImage;
 use corelog_partition::rpc::{Call, CallId, CallOwner};
 use corelog_partition::share_state::{StateKey, StateOperation, UNSET};
@@ -220,8 +220,15 @@ impl ShareTasks {
         store: &mut GroupStore,
         key: GroupKey,
         positions: Vec<(TopicId, i32, i64)>,
+        sender: &Principal,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
+        // A reset creates a missing group, but never replaces one of another type.
+        let never_convert: Convert<Share> = |_, _, _| None;
+        store.update_group(cx, key.0, &key.1, Some((never_convert, sender)), |_, gx| {
+            if positions.len() > gx.room_in_units() { Err(ErrorCode::COORDINATOR_NOT_AVAILABLE.into()) } else { Ok(()) }
+        })?;
+
         let positions = positions.into_iter().map(|(topic_id, partition, start_offset)| Position {
             topic_id,
             partition,
@@ -253,12 +260,8 @@ impl ShareTasks {
         waiter: Option<Waiter>,
         select: impl FnOnce(&ShareGroup, &MetadataImage) -> Vec<Position>,
     ) -> Result<(), Rejection> {
-        // A reset creates a missing group, but never replaces one of another type.
-        let never_convert: Convert<Share> = |_, _, _| None;
-        let create = if kind == TaskKind::Reset { Some(never_convert) } else { None };
-
         let is_busy = self.tasks.contains_key(&key);
-        let positions = store.update_group(cx, key.0, &key.1, create, |group: &mut ShareGroup, gx| {
+        let positions = store.update_group(cx, key.0, &key.1, None, |group: &mut ShareGroup, gx| {
             if kind != TaskKind::Initialize && !group.members().is_empty() {
                 return Err(ErrorCode::NON_EMPTY_GROUP.into());
             }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
-use corelog_base::types::RequestId;
+use corelog_base::types::{Principal, RequestId};
 use corelog_partition::ReadOwner;
 use corelog_wire::error_code::ErrorCode;
 
@@ -94,19 +94,16 @@ impl GroupStore {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        create: Option<Convert<P>>,
+        create: Option<(Convert<P>, &Principal)>,
         change: impl FnOnce(&mut HeartbeatGroup<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
     ) -> Result<R, Rejection> {
         let is_new = self.table.entry(index, group).is_none();
         if is_new && create.is_none() {
             return Err(not_found(group));
         }
-        if is_new && self.table.usage.is_offset_memory_full(cx) {
-            self.table.usage.warn_memory_full(cx);
-            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
-        }
 
-        let name = self.table.get_or_create_group(cx, index, group)?;
+        let sender = create.map_or(&Principal::Anonymous, |(_, sender)| sender);
+        let name = self.table.get_or_create_group(cx, index, group, sender)?;
         let outcome = self.with_group(cx, index, &name, |existing, gx| {
             if existing.is_deleted() {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
@@ -120,7 +117,7 @@ impl GroupStore {
                 HeartbeatGroup::new(Arc::clone(&name))
             } else {
                 let converted = match (create, existing.classic()) {
-                    (Some(convert), Some(classic)) => convert(gx, &name, classic),
+                    (Some((convert, _)), Some(classic)) => convert(gx, &name, classic),
                     _ => None,
                 };
                 converted.unwrap_or_else(|| Err(wrong_type::<P>(group)))?
@@ -151,12 +148,11 @@ impl GroupStore {
         group: &str,
         operation: impl FnOnce(&mut AnyGroup, &mut GroupContext<'_>) -> R,
     ) -> Option<R> {
-        // Larger assignments are allowed as long as an existing member could grow by any amount.
-        let may_grow = self.table.usage.has_memory_for_member(cx, 1, usize::MAX);
-        let entry = self.table.entry_mut(index, group)?;
+        let entry = self.table.partitions.get_mut(&index)?.entry_mut(group)?;
+        let room = self.table.usage.rebalance_room(cx, entry);
         let config = cx.group_config(group);
         let topics_version = self.topic_changes + cx.authorizer.map_or(0, TopicAuthorizer::version);
-        let mut gx = GroupContext { cx, config: &config, budget: &mut self.budget, may_grow, topics_version };
+        let mut gx = GroupContext { cx, config: &config, budget: &mut self.budget, room, topics_version };
         Some(operation(&mut entry.group, &mut gx))
     }
 
@@ -278,6 +274,16 @@ impl GroupStore {
         // A failure causes further effects, which must follow the ones above.
         for (ticket, error) in failed {
             self.persisted(cx, index, name, ticket, Err(error));
+        }
+
+        // The size of the parsed subscriptions is not known when the members are admitted.
+        if let Some(entry) = self.table.partitions.get_mut(&index).and_then(|it| it.entry_mut(name)) {
+            let bytes_max = entry.members_memory + self.table.usage.rebalance_room(cx, entry);
+            if let Some(group) = entry.group.classic_mut()
+                && group.members_memory() > bytes_max
+            {
+                group.set_subscribed_topics(None);
+            }
         }
 
         self.table.update_memory_usage(index, name);

@@ -7,8 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::limits;
-use corelog_base::types::Now;
+use corelog_base::types::{Now, Principal};
 use corelog_wire::error_code::ErrorCode;
 
 use super::changes::{Change, ChangeSet};
@@ -70,19 +69,24 @@ impl GroupTable {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
+        sender: &Principal,
     ) -> Result<Arc<str>, ErrorCode> {
         let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if let Some(name) = partition.name_of(group) {
+            self.usage.claim(partition.entry_mut(group).expect("found above"), sender);
             return Ok(name);
         }
-        if self.usage.groups() >= limits::GROUPS_PER_SHARD_MAX {
+
+        let entry = GroupEntry { owner: sender.clone(), ..GroupEntry::new(cx.now, group) };
+        let (bytes, _) = entry.group.memory(group);
+        if !self.usage.admits_group(cx, sender, bytes) {
             self.usage.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
 
         let name: Arc<str> = group.into();
-        partition.insert(Arc::clone(&name), GroupEntry::new(cx.now, group));
-        self.usage.add_group();
+        self.usage.add_group(&entry);
+        partition.insert(Arc::clone(&name), entry);
         self.update_memory_usage(index, &name);
         Ok(name)
     }
@@ -92,8 +96,8 @@ impl GroupTable {
         let partition = self.partitions.get_mut(&index).expect("partition is loading");
         if partition.entry(group).is_none() {
             let entry = GroupEntry { is_stored: true, ..GroupEntry::new(now, group) };
+            self.usage.add_group(&entry);
             partition.insert(group.into(), entry);
-            self.usage.add_group();
         }
         partition.entry_mut(group).expect("inserted above")
     }
@@ -115,11 +119,34 @@ impl GroupTable {
 
     /// Changes the offsets of a group, if it exists, and accounts for their memory.
     pub(super) fn update_offsets(&mut self, index: i32, group: &str, change: impl FnOnce(&mut Offsets)) {
-        let Some(entry) = self.entry_mut(index, group) else { return };
-        let before = entry.offsets.memory();
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
+        let before = entry.memory();
         change(&mut entry.offsets);
-        let after = entry.offsets.memory();
-        self.usage.resize_offsets(before, after);
+
+        // The growth was reserved when its write was queued.
+        let growth = entry.memory().saturating_sub(before);
+        entry.reserved_memory = entry.reserved_memory.saturating_sub(growth);
+        self.usage.resize_offsets(entry, before);
+    }
+
+    /// Charges a group for queued offsets, so that pipelined commits cannot exceed its limit.
+    pub(super) fn reserve_offsets(&mut self, index: i32, group: &str, bytes: usize) {
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
+        let before = entry.memory();
+        entry.reserved_memory += bytes;
+        self.usage.resize_offsets(entry, before);
+    }
+
+    /// Counts one of a group's changes as committed or failed, and returns the group.
+    pub(super) fn finish_change(&mut self, index: i32, group: &str) -> Option<&mut GroupEntry> {
+        let entry = self.partitions.get_mut(&index)?.entry_mut(group)?;
+        entry.pending -= 1;
+        if entry.pending == 0 {
+            let before = entry.memory();
+            entry.reserved_memory = 0;
+            self.usage.resize_offsets(entry, before);
+        }
+        Some(entry)
     }
 
     /// Makes an offset pending until the producer's next marker.

@@ -12,10 +12,12 @@ mod records;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Now, Offset};
@@ -86,8 +88,8 @@ struct Partition {
 pub struct ShareCoordinator {
     runtime: Runtime<StateChange>,
     partitions: BTreeMap<i32, Partition>,
-    /// Estimated bytes used by all entries.
-    memory: usize,
+    /// Estimated bytes used by all entries, by group.
+    memory: Ledger<String>,
     next_pruning: Option<Instant>,
     /// Whether a sweep may be able to continue.
     is_sweeping: bool,
@@ -108,7 +110,7 @@ impl ShareCoordinator {
                 config.share.load_buffer_bytes
             }),
             partitions: BTreeMap::new(),
-            memory: 0,
+            memory: Ledger::default(),
             next_pruning: None,
             is_sweeping: false,
             is_stopping: false,
@@ -139,12 +141,9 @@ impl ShareCoordinator {
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
 
-        let budget = cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
-        let creates = matches!(operation, StateOperation::Create { .. } | StateOperation::Initialize { .. });
         let key = match partition.entries.get_key_value(&key) {
             Some((_, entry)) if entry.tasks.len() >= QUEUED_MAX => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             Some((key, _)) => Arc::clone(key),
-            None if creates && self.memory as u64 >= budget => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             None => Arc::new(key),
         };
 
@@ -264,7 +263,7 @@ impl ShareCoordinator {
         while !entry.is_writing && !entry.tasks.is_empty() {
             let result = match finished.take() {
                 Some(result) => result,
-                None => entry.start_task(cx, &mut self.runtime, index, key),
+                None => entry.start_task(cx, &mut self.runtime, &self.memory, index, key),
             };
             if entry.is_writing {
                 break;
@@ -372,8 +371,8 @@ impl StateMachine for ShareCoordinator {
     }
 
     fn unload(&mut self, cx: &mut Context<'_>, index: i32, _: &[Waiter]) {
-        for entry in self.partitions.remove(&index).unwrap_or_default().entries.into_values() {
-            self.memory -= entry.memory;
+        for (key, entry) in self.partitions.remove(&index).unwrap_or_default().entries {
+            self.memory.resize(&key.group, entry.memory, 0);
             for task in entry.tasks {
                 if let Task::Call(ticket, _) = task {
                     cx.calls.respond(ticket, ErrorCode::NOT_COORDINATOR);
@@ -389,12 +388,20 @@ impl Entry {
         &mut self,
         cx: &Context<'_>,
         runtime: &mut Runtime<StateChange>,
+        usage: &Ledger<String>,
         index: i32,
         key: &Arc<StateKey>,
     ) -> Result<(), ErrorCode> {
         let task = self.tasks.front().expect("the entry has a task");
         let transition = Transition { cx, key, current: self.committed.as_ref() };
         let Some(StateWrite { record, state }) = transition.decide(task)? else { return Ok(()) };
+
+        let size = |stored: &Option<Stored>| stored.as_ref().map_or(0, |stored| entry_bytes(key, Some(stored)));
+        let demand = if self.committed.is_some() { Demand::Ongoing } else { Demand::New };
+        let limit = cx.memory_part(limits::SHARE_MEMORY_DIVISOR);
+        if size(&state) > size(&self.committed) + usage.room(limit, &key.group, usage.held(&key.group), demand) {
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        }
 
         let mut set = ChangeSet::default();
         set.push(record, (Arc::clone(key), state));
@@ -410,21 +417,19 @@ impl Entry {
         Ok(())
     }
 
-    /// Updates the entry's part of `total`. An unused entry accounts for nothing.
-    fn account(&mut self, key: &StateKey, total: &mut usize) {
-        *total -= self.memory;
-        self.memory = match &self.committed {
-            None if self.tasks.is_empty() => 0,
-            None => ENTRY_BYTES + key.group.len(),
-            Some(stored) => {
-                ENTRY_BYTES
-                    + key.group.len()
-                    + size_of_val(&*stored.state.batches)
-                    + size_of_val(&*stored.deferred_keys)
-            }
-        };
-        *total += self.memory;
+    /// Updates the entry's part of `usage`. An unused entry accounts for nothing.
+    fn account(&mut self, key: &StateKey, usage: &mut Ledger<String>) {
+        let is_unused = self.committed.is_none() && self.tasks.is_empty();
+        let memory = if is_unused { 0 } else { entry_bytes(key, self.committed.as_ref()) };
+        usage.resize(&key.group, self.memory, memory);
+        self.memory = memory;
     }
+}
+
+/// Returns the estimated memory of an entry with this state.
+fn entry_bytes(key: &StateKey, stored: Option<&Stored>) -> usize {
+    let state = stored.map_or(0, |it| size_of_val(&*it.state.batches) + size_of_val(&*it.deferred_keys));
+    ENTRY_BYTES + key.group.len() + state
 }
 
 /// Returns whether the share partition's topic and partition exist.

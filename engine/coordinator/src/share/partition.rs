@@ -20,7 +20,7 @@ use core::ops::Range;
 use corelog_base::config::{KeyPartitioning, ShareOffsetReset, ShareOrder};
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, Offset, RequestId};
+use corelog_base::types::{Instant, Micros, Offset, Principal, RequestId};
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
 use corelog_partition::share_state::{DeferredKey, KeyedState, ShareState, StateKey, StateOperation};
 use corelog_partition::{FoundOffset, Lookup, PartitionId, ReadId, ReadOwner, TimestampTarget};
@@ -136,10 +136,14 @@ pub(super) struct SharePartition {
     pub(super) memory: usize,
     /// The runs of the key index that are accounted to it.
     pub(super) key_runs: usize,
+    /// The principal whose request loaded it.
+    pub(super) owner: Principal,
+    /// The last result of [`Self::measure`] that was charged to the owner and the group.
+    pub(super) charged_bytes: usize,
 }
 
 impl SharePartition {
-    pub(super) fn new(cx: &Context<'_>, key: Key) -> Self {
+    pub(super) fn new(cx: &Context<'_>, key: Key, owner: Principal) -> Self {
         let log = cx.partitions.replica(key.0);
         let settings = Settings::of(cx, &key.1);
         Self {
@@ -170,7 +174,14 @@ impl SharePartition {
             is_queued: false,
             memory: 0,
             key_runs: 0,
+            owner,
+            charged_bytes: 0,
         }
+    }
+
+    /// Returns the estimated bytes used, without the key index and the read-ahead.
+    pub(super) fn measure(&mut self) -> usize {
+        limits::SHARE_PARTITION_BYTES + 2 * self.key.1.len() + self.window.trim()
     }
 
     pub(super) fn key(&self) -> &Key {

@@ -1,13 +1,14 @@
 //! Share sessions: the partitions that a member fetches from this broker, and the order of its requests (KIP-932).
 //!
 //! A session belongs to the shard of the connection that opened it, and ends with that connection. Only its
-//! principal can continue, replace or close it. If the sessions of a shard have too many partitions, the largest one is
-//! dropped in favour of a smaller one. Its member keeps its locks and opens a new session.
+//! principal can continue, replace or close it. Their memory has a [fair limit](corelog_base::fair_limit). Their number is
+//! configured and so has no reserve: the largest holder loses a session instead. Its member keeps its locks.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Principal};
 use corelog_wire::api::share_fetch::{CLOSE_EPOCH, OPEN_EPOCH};
@@ -15,6 +16,11 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::ShareMember;
+
+/// Estimated memory of a session, without its group id and partitions.
+const SESSION_BYTES: usize = 768;
+/// Estimated memory of a partition in a session.
+const PARTITION_BYTES: usize = 40;
 
 /// A topic id and partition index.
 pub type TopicPartition = (TopicId, i32);
@@ -45,6 +51,16 @@ struct Session {
     partitions: BTreeSet<TopicPartition>,
 }
 
+impl Session {
+    fn memory(&self) -> usize {
+        session_bytes(&self.holder.group, self.partitions.len())
+    }
+}
+
+fn session_bytes(group: &str, partitions: usize) -> usize {
+    SESSION_BYTES + group.len() + partitions * PARTITION_BYTES
+}
+
 /// The share sessions of one shard.
 #[derive(Debug, Default)]
 pub struct ShareSessions {
@@ -52,31 +68,38 @@ pub struct ShareSessions {
     sessions: BTreeMap<Arc<str>, Vec<Session>>,
     /// The number of sessions.
     count: usize,
-    /// The total number of partitions in all sessions.
-    partitions: usize,
+    /// Estimated bytes of all sessions.
+    memory: Ledger<Principal>,
 }
 
 impl ShareSessions {
     /// Opens, continues or closes a session. Returns its member and partitions; a closed session has none.
     ///
     /// # Errors
-    /// Kafka's code for a missing session, a wrong epoch or more than `sessions_max` sessions. Nothing is changed.
+    /// Kafka's code for a missing session, a wrong epoch, or exceeding `sessions_max` or `bytes_max`. Nothing is changed.
     pub fn update(
         &mut self,
         request: &SessionRequest<'_>,
         sessions_max: usize,
+        bytes_max: usize,
     ) -> Result<(Arc<ShareMember>, Vec<TopicPartition>), ErrorCode> {
         let SessionRequest { group, member, connection, principal, epoch, added, forgotten } = *request;
         let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
-        self.check_epoch(request, known, sessions_max)?;
+        Self::check_epoch(request, known)?;
 
         if epoch != CLOSE_EPOCH {
-            let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
-            let kept = match known {
-                Some(known) if epoch != OPEN_EPOCH => known.partitions.len(),
-                _ => 0,
+            let size = match known {
+                Some(known) if epoch != OPEN_EPOCH => {
+                    known.partitions.len() + added.iter().filter(|it| !known.partitions.contains(it)).count()
+                }
+                Some(_) | None => added.len(),
             };
-            if kept + new > limits::REQUEST_ENTRIES_MAX || !self.make_room(new, kept + new) {
+            let held = known.map_or(0, Session::memory);
+            let demand = if known.is_some() { Demand::Ongoing } else { Demand::New };
+            let fits = size <= limits::REQUEST_ENTRIES_MAX
+                && session_bytes(group, size) <= held + self.memory.room(bytes_max, principal, held, demand);
+            let needs_slot = known.is_none() && self.count >= sessions_max;
+            if !fits || (needs_slot && !self.evict_for(request)) {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
         }
@@ -98,6 +121,7 @@ impl ShareSessions {
             let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
             of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
             self.count += 1;
+            self.memory.resize(principal, 0, session_bytes(group, 0));
         }
 
         let session =
@@ -105,25 +129,19 @@ impl ShareSessions {
         let session = session.expect("found or opened above");
         session.next_epoch = epoch.checked_add(1).unwrap_or(1);
 
-        self.partitions -= session.partitions.len();
+        let before = session.memory();
         session.partitions.extend(added);
         for partition in forgotten {
             session.partitions.remove(partition);
         }
-        self.partitions += session.partitions.len();
+        self.memory.resize(principal, before, session.memory());
         Ok((Arc::clone(&session.holder), session.partitions.iter().copied().collect()))
     }
 
     /// Checks that a request may open a session, or may use the member's `known` one.
-    fn check_epoch(
-        &self,
-        request: &SessionRequest<'_>,
-        known: Option<&Session>,
-        sessions_max: usize,
-    ) -> Result<(), ErrorCode> {
+    fn check_epoch(request: &SessionRequest<'_>, known: Option<&Session>) -> Result<(), ErrorCode> {
         let Some(known) = known else {
             return match request.epoch {
-                OPEN_EPOCH if self.count >= sessions_max => Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
                 OPEN_EPOCH => Ok(()),
                 _ => Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
             };
@@ -138,15 +156,14 @@ impl ShareSessions {
         Ok(())
     }
 
-    /// Returns whether `new` partitions fit, if necessary after dropping a session that has more than `size`.
-    fn make_room(&mut self, new: usize, size: usize) -> bool {
-        if self.partitions + new <= limits::FETCH_SESSIONS_PARTITIONS_MAX {
-            return true;
-        }
-
-        let largest = self.sessions.values().flatten().max_by_key(|it| it.partitions.len());
-        let Some(largest) = largest.filter(|it| it.partitions.len() > size) else { return false };
-        let victim = Arc::clone(&largest.holder);
+    /// Ends a session of the principal that has the most, or else of the sender's own largest group. Returns false if the
+    /// sender would then have more than that holder.
+    fn evict_for(&mut self, request: &SessionRequest<'_>) -> bool {
+        let all = self.sessions.values().flatten().map(|session| &session.holder);
+        let own = all.clone().filter(|holder| holder.principal == *request.principal);
+        let victim = of_larger_holder(all, request.principal, |it| &it.principal)
+            .or_else(|| of_larger_holder(own, request.group, |it| &*it.group));
+        let Some(victim) = victim else { return false };
         self.remove(|holder| *holder == *victim);
         true
     }
@@ -157,7 +174,7 @@ impl ShareSessions {
         self.sessions.retain(|_, sessions| {
             for session in sessions.extract_if(.., |session| matches(&session.holder)) {
                 self.count -= 1;
-                self.partitions -= session.partitions.len();
+                self.memory.resize(&session.holder.principal, session.memory(), 0);
                 removed.push(session.holder);
             }
             !sessions.is_empty()
@@ -178,28 +195,59 @@ impl ShareSessions {
     }
 }
 
+/// Returns a member with the most frequent `key`, if that has at least two members more than `own`.
+fn of_larger_holder<'a, K: Ord + ?Sized>(
+    mut members: impl Iterator<Item = &'a Arc<ShareMember>> + Clone,
+    own: &'a K,
+    key: fn(&ShareMember) -> &K,
+) -> Option<Arc<ShareMember>> {
+    let mut counts = Ledger::default();
+    for member in members.clone() {
+        counts.resize(&key(member), 0, 1);
+    }
+
+    let (largest, count) = counts.largest()?;
+    if count < counts.held(&own) + 2 {
+        return None;
+    }
+    members.find(|member| key(member) == *largest).cloned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Returns whether a session can be opened, if there may be four with 100 KB.
+    fn open(sessions: &mut ShareSessions, user: &str, group: &str, member: &str, partitions: i32) -> bool {
+        let added: Vec<_> = (0..partitions).map(|index| (TopicId::ZERO, index)).collect();
+        let principal = &Principal::User(user.into());
+        let connection = ConnectionId(1);
+        let request = SessionRequest { group, member, connection, principal, epoch: 0, added: &added, forgotten: &[] };
+        let result = sessions.update(&request, 4, 100_000);
+        result.inspect_err(|error| assert_eq!(*error, ErrorCode::SHARE_SESSION_LIMIT_REACHED)).is_ok()
+    }
+
     #[test]
     fn large_sessions_do_not_lock_out_small_ones() {
-        let partitions: Vec<_> = (0..100_000).map(|index| (TopicId::ZERO, index)).collect();
         let mut sessions = ShareSessions::default();
-        let mut update = |member, epoch, count: usize| {
-            let connection = ConnectionId(1);
-            let principal = &Principal::Anonymous;
-            let added = &partitions[..count];
-            let request = SessionRequest { group: "g", member, connection, principal, epoch, added, forgotten: &[] };
-            sessions.update(&request, 100).map(|(_, partitions)| partitions.len())
-        };
-        for member in ["a", "b", "c", "d", "e"] {
-            assert_eq!(update(member, 0, 100_000), Ok(100_000));
+        assert_eq!(["a", "b", "c"].map(|member| open(&mut sessions, "u", "g", member, 1_230)), [true, true, false]);
+        assert!(!open(&mut sessions, "u", &"g".repeat(30_000), "long", 1));
+        assert!(open(&mut sessions, "u", "g", "small", 10));
+
+        sessions.remove(|_| true);
+        assert_eq!(sessions.memory.total(), 0);
+    }
+
+    #[test]
+    fn holder_of_most_sessions_gives_way() {
+        for (user, group) in [("other", "g"), ("u", "other")] {
+            let mut sessions = ShareSessions::default();
+            let opened = ["a", "b", "c", "d", "e"].map(|member| open(&mut sessions, "u", "g", member, 1));
+            assert_eq!(opened, [true, true, true, true, false]);
+
+            assert_eq!(["x", "y", "z"].map(|member| open(&mut sessions, user, group, member, 1)), [true, true, false]);
+            assert!(!open(&mut sessions, "u", "g", "e", 1));
+            assert_eq!(sessions.len(), 4);
         }
-        assert_eq!(update("f", 0, 100_000), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
-        assert_eq!(update("small", 0, 10), Ok(10));
-        assert_eq!(update("e", 1, 0), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
-        assert_eq!(update("e", 0, 100_000), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
-        assert_eq!(update("small", 1, 20), Ok(20));
     }
 }

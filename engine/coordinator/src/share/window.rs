@@ -181,6 +181,14 @@ impl Window {
         self.spans.len()
     }
 
+    /// Frees most of the unused capacity, and returns the bytes of the spans.
+    pub(super) fn trim(&mut self) -> usize {
+        if self.spans.capacity() > 4 * (self.spans.len() + 4) {
+            self.spans.shrink_to(2 * self.spans.len());
+        }
+        size_of_val(&*self.spans)
+    }
+
     /// Returns the offset from which each key is deferred, by its checksum.
     pub(super) fn deferred(&self) -> &BTreeMap<u32, Offset> {
         &self.deferred

@@ -8,9 +8,10 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
-use corelog_base::types::{Instant, LeaderEpoch, Micros, ProducerEpoch, RequestId};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Principal, ProducerEpoch, RequestId};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::Marker;
 use corelog_partition::rpc::{Call, CallId, CallOwner};
@@ -36,7 +37,7 @@ const ROUNDS_BEFORE_WARNING: u32 = 60;
 /// An upper bound on the size of a batch with one record, excluding the transactional id and the partitions.
 const RECORD_OVERHEAD: usize = 256;
 /// Estimated fixed memory per entry: map nodes, the timer and the queues' buffers.
-const ENTRY_OVERHEAD: usize = 1024;
+pub(super) const ENTRY_OVERHEAD: usize = 1024;
 
 /// A partition of `__transaction_state` and a transactional id.
 pub(super) type Key = (i32, Arc<str>);
@@ -60,7 +61,7 @@ pub(super) struct Shared {
     /// Entries that need a producer id while there is none.
     pub(super) awaiting_ids: BTreeSet<Key>,
     /// Estimated bytes used by all entries.
-    pub(super) memory: usize,
+    pub(super) memory: Ledger<Principal>,
     /// The sum of [`reserve_weight`] over the ongoing transactions.
     pub(super) reserve_weight: usize,
     pub(super) is_stopping: bool,
@@ -158,6 +159,8 @@ pub(super) struct Entry {
     timeout_at: Option<Instant>,
     /// Delays a timeout or expiration after a failure.
     retry_at: Instant,
+    /// The first authenticated principal that has used the id since it was loaded. It is charged for the memory.
+    owner: Principal,
     /// The entry's parts of the totals in [`Shared`].
     memory: usize,
     reserve_weight: usize,
@@ -171,6 +174,20 @@ impl Entry {
 
     pub(super) fn is_unused(&self) -> bool {
         self.committed.is_none() && self.writes.is_empty() && self.held.is_empty()
+    }
+
+    /// Charges an entry without an authenticated owner to `sender`.
+    pub(super) fn claim(&mut self, shared: &mut Shared, sender: &Principal) {
+        if self.owner == Principal::Anonymous && *sender != Principal::Anonymous {
+            shared.memory.resize(&self.owner, self.memory, 0);
+            shared.memory.resize(sender, 0, self.memory);
+            self.owner = sender.clone();
+        }
+    }
+
+    /// Returns the bytes by which the entry may grow under the coordinator's `limit`.
+    pub(super) fn room(&self, shared: &Shared, limit: usize) -> usize {
+        shared.memory.room(limit, &self.owner, self.memory, Demand::Ongoing)
     }
 
     pub(super) fn submit(&mut self, scope: &mut Scope<'_, '_>, operation: Operation, requester: Requester) {
@@ -293,7 +310,7 @@ impl Entry {
         if let Some(timer) = self.timer {
             shared.timers.remove(&(timer, key.clone()));
         }
-        shared.memory -= self.memory;
+        shared.memory.resize(&self.owner, self.memory, 0);
         shared.reserve_weight -= self.reserve_weight;
     }
 
@@ -390,7 +407,7 @@ impl Entry {
     fn update_totals(&mut self, scope: &mut Scope<'_, '_>) {
         let states = self.committed.iter().chain(self.writes.iter().flat_map(|write| &write.state));
         let memory = ENTRY_OVERHEAD + scope.key.1.len() + states.map(|it| it.partitions.memory()).sum::<usize>();
-        scope.shared.memory = scope.shared.memory + memory - self.memory;
+        scope.shared.memory.resize(&self.owner, self.memory, memory);
         self.memory = memory;
 
         let weight = match self.ongoing() {

@@ -58,7 +58,7 @@ fn poll(sessions: &mut FetchSessions, now_ms: u64, id: i32, epoch: i32) -> Resul
 
 #[test]
 fn unexpected_epochs_are_rejected() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
     assert!(id > 0);
     assert_eq!(poll(&mut sessions, 0, id, 2), Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH));
@@ -80,7 +80,7 @@ fn epoch_wraps_to_one() {
 
 #[test]
 fn superseded_fetch_is_rejected() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
     let mut partitions = smallvec![];
     let first = sessions.begin(0, request(id, 1), &mut partitions, [].into_iter()).unwrap();
@@ -92,7 +92,7 @@ fn superseded_fetch_is_rejected() {
 
 #[test]
 fn initial_and_final_epochs_close_the_session() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     for epoch in [INITIAL_EPOCH, FINAL_EPOCH] {
         let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
         sessions.begin(0, request(id, epoch), &mut smallvec![requested(2, 0, 0)], [].into_iter()).unwrap();
@@ -103,7 +103,7 @@ fn initial_and_final_epochs_close_the_session() {
 
 #[test]
 fn forgetting_everything_ends_the_session() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0), requested(1, 1, 0)]);
     let forgotten = [(id_key(1), 0), (id_key(1), 1), (id_key(9), 9)];
     let context = sessions.begin(0, request(id, 1), &mut smallvec![], forgotten.into_iter());
@@ -113,7 +113,7 @@ fn forgetting_everything_ends_the_session() {
 
 #[test]
 fn partitions_with_records_go_to_the_end() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0), requested(1, 1, 0), requested(1, 2, 0)]);
     let order =
         |partitions: &[FetchPartition]| partitions.iter().map(|requested| requested.partition).collect::<Vec<_>>();
@@ -130,7 +130,7 @@ fn partitions_with_records_go_to_the_end() {
 
 #[test]
 fn partition_is_resent_after_an_error() {
-    let mut sessions = FetchSessions::new(10, 1);
+    let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
     let error = PartitionResponseState { error: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..without_records(-1) };
     let mut partitions = smallvec![];
@@ -150,14 +150,14 @@ fn partition_is_resent_after_an_error() {
 
 #[test]
 fn without_slots_there_are_no_sessions() {
-    let mut sessions = FetchSessions::new(0, 1);
+    let mut sessions = FetchSessions::new(0, 16 << 20, 1);
     assert_eq!(open(&mut sessions, 0, vec![requested(1, 0, 0)]), NO_SESSION);
     assert_eq!(open(&mut sessions, 0, vec![]), NO_SESSION);
 }
 
 #[test]
 fn evicts_stale_and_smaller_sessions() {
-    let mut sessions = FetchSessions::new(2, 1);
+    let mut sessions = FetchSessions::new(2, 16 << 20, 1);
     let of = |count: i32| (0..count).map(|partition| requested(1, partition, 0)).collect::<Vec<_>>();
     let small = open(&mut sessions, 0, of(1));
     let large = open(&mut sessions, 0, of(5));
@@ -180,7 +180,7 @@ fn evicts_stale_and_smaller_sessions() {
 
 #[test]
 fn partitions_are_bounded() {
-    let mut sessions = FetchSessions::new(1_000, 1);
+    let mut sessions = FetchSessions::new(1_000, 16 << 20, 1);
     let of = |count: usize| (0..count).map(|partition| requested(1, partition as i32, 0)).collect::<Vec<_>>();
     assert_eq!(open(&mut sessions, 0, of(limits::FETCH_SESSION_PARTITIONS_MAX + 1)), NO_SESSION);
     let id = open(&mut sessions, 0, of(limits::FETCH_SESSION_PARTITIONS_MAX));
@@ -188,12 +188,29 @@ fn partitions_are_bounded() {
     let added = sessions.begin(0, request(id, 1), &mut smallvec![requested(2, 0, 0)], [].into_iter());
     assert_eq!(added, Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND), "an oversized session is closed");
     assert_eq!(sessions.size(), (0, 0));
-    let each = limits::FETCH_SESSIONS_PARTITIONS_MAX / 10;
-    for _ in 0..10 {
-        assert_ne!(open(&mut sessions, 0, of(each)), NO_SESSION);
-    }
-    assert_eq!(open(&mut sessions, 0, of(1)), NO_SESSION);
-    assert_eq!(sessions.size(), (10, limits::FETCH_SESSIONS_PARTITIONS_MAX));
+}
+
+#[test]
+fn large_sessions_leave_memory_for_small_ones() {
+    let mut sessions = FetchSessions::new(1_000, 2 * (SESSION_BYTES + 100 * PARTITION_BYTES), 1);
+    let of = |count| (0..count).map(|partition| requested(1, partition, 0)).collect::<Vec<_>>();
+    let ids = [100, 100, 100, 1].map(|count| open(&mut sessions, 0, of(count)));
+    assert_eq!(ids.map(|id| id != NO_SESSION), [true, true, false, true]);
+
+    let grown = sessions.begin(0, request(ids[0], 1), &mut of(200).into(), [].into_iter());
+    assert_eq!(grown, Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
+    assert_eq!(sessions.size(), (2, 101));
+}
+
+#[test]
+fn principal_with_all_slots_gives_up_half() {
+    let mut sessions = FetchSessions::new(4, 16 << 20, 1);
+    let mut open_all = |user: &str| {
+        let owner = Principal::User(user.into());
+        let ids = [(); 5].map(|()| sessions.create(0, &owner, true, &[requested(1, 0, 0)], &[without_records(0)]));
+        ids.iter().filter(|id| **id != NO_SESSION).count()
+    };
+    assert_eq!([open_all("a"), open_all("b"), open_all("a")], [4, 2, 0]);
 }
 
 /// One incremental fetch by a well-behaved client.
@@ -228,7 +245,7 @@ struct ModelPartition {
 proptest! {
     #[test]
     fn sessions_match_list_model(steps in steps()) {
-        let mut sessions = FetchSessions::new(4, 9);
+        let mut sessions = FetchSessions::new(4, 16 << 20, 9);
         let mut model = vec![ModelPartition { requested: requested(0, 0, 0), last_sent: Some(0) }];
         let id = open(&mut sessions, 0, vec![requested(0, 0, 0)]);
         for (epoch, step) in (1..).zip(steps) {

@@ -164,7 +164,7 @@ pub(crate) struct CallReturned(pub(crate) usize, pub(crate) ErrorCode, pub(crate
 pub(crate) struct ShareReplied(pub(crate) ShardId, pub(crate) share::Reply);
 /// The high watermark or log start offset may have advanced for the entry with this index.
 pub(crate) struct NewRecords(pub(crate) usize);
-/// A partition was removed or changed its role, the origin shard stopped waiting, or shutdown began.
+/// A partition was removed or changed its role, the origin shard stopped waiting, memory is short, or shutdown began.
 pub(crate) struct Interrupted;
 /// A shard started reading from disk for its sub-fetch.
 pub(crate) struct RemoteReading(pub(crate) ShardId);

@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::io::{Action, LogLevel};
+use corelog_base::limits;
 use corelog_base::metrics::{LoadSource, RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 use corelog_coordinator::context::Context as CoordinatorContext;
@@ -24,6 +25,7 @@ use corelog_wire::ids::TopicId;
 
 use super::client_info::ClientInfo;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
+use super::described::DescribedBytes;
 use super::messages::{MissingTopics, Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::creator::TopicCreator;
@@ -51,6 +53,7 @@ pub(crate) struct Services {
     pub(crate) transactions: TransactionCoordinator,
     pub(crate) share_coordinator: ShareCoordinator,
     pub(crate) shares: SharePartitions,
+    pub(crate) described: DescribedBytes,
     pub(crate) share_sessions: ShareSessions,
     pub(crate) schedules: Schedules,
     pub(crate) telemetry: Telemetry,
@@ -106,11 +109,13 @@ impl Coordinator for Services {
 
 impl Services {
     /// `seed` determines the generated session, topic, member and client instance ids.
-    pub(crate) fn new(config: &BrokerConfig, seed: u64, entropy: Entropy, identity: Identity) -> Self {
+    pub(crate) fn new(config: &BrokerConfig, shards: u32, seed: u64, entropy: Entropy, identity: Identity) -> Self {
+        let session_bytes_max = config.memory.shard_part(limits::SESSIONS_MEMORY_DIVISOR, shards);
         Self {
             identity,
             high_watermarks: RemoteHighWatermarks::default(),
-            sessions: FetchSessions::new(config.fetch_sessions_max, seed),
+            sessions: FetchSessions::new(config.fetch_sessions_max, session_bytes_max, seed),
+            described: DescribedBytes::default(),
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),
             coordinator: GroupCoordinator::new(seed),

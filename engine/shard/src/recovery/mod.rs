@@ -110,7 +110,13 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
         let identity = Identity { cluster_id: report.cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
-        let services = Services::new(&config, seed, Entropy::new(&options.entropy, topology.shard_id), identity);
+        let services = Services::new(
+            &config,
+            topology.shard_count,
+            seed,
+            Entropy::new(&options.entropy, topology.shard_id),
+            identity,
+        );
         let metadata = Metadata::new(log.local(), log.image().clone(), topology.is_metadata_shard());
         let shard = Shard::new(topology, config.clone(), logs, metadata, services, superblock.take(), !seed);
         machines.push(Machine::Shard(shard.into()));

@@ -26,6 +26,9 @@ use crate::quota::Client;
 /// Maximum capacity that an empty backlog retains.
 const BACKLOG_RETAINED: usize = 16;
 
+/// A longer frame is in a buffer of the frame budget, which all connections of the node share.
+const UNPOOLED_FRAME_BYTES_MAX: usize = 16 << 10;
+
 /// The end of an unlimited session on the controller listener. It differs from [`Instant::MAX`], so that one comparison per
 /// request finds all connections that are [restricted](Connection::is_restricted).
 const CONTROLLER_SESSION_END: Instant = Instant(Instant::MAX.0 - 1);
@@ -245,6 +248,30 @@ impl Connection {
             self.backlog = VecDeque::new();
         }
         Some(frame)
+    }
+
+    /// Copies the last `frames` of the backlog out of the frame budget, and returns the bytes copied.
+    ///
+    /// A client decides how long its Fetch or JoinGroup waits, and the frames after it must not block all others meanwhile.
+    /// Frames after a pipelined request stay, because that is how back-pressure reaches the producers.
+    pub(super) fn unpool_backlog(&mut self, frames: usize) -> usize {
+        if self.slots.is_empty() || ApiSpec::of_frame(&self.api).is_some_and(|api| api.is_pipelined) {
+            return 0;
+        }
+
+        let mut bytes = 0;
+        for (frame, _) in self.backlog.iter_mut().rev().take(frames) {
+            if frame.len() > UNPOOLED_FRAME_BYTES_MAX {
+                *frame = Bytes::copy_from_slice(frame);
+                bytes += frame.len();
+            }
+        }
+        bytes
+    }
+
+    /// Returns the bytes of the requests in flight.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
     }
 
     pub(crate) fn has_backlog(&self) -> bool {

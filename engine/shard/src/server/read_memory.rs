@@ -10,6 +10,9 @@ use super::connection::Connection;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
 
+/// With very little read memory, a few ordinary responses would count as an overrun.
+const OVERRUN_BYTES_MIN: usize = 4 * limits::OVERSIZED_BYTES;
+
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {
     /// Bytes of disk reads in flight, of records held by delayed operations, and of large unsent responses.
@@ -70,6 +73,12 @@ impl ReadMemory {
     /// Whether all requests with potentially large responses must wait.
     pub(super) fn is_over_hard_limit(&self, cx: &Context<'_>) -> bool {
         self.counted_bytes() >= limit_bytes(cx).saturating_mul(2)
+    }
+
+    /// Whether unsent responses exceed the hard limit by half, which only requests that do not wait for it can cause.
+    #[inline]
+    pub(super) fn is_overrun(&self, cx: &Context<'_>) -> bool {
+        self.unsent_bytes > OVERRUN_BYTES_MIN && self.counted_unsent_bytes() > limit_bytes(cx).saturating_mul(3)
     }
 
     /// Returns the budget for an operation of `connection`, which is `None` for a sub-request.

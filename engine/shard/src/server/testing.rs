@@ -577,13 +577,18 @@ impl TestBroker {
 
     /// Opens a connection.
     pub(crate) fn open(&mut self, number: u64) -> ConnectionId {
+        self.open_as(number, Principal::Anonymous)
+    }
+
+    /// Opens a connection that has authenticated with a certificate.
+    pub(crate) fn open_as(&mut self, number: u64, principal: Principal) -> ConnectionId {
         let connection = ConnectionId(number);
         self.closed.remove(&connection);
         self.event(Event::ConnectionOpened {
             connection,
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
-            principal: Principal::Anonymous,
+            principal,
         });
         connection
     }

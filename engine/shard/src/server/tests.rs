@@ -20,6 +20,7 @@ use crate::shard::Event;
 mod authorization;
 mod cluster_admin;
 mod listeners;
+mod memory;
 mod moves;
 mod quotas;
 mod splicing;

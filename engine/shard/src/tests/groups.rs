@@ -39,6 +39,7 @@ use crate::shard::Event;
 mod consumer_groups;
 mod fixtures;
 mod members;
+mod memory;
 mod migration;
 mod offset_removal;
 mod replication;
@@ -624,14 +625,14 @@ fn full_offset_memory_does_not_block_existing_groups() {
         host.disconnect(member.id);
         reply.map(|reply| decode::<JoinGroupResponse<'_>>(ApiKey::JoinGroup, version, &reply).error_code)
     };
-    assert_eq!(rejection("new", 5, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(rejection(&name, 5, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
     assert_eq!(rejection("used", 5, b""), Some(ErrorCode::MEMBER_ID_REQUIRED));
     // Members have a separate budget.
     assert_eq!(rejection("used", 0, &vec![0; 2 << 20]), Some(ErrorCode::UNKNOWN_SERVER_ERROR), "too large to persist");
-    for _ in 0..5 {
+    for _ in 0..4 {
         assert_eq!(rejection("used", 0, &vec![0; 1_000_000]), None, "it waits for the others");
     }
-    assert_eq!(rejection("used", 0, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(rejection("used", 0, &vec![0; 1_000_000]), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
 }
 
 #[test]

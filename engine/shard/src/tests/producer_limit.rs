@@ -21,6 +21,8 @@ const OLD_MS: i64 = 1_000;
 struct Fixture {
     host: TestBroker,
     log: PartitionId,
+    /// The topic that is written to.
+    topic: &'static str,
 }
 
 impl Fixture {
@@ -29,13 +31,13 @@ impl Fixture {
             TestBroker::with(|config| config.set("corelog.producer.states.max", &LIMIT.to_string()).unwrap());
         let topic = host.create_topic("t", 1, &[("retention.ms", "-1")]);
         let log = host.partition(topic, 0);
-        Self { host, log }
+        Self { host, log, topic: "t" }
     }
 
     /// Produces one record, and returns its offset.
     fn write(&mut self, producer: i64, sequence: i32, timestamp: i64) -> Result<i64, ErrorCode> {
         let id = self.host.open(1);
-        self.host.send_produce(id, "t", 1, &batch(producer, sequence, timestamp));
+        self.host.send_produce(id, self.topic, 1, &batch(producer, sequence, timestamp));
         self.host.commit();
         let reply = self.host.reply(id);
         self.host.disconnect(id);
@@ -157,4 +159,26 @@ fn follower_copies_a_long_history_without_waiting() {
     }
     let known = it.known();
     assert!(known.len() < LIMIT as usize && known.ends_with(&[96, 97, 98, 99]), "{known:?}");
+}
+
+#[test]
+fn only_the_largest_topic_refuses_new_producers() {
+    let mut it = Fixture::new();
+    it.host.create_topic("other", 1, &[]);
+    assert_eq!((0..).find(|producer| it.write(*producer, 0, OLD_MS).is_err()), Some(LIMIT));
+
+    it.topic = "other";
+    assert_eq!((100..).find(|producer| it.write(*producer, 0, OLD_MS).is_err()), Some(100 + LIMIT / 8));
+
+    it.topic = "t";
+    assert!((0..LIMIT).all(|producer| it.write(producer, 0, OLD_MS) == Ok(producer)), "all retries are recognized");
+}
+
+#[test]
+fn leader_admits_producers_within_the_reserve_of_its_followers() {
+    let mut it = Fixture::new();
+    for reserve in [0, 2] {
+        it.host.logs().set_follower_producer_reserve(it.log, Some(reserve));
+        assert_eq!((0..).find(|producer| it.write(*producer, 0, OLD_MS).is_err()), Some(reserve.into()));
+    }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::limits;
-use corelog_base::types::{ConnectionId, Offset, ProducerEpoch};
+use corelog_base::types::{ConnectionId, Offset, Principal, ProducerEpoch};
 use corelog_coordinator::transaction::state::Producer;
 use corelog_coordinator::transaction::{COMPLETION_DELAY, TransactionOutcome, WRITE_TIMEOUT};
 use corelog_storage::Marker;
@@ -376,11 +376,18 @@ fn pending_offsets_prevent_expiration() {
 #[test]
 fn new_ids_are_rejected_when_memory_is_full() {
     let mut f = Fixture::new(1);
-    f.host.config().memory.total = 8 * 1024 * limits::TRANSACTIONS_MEMORY_DIVISOR;
+    f.host.config().memory.total = (2 << 20) * limits::TRANSACTIONS_MEMORY_DIVISOR;
     let producer = f.init("a").unwrap();
-    let rejection = (0..8).find_map(|number| f.init(&format!("id-{number}")).err());
-    assert_eq!(rejection, Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    for width in [30_000, 1] {
+        let rejection = (0..100).find_map(|number| f.init(&format!("{number:0width$}")).err());
+        assert_eq!(rejection, Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    }
     assert_eq!(f.add("a", producer), ErrorCode::NONE);
+
+    let greedy = f.client;
+    f.client = f.host.open_as(2, Principal::User("other".into()));
+    assert!(f.init("b").is_ok(), "other principals are not affected");
+    f.client = greedy;
     f.advance_ms(60_000);
     assert!(f.init("z").is_ok(), "expiration frees the memory");
 }

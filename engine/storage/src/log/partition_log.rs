@@ -101,8 +101,8 @@ pub struct PartitionLog {
     pub(crate) tracked_ordinal: u64,
     /// Whether the tail cache counts it among the partitions with unflushed batches.
     pub(crate) is_counted_dirty: bool,
-    /// Whether a follower has no room for new idempotent producers.
-    pub(crate) refuses_new_producers: bool,
+    /// See [`crate::LogStore::set_follower_producer_reserve`].
+    pub(crate) follower_producer_reserve: Option<u32>,
     /// Whether `retention.ms` and `retention.bytes` advance the log start offset.
     pub(crate) applies_retention: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
@@ -385,7 +385,7 @@ impl PartitionLog {
             is_high_watermark_queued: false,
             tracked_ordinal: 0,
             is_counted_dirty: false,
-            refuses_new_producers: false,
+            follower_producer_reserve: None,
             applies_retention: true,
             unflushed_records: 0,
             compaction: CompactionState::default(),

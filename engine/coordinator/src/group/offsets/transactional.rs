@@ -8,9 +8,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
-use corelog_base::types::Instant;
+use corelog_base::types::{Instant, Principal};
 use corelog_partition::rpc::{AddPartitions, Call, CallId, CallOwner, CallTicket};
 use corelog_partition::transaction_writes::is_coordinator_deposed;
 use corelog_partition::transactions::transaction_partition;
@@ -32,6 +33,8 @@ const RETRY: ErrorCode = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
 /// A TxnOffsetCommit request.
 #[derive(Debug)]
 pub struct TransactionalCommit {
+    /// The client's identity.
+    pub principal: Principal,
     /// Selects the transaction coordinator that verifies the commit.
     pub transactional_id: String,
     /// The producer in whose transaction the offsets are written.
@@ -71,7 +74,7 @@ pub(crate) struct Verifications {
     commits: BTreeMap<CallId, (i32, TransactionalCommit)>,
     /// The verifications that no marker or change of leadership has overtaken.
     guards: BTreeSet<Guard>,
-    memory: usize,
+    memory: Ledger<Principal>,
 }
 
 /// Shows that a verification is still valid. Ordered so that the guards of one producer are adjacent.
@@ -91,19 +94,21 @@ struct Verified {
 }
 
 impl Verifications {
-    fn is_full(&self) -> bool {
-        self.memory >= limits::UNWRITTEN_GROUP_BYTES_MAX
+    /// Returns whether a commit may wait. A single one may have any size, or it could never be written.
+    fn admits(&self, commit: &TransactionalCommit) -> bool {
+        self.commits.is_empty()
+            || commit.memory() <= self.memory.room(limits::UNWRITTEN_GROUP_BYTES_MAX, &commit.principal, 0, Demand::New)
     }
 
     fn begin(&mut self, call: CallId, index: i32, commit: TransactionalCommit) {
-        self.memory += commit.memory();
+        self.memory.resize(&commit.principal, 0, commit.memory());
         self.guards.insert(Guard { index, producer_id: commit.producer.id, call });
         self.commits.insert(call, (index, commit));
     }
 
     fn finish(&mut self, call: CallId) -> Verified {
         let (index, commit) = self.commits.remove(&call).expect("every call has one result");
-        self.memory -= commit.memory();
+        self.memory.resize(&commit.principal, commit.memory(), 0);
         let is_intact = self.guards.remove(&Guard { index, producer_id: commit.producer.id, call });
         Verified { index, commit, is_intact }
     }
@@ -144,7 +149,7 @@ impl GroupCoordinator {
         // A queued marker is not in the log yet, and may be from such a later coordinator.
         let is_own_marker = |change: &Change| matches!(change, Change::Marker { marker, .. } if marker.producer_id == commit.producer.id);
         let is_ending = commit.verify_only && self.store.runtime.pending(index).any(is_own_marker);
-        if is_deposed || is_ending || self.verifications.is_full() {
+        if is_deposed || is_ending || !self.verifications.admits(&commit) {
             return Err(RETRY);
         }
 
@@ -193,6 +198,7 @@ impl GroupCoordinator {
         commit: &TransactionalCommit,
     ) -> Result<WriteStatus, ErrorCode> {
         let committer = Committer {
+            principal: &commit.principal,
             member_id: &commit.member_id,
             instance_id: commit.instance_id.as_deref(),
             generation: commit.generation,

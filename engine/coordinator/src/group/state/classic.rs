@@ -116,6 +116,9 @@ const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 /// Estimated fixed memory per group.
 const GROUP_BYTES: usize = 1_024;
 
+/// Estimated memory of a subscribed topic, without its name.
+const SUBSCRIBED_TOPIC_BYTES: usize = 56;
+
 /// A classic group.
 #[derive(Debug)]
 pub struct ClassicGroup<T> {
@@ -129,6 +132,8 @@ pub struct ClassicGroup<T> {
     leader: Option<MemberId>,
     members: Members<T>,
     subscribed_topics: Option<BTreeSet<String>>,
+    /// Estimated memory of `subscribed_topics`.
+    subscribed_bytes: usize,
     /// Total size of the latest assignment.
     assigned_bytes: usize,
     /// Set in PreparingRebalance.
@@ -157,6 +162,7 @@ impl<T> ClassicGroup<T> {
             leader: None,
             members: Members::new(),
             subscribed_topics: None,
+            subscribed_bytes: 0,
             assigned_bytes: 0,
             join_phase: None,
             sync_deadline: None,
@@ -188,7 +194,7 @@ impl<T> ClassicGroup<T> {
             group.protocol_name = Some(protocol);
             group.leader = stored.leader.filter(|id| group.members.get(id).is_some()).or(group.members.first_id());
         }
-        group.subscribed_topics = group.read_subscriptions();
+        group.set_subscribed_topics(group.read_subscriptions());
         if group.members.len() > settings.max_size {
             group.prepare_rebalance(now, format_args!("group exceeds group.max.size"), &mut Vec::new());
         }
@@ -286,7 +292,20 @@ impl<T> ClassicGroup<T> {
 
     /// Returns the estimated bytes used by members and assignments.
     pub(crate) fn members_memory(&self) -> usize {
-        self.members.memory() + self.assigned_bytes
+        let names: usize = self.protocol_type.iter().chain(&self.protocol_name).map(|name| name.len()).sum();
+        self.members.memory() + self.assigned_bytes + self.subscribed_bytes + names
+    }
+
+    /// Returns the bytes that the assignments of a SyncGroup request would add.
+    pub(crate) fn assignment_growth(&self, params: &SyncParams<'_>) -> usize {
+        let bytes: usize = params.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        bytes.saturating_sub(self.assigned_bytes)
+    }
+
+    /// Sets the topics that the members consume. With `None`, the group is treated as subscribed to all.
+    pub(crate) fn set_subscribed_topics(&mut self, topics: Option<BTreeSet<String>>) {
+        self.subscribed_bytes = topics.iter().flatten().map(|topic| SUBSCRIBED_TOPIC_BYTES + topic.len()).sum();
+        self.subscribed_topics = topics;
     }
 
     /// Returns the estimated size of a member's profile, or 0 for an unknown member.

@@ -46,6 +46,8 @@ use crate::runtime::NewRecord;
 const INITIAL_EPOCH: i32 = 1;
 /// Estimated fixed memory per member.
 const MEMBER_BYTES: usize = 512;
+/// Estimated memory of a partition or task, in the target and the current assignment.
+const UNIT_BYTES: usize = 64;
 
 /// The part of a group that depends on its type. The value holds the indexes over all members.
 pub trait Protocol: Debug + Default + Sized {
@@ -159,10 +161,17 @@ pub struct GroupContext<'a> {
     pub(crate) config: &'a GroupConfig,
     /// Members, partitions and topics that may still be processed in this event loop iteration.
     pub(crate) budget: &'a mut usize,
-    /// False if the coordinator has no memory for larger assignments.
-    pub(crate) may_grow: bool,
+    /// The bytes by which the group may grow.
+    pub(crate) room: usize,
     /// Changes whenever a topic is created or deleted, or the ACLs change.
     pub(crate) topics_version: u64,
+}
+
+impl GroupContext<'_> {
+    /// Returns the number of partitions or tasks that the group has memory to add.
+    pub(crate) fn room_in_units(&self) -> usize {
+        self.room / UNIT_BYTES
+    }
 }
 
 /// A failed request.

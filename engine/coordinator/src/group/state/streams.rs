@@ -268,7 +268,7 @@ impl Protocol for Streams {
         let sets = tasks.as_ref()?.as_deref().unwrap_or_default();
         let standbys = (*standby_replicas).min(group.members().len().saturating_sub(1));
         let units: usize = sets.iter().map(|set| set.count * if set.is_stateful { 1 + standbys } else { 1 }).sum();
-        let exceeds_memory = !gx.may_grow && units > group.target_units();
+        let exceeds_memory = units > group.target_units() + gx.room_in_units();
         if gx.cx.now.monotonic < *assign_from || exceeds_memory {
             return None;
         }

@@ -45,8 +45,7 @@ impl GroupStore {
     /// Applies a committed change.
     fn apply(&mut self, cx: &mut Context<'_>, index: i32, change: Change) {
         if let Some(group) = change.group() {
-            let Some(entry) = self.table.entry_mut(index, group) else { return };
-            entry.pending -= 1;
+            let Some(entry) = self.table.finish_change(index, group) else { return };
             entry.is_stored = true;
         }
 
@@ -85,8 +84,7 @@ impl GroupStore {
             }
 
             let Some(name) = change.group().cloned() else { continue };
-            let Some(entry) = self.table.entry_mut(index, &name) else { continue };
-            entry.pending -= 1;
+            let Some(entry) = self.table.finish_change(index, &name) else { continue };
             match change {
                 Change::Stored { ticket, .. } => self.handle_stored(cx, index, &name, ticket, Err(error)),
                 Change::Records { .. } => self.handle_group_written(cx, index, &name, Err(error)),

@@ -5,7 +5,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::limits;
 use corelog_base::types::Session;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::state::classic::{GroupState, GroupSummary, MemberDescription};
@@ -55,7 +54,7 @@ pub(crate) fn handle(
     let request: DescribeGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.groups.len())?;
 
-    let mut remaining = limits::DESCRIBED_BYTES_MAX;
+    let mut remaining = services.described.room(cx);
     let mut groups = ShardResults::new(request_cx.is_subrequest, request.groups.len());
     for group in request.groups {
         let found =
@@ -68,7 +67,7 @@ pub(crate) fn handle(
 
     let session = request.include_authorized_operations.then(|| request_cx.session().clone());
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
     Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, session.as_ref(), &groups)))
 }
 

@@ -6,7 +6,6 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::limits;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::state::consumer::{Consumer, ConsumerDetails};
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::{ByTopic, TopicPartition, sorted};
@@ -99,7 +98,7 @@ pub(crate) fn handle(
     request_cx.check_entries(group_ids.len())?;
 
     let mut groups = ShardResults::new(request_cx.is_subrequest, group_ids.len());
-    let mut remaining = limits::DESCRIBED_BYTES_MAX;
+    let mut remaining = services.described.room(cx);
     for group in group_ids {
         let found = authorize(cx, request_cx, group).and_then(|()| match group {
             "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
@@ -116,7 +115,7 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
     Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, &groups, wants_topology_description)))
 }
 

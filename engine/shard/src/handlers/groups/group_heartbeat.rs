@@ -9,7 +9,7 @@ use corelog_base::config::ConsumerAssignor;
 use corelog_base::pattern::Pattern;
 use corelog_base::types::ShardId;
 use corelog_coordinator::group::GroupCoordinator;
-use corelog_coordinator::group::membership::{Convert, UPGRADE};
+use corelog_coordinator::group::membership::{Convert, HeartbeatSize, UPGRADE};
 use corelog_coordinator::group::requests::WriteStatus;
 use corelog_coordinator::group::state::GroupType;
 use corelog_coordinator::group::state::consumer::{Consumer, ConsumerHeartbeat};
@@ -228,13 +228,18 @@ impl<P: GroupType> HeartbeatCall<'_, P> {
             0
         };
 
+        let size = HeartbeatSize { bytes, topics: topics.len() };
+        let sender = &request_cx.session().principal;
+
         // Only a joining member may create the group.
-        let create = if heartbeat.epoch == JOIN_EPOCH { Some(self.create) } else { None };
+        let create = if heartbeat.epoch == JOIN_EPOCH { Some((self.create, sender)) } else { None };
         let outcome = authorized
             .map_err(Rejection::from)
             .and_then(|()| heartbeat.validate(group))
             .and_then(|()| validate(cx))
-            .and_then(|()| coordinator.check_heartbeat::<P>(&mut cx.for_coordinator(), index, group, heartbeat, bytes))
+            .and_then(|()| {
+                coordinator.check_heartbeat::<P>(&mut cx.for_coordinator(), index, group, heartbeat, sender, size)
+            })
             .and_then(|()| coordinator.update_group(&mut cx.for_coordinator(), index, group, create, apply));
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
         let status = if outcome.is_ok() {

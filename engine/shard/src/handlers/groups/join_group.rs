@@ -66,7 +66,8 @@ pub(crate) fn handle(
         reason: request.reason.filter(|reason| !reason.is_empty()),
         new_member_id: coordinator.generate_member_id(),
     };
-    match coordinator.join(&mut cx.for_coordinator(), index, request.group_id, params, request_cx.request.id) {
+    let sender = &request_cx.session().principal;
+    match coordinator.join(&mut cx.for_coordinator(), index, request.group_id, params, sender, request_cx.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

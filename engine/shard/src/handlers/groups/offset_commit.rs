@@ -70,6 +70,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: OffsetCommitRequest<'_> = request_cx.decode()?;
     let committer = Committer {
+        principal: &request_cx.session().principal,
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
@@ -197,7 +198,7 @@ where
     match write(coordinator, cx, index, offsets, waiter) {
         Ok(WriteStatus::NotNeeded) => Ok(pending.respond(Ok(()))),
         Ok(WriteStatus::Pending) => {
-            let wait = Wait::new(request_cx.body.remaining() * 2)
+            let wait = Wait::new(request_cx.body.remaining() * 2 + size_of_val(&*pending.topics))
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
         }

@@ -23,6 +23,7 @@ use corelog_wire::ids::TopicId;
 use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::described::DescribedBytes;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{
@@ -118,12 +119,13 @@ pub(crate) fn handle(
             return Ok(wait.delay(unstable));
         }
     }
-    fetch_offsets(Some(coordinator), cx, request_cx)
+    fetch_offsets(Some(coordinator), &mut services.described, cx, request_cx)
 }
 
 /// Looks up the offsets. Without a `coordinator`, fails every group with `NOT_COORDINATOR`.
 fn fetch_offsets(
     mut coordinator: Option<&mut GroupCoordinator>,
+    described: &mut DescribedBytes,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -135,7 +137,7 @@ fn fetch_offsets(
     });
     request_cx.check_entries(single + batched.sum::<usize>())?;
 
-    let mut remaining = limits::FETCHED_OFFSETS_BYTES_MAX;
+    let mut remaining = described.room(cx);
     let mut lookup = Lookup {
         version,
         require_stable: request.require_stable,
@@ -162,7 +164,7 @@ fn fetch_offsets(
     }
 
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2 + described.charge(cx, remaining);
     Ok(lookup.groups.respond_when_done(cx, weight, move |_, groups| respond(&to, &groups)))
 }
 
@@ -286,14 +288,14 @@ fn respond_batched(to: &ReplyTo, groups: &[GroupOffsets]) -> HandlerResult {
 }
 
 impl DelayedOperation for DelayedStableOffsets {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let attempt = Attempt { has_waited: true, ..Attempt::default() };
         if self.remaining == 0 {
             return HandlerResult::Retry(self.request, attempt);
         }
         // Timed out: fail every group.
         RequestContext::new(cx, &self.request, attempt)
-            .and_then(|request_cx| fetch_offsets(None, cx, &request_cx))
+            .and_then(|request_cx| fetch_offsets(None, &mut services.described, cx, &request_cx))
             .unwrap_or_else(HandlerResult::Close)
     }
 }

@@ -31,6 +31,7 @@ pub(crate) fn handle(
     };
     commit(services, cx, request_cx, &requested, |coordinator, cx, index, offsets, waiter| {
         let commit = TransactionalCommit {
+            principal: request_cx.session().principal.clone(),
             transactional_id: request.transactional_id.into(),
             producer: Producer::new(request.producer_id, request.producer_epoch),
             verify_only: request_cx.to.version < FIRST_WITH_IMPLICIT_ADD,

@@ -3,7 +3,6 @@
 
 use alloc::vec::Vec;
 
-use corelog_base::limits;
 use corelog_metadata::ids::PartitionIndex;
 use corelog_metadata::topic_name;
 use corelog_partition::ReplicaHandle;
@@ -30,7 +29,7 @@ pub(crate) struct PartitionProducers {
 }
 
 pub(crate) fn handle(
-    _: &mut Services,
+    services: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -39,7 +38,7 @@ pub(crate) fn handle(
     request_cx.check_entries(request.topics.len() + count)?;
 
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
-    let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
+    let mut remaining = services.described.room(cx);
     for topic in request.topics {
         let access = match topic_name::validate(topic.name) {
             Ok(_) => request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)),
@@ -59,7 +58,7 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    let weight = size_of::<PartitionProducers>() * count;
+    let weight = size_of::<PartitionProducers>() * count + services.described.charge(cx, remaining);
     Ok(partitions.respond_when_done(cx, weight, move |_, results| respond(to, &results)))
 }
 
@@ -72,9 +71,11 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     }
 }
 
-/// Describes the producers of a replica, unless there are more than the `remaining` that the response has room for.
+/// Describes the producers of a replica, unless they exceed the `remaining` bytes of the response.
 fn describe(replica: ReplicaHandle<'_>, remaining: &mut usize) -> Result<Vec<ProducerState>, ErrorCode> {
-    *remaining = remaining.checked_sub(replica.producer_count()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+    *remaining = remaining
+        .checked_sub(replica.producer_count() * size_of::<ProducerState>())
+        .ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
 
     let states = replica.producers().map(|(producer_id, producer)| ProducerState {
         producer_id,

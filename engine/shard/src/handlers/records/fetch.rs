@@ -62,6 +62,8 @@ const FIRST_WITH_REPLICA_STATE: i16 = 15;
 const FIRST_WITH_STORAGE_ERROR: i16 = 6;
 /// The isolation level that hides open and aborted transactions.
 pub(super) const READ_COMMITTED: i8 = 1;
+/// Estimated memory of watching one partition in the purgatory.
+const WATCH_BYTES: usize = 48;
 /// Sent by clients to skip leader epoch validation.
 const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
@@ -474,9 +476,12 @@ impl DelayedFetch {
         }
     }
 
-    /// Returns the approximate memory of the waiting fetch, in bytes.
+    /// Returns the approximate memory of the waiting fetch and of its sub-fetches, in bytes.
     fn weight(&self) -> usize {
-        (core::mem::size_of::<FetchPartition>() + core::mem::size_of::<PartitionState>()) * self.partitions.len()
+        let copies = if self.outbound.is_empty() { 1 } else { 2 };
+        let entry = copies * (size_of::<FetchPartition>() + size_of::<PartitionState>()) + WATCH_BYTES;
+        let entries: usize = self.partitions.iter().map(|requested| entry + requested.topic.memory()).sum();
+        entries + self.rack.as_deref().map_or(0, str::len)
     }
 
     /// Ends the long poll, unless reading has already started.

@@ -109,7 +109,8 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let shards = pending.partitions.pending_shards().to_vec();
-    let weight = core::mem::size_of::<ListOffsetsPartitionResponse>() * pending.partitions.len();
+    let weight =
+        core::mem::size_of::<ListOffsetsPartitionResponse>() * pending.partitions.len() + request_cx.body.remaining();
 
     // Without a timeout in the request (KIP-1075), each lookup ends after `remote.list.offsets.request.timeout.ms`.
     let has_timeout = may_wait_for_store && request.timeout_ms > 0;

@@ -364,7 +364,7 @@ impl DelayedProduce {
         }
 
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
-        let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
+        let weight = size_of_val(&*self.partitions) + self.topics.iter().map(TopicResult::memory).sum::<usize>();
         // As in Kafka, the timeout applies only to acks=all.
         let has_deadline = self.acks == ACKS_ALL && (!watched.is_empty() || !self.is_subrequest);
         let wait = Wait::new(weight)

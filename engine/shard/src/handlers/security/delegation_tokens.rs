@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use corelog_base::fair_limit;
 use corelog_base::limits::{DELEGATION_TOKENS_MAX, TOKEN_RENEWERS_MAX, USER_NAME_BYTES_MAX};
 use corelog_base::types::Principal;
 use corelog_metadata::controller::Rejection;
@@ -132,7 +133,8 @@ fn create(
     let tokens = cx.metadata.image().credentials().tokens();
     let unlisted = tokens.values().filter(|token| !is_listed(cx, token)).take(REMOVALS_MAX);
     let mut records: Vec<_> = unlisted.map(|token| CredentialRecord::RemoveToken(token.id.clone())).collect();
-    if records.is_empty() && tokens.len() >= DELEGATION_TOKENS_MAX {
+    let held = tokens.values().filter(|token| token.requester == requester).count();
+    if records.is_empty() && fair_limit::room(DELEGATION_TOKENS_MAX, tokens.len(), held) == 0 {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
 

@@ -87,6 +87,7 @@ pub(crate) mod alter {
             index,
             request.group_id,
             positions,
+            &request_cx.session().principal,
             waiter,
         );
         Ok(wait(cx, request_cx, "alter_share_offsets", request.group_id, topics, begun))

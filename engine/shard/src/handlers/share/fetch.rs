@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::limits;
 use corelog_base::metrics::ShareRequestCounts;
 use corelog_base::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
 use corelog_coordinator::share::sessions::{SessionRequest, TopicPartition};
@@ -45,6 +46,8 @@ pub(crate) const MEMBER_ID_BYTES_MAX: usize = 36;
 const OWNER_TIMEOUT: Micros = Micros::from_secs(12);
 /// Ranges of equal acknowledgements per request, to bound memory amplification.
 const ACKNOWLEDGEMENTS_MAX: usize = 1 << 20;
+/// Estimated memory of waiting for one partition, here and on its owner.
+const WATCH_BYTES: usize = 96;
 /// 2^32 divided by the golden ratio, for Fibonacci hashing.
 const EPOCH_HASH_FACTOR: u32 = 0x9e37_79b9;
 
@@ -293,7 +296,8 @@ fn begin(
     } else {
         deadline(cx.now.monotonic, request.max_wait_ms.into())
     };
-    Ok(Wait::new(size_of_val(&*fetch.entries)).deadline(Some(until)).delay(fetch))
+    let weight = fetch.entries.len() * (size_of::<Entry>() + WATCH_BYTES) + fetch.holder.group.len();
+    Ok(Wait::new(weight).deadline(Some(until)).delay(fetch))
 }
 
 /// Authorizes the member and applies the request to its share session. Returns the member and the sorted partitions to
@@ -324,7 +328,8 @@ fn update_session(
         forgotten: &request.forgotten,
     };
     let sessions_max = cx.config.groups.share_sessions_max.div_ceil(cx.topology.shard_count as usize);
-    let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max)?;
+    let bytes_max = cx.memory_part(limits::SESSIONS_MEMORY_DIVISOR);
+    let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max, bytes_max)?;
 
     if request.budget.records <= 0 {
         fetched.clear();
@@ -760,7 +765,7 @@ impl TryComplete<Expired> for DelayedShareFetch {
 }
 
 impl TryComplete<Interrupted> for DelayedShareFetch {
-    /// Shutdown: acquires nothing more.
+    /// Shutdown or a lack of memory: acquires nothing more.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Interrupted) -> Status {
         for owner in &mut self.owners {
             owner.needs_visit = false;

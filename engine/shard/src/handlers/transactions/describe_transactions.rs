@@ -3,7 +3,6 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::limits;
 use corelog_base::types::Session;
 use corelog_coordinator::runtime::routing::LocateError;
 use corelog_coordinator::transaction::state::Transaction;
@@ -31,7 +30,7 @@ pub(crate) fn handle(
     request_cx.check_entries(request.transactional_ids.len())?;
 
     let mut ids = ShardResults::new(request_cx.is_subrequest, request.transactional_ids.len());
-    let mut remaining = limits::DESCRIBED_BYTES_MAX;
+    let mut remaining = services.described.room(cx);
     for id in request.transactional_ids {
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(id));
         ids.push(
@@ -53,7 +52,7 @@ pub(crate) fn handle(
 
     let session = request_cx.session().clone();
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
     Ok(ids.respond_when_done(cx, weight, move |cx, described| respond(cx, to, &session, &described)))
 }
 

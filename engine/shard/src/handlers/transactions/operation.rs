@@ -54,9 +54,10 @@ pub(crate) fn submit(
     response: Response,
 ) -> HandlerResult {
     let requester = Requester::Request(request_cx.request.id);
+    let sender = &request_cx.session().principal;
     let access = authorize(cx, request_cx, id).map_err(LocateError::Rejected);
     let submitted = match access.and_then(|()| services.transactions.locate(&mut cx.for_coordinator(), id)) {
-        Ok(index) => services.transactions.submit(&mut cx.for_coordinator(), index, id, operation, requester),
+        Ok(index) => services.transactions.submit(&mut cx.for_coordinator(), index, id, operation, sender, requester),
         Err(LocateError::OtherShard(shard)) if !request_cx.is_subrequest => return HandlerResult::Forward(shard),
         Err(LocateError::OtherShard(_)) => Err(ErrorCode::NOT_COORDINATOR),
         Err(LocateError::Rejected(error)) => Err(error),

@@ -389,11 +389,12 @@ fn changes_larger_than_a_batch_are_split() {
 #[test]
 fn member_memory_is_bounded() {
     let mut it = Fixture::new();
-    it.host.config().memory.total = 1 << 20;
-    let ids: Vec<_> = (0..200).map(|n| format!("member-{n}")).collect();
+    it.host.config().memory.total = 64 << 20;
+    let ids: Vec<_> = (0..200).map(|n| format!("{n:030000}")).collect();
     let refused = ids.iter().find_map(|id| Some((id, it.send(&join(id)).err()?))).unwrap();
     assert_eq!(refused.1, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert!(it.send(&join("member-0")).is_ok(), "members keep working");
+    assert!(it.send(&join(&ids[0])).is_ok(), "members keep working");
+    assert!(it.send(&Request { group_id: "other", ..join(refused.0) }).is_ok(), "so do other groups");
     it.advance_ms(45_000);
     assert!(it.send(&join(refused.0)).is_ok());
 }

@@ -8,7 +8,7 @@ use corelog_base::limits;
 use corelog_base::types::{Micros, Now};
 use corelog_wire::error_code::ErrorCode;
 
-use super::members::{Member, Profile, Protocol, RemovedMember, timeout_from_millis};
+use super::members::{MEMBER_BYTES, Member, PROTOCOL_BYTES, Profile, Protocol, RemovedMember, timeout_from_millis};
 use super::requests::{GroupSettings, JoinParams, Sanitized};
 use super::{ClassicGroup, Effect, GroupState, JoinResponse, JoinedMember, MemberId, SyncResponse};
 
@@ -35,6 +35,21 @@ enum Admission {
     Replace { old_id: MemberId, new_id: MemberId },
     /// An existing member joins the next generation.
     Rejoin(MemberId),
+}
+
+impl JoinParams<'_> {
+    /// Returns the estimated bytes that the request adds. `before` is the size of the member's profile, or 0 if it is new.
+    pub(crate) fn growth(&self, before: usize) -> usize {
+        let protocols = self.protocols.iter().map(|(name, metadata)| PROTOCOL_BYTES + name.len() + metadata.len());
+        let profile = self.client_id.len() + self.client_host.len() + protocols.sum::<usize>();
+        if before > 0 {
+            return profile.saturating_sub(before);
+        }
+
+        // The member id repeats the instance id, or else the client id.
+        let ids = self.instance_id.map_or(self.client_id.len(), |id| 2 * id.len());
+        MEMBER_BYTES + ids + self.protocol_type.len() + profile
+    }
 }
 
 impl<T> ClassicGroup<T> {

@@ -19,9 +19,9 @@ use corelog_wire::error_code::ErrorCode;
 use super::{MemberId, subscription};
 
 /// Estimated fixed memory per member.
-const MEMBER_BYTES: usize = 512;
+pub(super) const MEMBER_BYTES: usize = 512;
 /// Estimated fixed memory per protocol of a member.
-const PROTOCOL_BYTES: usize = 192;
+pub(super) const PROTOCOL_BYTES: usize = 192;
 /// Estimated fixed memory per pending member.
 const PENDING_BYTES: usize = 192;
 
@@ -122,6 +122,11 @@ impl<T> Member<T> {
             session_deadline: None,
             timer: None,
         }
+    }
+
+    /// Returns the estimated size in bytes, without the member id and the assignment.
+    fn memory(&self) -> usize {
+        MEMBER_BYTES + self.instance_id.as_deref().map_or(0, str::len) + self.profile.memory()
     }
 
     /// Returns whether a JoinGroup request is waiting.
@@ -265,7 +270,7 @@ impl<T> Members<T> {
             assert!(before.is_none(), "duplicate instance id");
         }
         Self::count_protocols(&mut self.protocol_counts, &member.profile);
-        self.memory += MEMBER_BYTES + id.len() + member.profile.memory();
+        self.memory += id.len() + member.memory();
         let before = self.by_id.insert(MemberId::clone(id), member);
         assert!(before.is_none(), "duplicate member id");
     }
@@ -280,7 +285,7 @@ impl<T> Members<T> {
         if let Some(instance_id) = &member.instance_id {
             self.static_ids.remove(instance_id);
         }
-        self.memory -= MEMBER_BYTES + id.len() + member.profile.memory();
+        self.memory -= id.len() + member.memory();
         if let Some(timer) = member.timer {
             self.timers.remove(&(timer, id));
         }
@@ -561,7 +566,7 @@ impl<T> Members<T> {
         let mut timers = 0;
         let mut memory = self.pending.keys().map(|id| PENDING_BYTES + id.len()).sum::<usize>();
         for (id, member) in &self.by_id {
-            memory += MEMBER_BYTES + id.len() + member.profile.memory();
+            memory += id.len() + member.memory();
             Self::count_protocols(&mut protocol_counts, &member.profile);
             joining += usize::from(member.joining.is_some());
             syncing += usize::from(member.syncing.is_some());

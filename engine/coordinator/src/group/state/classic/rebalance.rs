@@ -121,7 +121,7 @@ impl<T> ClassicGroup<T> {
         self.join_phase = None;
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol_name = self.members.select_protocol();
-        self.subscribed_topics = self.read_subscriptions();
+        self.set_subscribed_topics(self.read_subscriptions());
 
         if self.members.is_empty() {
             self.assigned_bytes = 0;

@@ -72,7 +72,7 @@ impl<'a> Problem<'a> {
         let existing = subscriptions.topic_names().filter_map(|name| image.topic_by_name(name));
         let mut topics: Vec<_> = existing.map(|topic| (topic.id(), topic.name(), partitions(topic))).collect();
         *gx.budget = gx.budget.saturating_sub(topics.len());
-        if !gx.may_grow && topics.iter().map(|(.., count)| count).sum::<usize>() > assigned {
+        if topics.iter().map(|(.., count)| count).sum::<usize>() > assigned + gx.room_in_units() {
             return None;
         }
 

@@ -276,7 +276,7 @@ impl Subscriptions {
         let Some(state) = self.regexes.get_mut(regex) else { return false };
         let is_due =
             state.searched.is_none_or(|(at, time)| at != version && now >= time.saturating_add(REGEX_REFRESH_INTERVAL));
-        if !is_due || !gx.may_grow || self.searches.contains_key(regex) {
+        if !is_due || gx.room_in_units() == 0 || self.searches.contains_key(regex) {
             return false;
         }
 

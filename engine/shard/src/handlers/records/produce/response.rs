@@ -25,6 +25,17 @@ pub(super) struct TopicResult {
     pub(super) partitions: Range<usize>,
 }
 
+impl TopicResult {
+    /// Returns the size in bytes.
+    #[inline]
+    pub(super) fn memory(&self) -> usize {
+        match &self.name {
+            TopicName::Known(_) => size_of::<Self>(),
+            TopicName::Unknown { name, .. } => size_of::<Self>() + name.len(),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum TopicName {
     Known(Arc<TopicImage>),

@@ -272,3 +272,31 @@ fn state_apis_merge_and_fence() {
     f.call(&delete::DeleteShareGroupStateRequest { group_id: GROUP, topics: (&topics).into() });
     assert_eq!(summarize(&mut f), (ErrorCode::NONE, 0, 0, -1, -1));
 }
+
+#[test]
+fn largest_group_is_refused_at_the_memory_limits() {
+    let mut f = Fixture::without_state(1, 150, &[], &[]);
+    f.host.config().memory.total = corelog_base::config::MEMORY_BYTES_MIN;
+    let group_id: &str = "g".repeat(30_000).leak();
+
+    // The coordinator stores 4 MiB of this group's keys, and the leader loads as much.
+    let entry = |partition_index| AlterShareGroupOffsetsRequestPartition { partition_index, start_offset: 0 };
+    let partitions: Vec<_> = (0..f.partitions).map(entry).collect();
+    let topics = [AlterShareGroupOffsetsRequestTopic { topic_name: "t", partitions: (&partitions).into() }];
+    let connection = f.connect();
+    f.host.send(connection, 0, &AlterShareGroupOffsetsRequest { group_id, topics: (&topics).into() });
+    let reply = f.wait(connection, 60_000);
+    let response: AlterShareGroupOffsetsResponse<'_> = decode(ApiKey::AlterShareGroupOffsets, 0, &reply);
+    assert_eq!(response.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+
+    let mut large = f.member("large");
+    large.request.group_id = Some(group_id);
+    assert!(f.try_fetch(&mut large, &[]).errors.contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER));
+
+    f.partitions = 100;
+    let offsets: Vec<_> = (0..f.partitions).map(|partition| (partition, 0)).collect();
+    assert_eq!(f.alter(&offsets), ErrorCode::NONE);
+    f.produce(1);
+    let mut small = f.member("small");
+    assert!(!f.fetch(&mut small, &[]).is_empty());
+}
