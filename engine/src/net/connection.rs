@@ -130,7 +130,7 @@ struct LargeFrame {
     buffer: Option<FrameBuffer>,
     /// Queued for memory.
     waiting: bool,
-    /// Allocation is deferred until input resumes.
+    /// Allocation is deferred until the earlier frames are delivered and input is not paused.
     deferred: bool,
 }
 
@@ -325,6 +325,11 @@ impl Connection {
 
     pub(crate) fn has_frames(&self) -> bool {
         !self.paused && self.phase == Phase::Open && !self.frames.is_empty()
+    }
+
+    /// Whether a large frame has waited only for the delivery of earlier frames. [`Self::resume`] continues it.
+    pub(crate) fn has_deferred_frame(&self) -> bool {
+        self.large.as_ref().is_some_and(|large| large.deferred) && !self.paused && self.is_open()
     }
 
     pub(crate) fn pause(&mut self) {
@@ -553,12 +558,14 @@ impl Connection {
     /// Receives more of the large frame, or queues for memory.
     fn continue_large_frame(&mut self, io: &mut Io<'_>) {
         let buffer_request = self.buffer_request();
+        let follows_requests = !self.frames.is_empty() && !self.is_peer() && !self.is_unauthenticated();
         let large = self.large.as_mut().expect("a large frame is unfinished");
         if let Some(buffer) = large.buffer.take_if(|buffer| buffer.remaining() > 0) {
             let want = buffer.capacity().min(large.length);
             return self.socket.receive_into(io.ring, buffer, want);
         }
-        if self.paused {
+        // An earlier frame may pause the input for as long as the client likes, and the buffer would block other clients.
+        if self.paused || follows_requests {
             large.deferred = true;
             return;
         }

@@ -506,10 +506,15 @@ impl Connections {
 
     /// Receives again after the frames were delivered.
     pub(crate) fn receive(&mut self, ring: &mut Ring, id: ConnectionId, now_us: u64) {
+        let mut has_deferred_frame = false;
         self.with_id(ring, id, now_us, |connection, io| {
+            has_deferred_frame = connection.has_deferred_frame();
             connection.receive(io);
             Ok(())
         });
+        if has_deferred_frame {
+            self.resume(ring, id, now_us);
+        }
     }
 
     /// Lifts the frame limit of a SASL connection.

@@ -1,6 +1,9 @@
-//! Resident memory of an idle broker.
+//! Resident memory of an idle broker, and the memory that waiting requests hold.
 
 use corelog_tests::harness::broker::Options;
+use corelog_tests::harness::client::{Client, batch_of_size, request_bytes};
+use corelog_wire::api::api_versions::ApiVersionsRequest;
+use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 #[test]
 fn memory_touch_prefaults_tail_cache() {
@@ -14,4 +17,32 @@ fn memory_touch_prefaults_tail_cache() {
     // The tail cache gets half of the budget.
     assert!(prefaulted > MEMORY / 2 && prefaulted < MEMORY, "{prefaulted} bytes of {MEMORY}");
     assert!(lazy < MEMORY / 2, "{lazy} bytes without a client");
+}
+
+#[test]
+fn requests_after_long_polls_do_not_block_large_requests() {
+    let broker = Options::new().cores(1).argument("--memory=64M").start();
+    let mut producer = Client::connect(broker.address()).unwrap();
+    assert!(producer.create_topic("t", 2).unwrap().is_none());
+
+    let partitions = [FetchPartition::default()];
+    let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
+    let fetch = FetchRequest { max_wait_ms: i32::MAX, min_bytes: 1, topics: (&topics).into(), ..Default::default() };
+    let name = "n".repeat(30_000);
+    let large =
+        ApiVersionsRequest { client_software_name: &name, client_software_version: &name, ..Default::default() };
+    let small = request_bytes(1, 0, &ApiVersionsRequest::default());
+
+    // The large request waits in the shard's backlog or, after another one, in the reactor.
+    let mut clients = Vec::new();
+    for between in [&[][..], &small] {
+        let requests = [&small, &request_bytes(2, 4, &fetch), between, &request_bytes(3, 3, &large)].concat();
+        for _ in 0..80 {
+            let mut client = Client::connect(broker.address()).unwrap();
+            client.send_bytes(&requests).unwrap();
+            client.receive().unwrap();
+            clients.push(client);
+        }
+        assert!(producer.produce("t", 1, Some(&batch_of_size(900_000))).unwrap().error.is_none());
+    }
 }
