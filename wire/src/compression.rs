@@ -4,6 +4,7 @@
 //! - Decompression never yields more than the caller's limit, and uses little memory beyond the codec's window. Snappy
 //!   blocks are decompressed whole, after checking that their declared size is plausible.
 //! - Invalid input returns a [`CompressionError`] and never panics.
+//! - The output does not depend on the sizes of the reads, so a batch that was validated decodes to the same records.
 //! - Truncated input and trailing bytes are errors. A snappy stream has no end marker and may end after any block.
 //!
 //! This is the crate's only module that uses `std`, for the codecs' `Read` and `Write` traits.
