@@ -9,6 +9,7 @@
 mod batching;
 mod config;
 mod machine;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +22,7 @@ use corelog_base::types::{ConnectionId, Now, ShardId, ShardTopology};
 use self::batching::Batching;
 pub use self::config::ReactorConfig;
 pub use self::machine::StateMachine;
+use self::worker::Worker;
 use crate::log::LimitedLog;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 use crate::net::connection::Connection;
@@ -100,12 +102,15 @@ pub(crate) fn run<D: StateMachine>(
     let handshakes = handshakes.map_err(|error| ReactorError::new("cannot start the TLS handshake thread", error))?;
     let store = if is_control_plane { Ok(None) } else { StoreLink::start(&config.remote) };
     let store = store.map_err(|error| ReactorError::new("cannot start the thread of tiered storage", error))?;
+    let worker = (!is_control_plane).then(|| Worker::start(Arc::clone(&node.inbox))).transpose();
+    let worker = worker.map_err(|error| ReactorError::new("cannot start the worker thread", error))?;
     let task = |ring| {
         let mut reactor = Reactor::new(config, ring, topology, node, memory, files, machine);
         reactor.connections.handshakes = handshakes;
         reactor.connections.inter_broker = config.inter_broker_listener;
         reactor.verifier = verifier;
         reactor.store = store;
+        reactor.worker = worker;
         if is_control_plane {
             // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
             reactor.files.offload_all();
@@ -182,6 +187,7 @@ struct Reactor<D: StateMachine> {
     log: LimitedLog,
     verifier: Option<Verifier>,
     store: Option<StoreLink>,
+    worker: Option<Worker>,
     /// Requests that fail because this node has no store.
     unserved: Vec<StoreRequestId>,
     /// The destination and payload of each connection that is about to move.
@@ -226,6 +232,7 @@ impl<D: StateMachine> Reactor<D> {
             log: LimitedLog::new(topology),
             verifier: None,
             store: None,
+            worker: None,
             unserved: Vec::new(),
             moves: BTreeMap::new(),
             batching: Batching::default(),
@@ -610,6 +617,7 @@ impl<D: StateMachine> Reactor<D> {
                 Action::Verify { connection, verification } => {
                     self.verifier.as_ref().expect("a listener uses SASL").submit(connection, verification);
                 }
+                Action::Run(job) => self.worker.as_ref().expect("only shards have jobs").submit(job),
                 Action::Store { id, request } => match &self.store {
                     Some(store) => store.submit(id, *request),
                     None => self.unserved.push(id),

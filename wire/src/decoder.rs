@@ -13,6 +13,8 @@ pub struct Decoder<'a> {
     bytes: &'a [u8],
     /// If set, strings with invalid UTF-8 are listed here and read as empty, instead of being an error.
     invalid_strings: Option<&'a RefCell<Vec<InvalidString>>>,
+    /// The array elements and tagged fields that may still be read.
+    elements_left: usize,
 }
 
 /// The location of a string that is not UTF-8.
@@ -46,6 +48,8 @@ pub enum DecodeErrorKind {
     UnexpectedNull,
     #[error("string length {0} exceeds {max}", max = limits::STRING_BYTES_MAX)]
     StringTooLong(usize),
+    #[error("more than {max} array elements and tagged fields", max = limits::REQUEST_ELEMENTS_MAX)]
+    TooManyElements,
     #[error("invalid UTF-8")]
     InvalidUtf8,
     #[error("varint overflow")]
@@ -77,7 +81,19 @@ impl From<DecodeErrorKind> for DecodeError {
 impl<'a> Decoder<'a> {
     /// Reads from the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, invalid_strings: None }
+        Self { bytes, invalid_strings: None, elements_left: usize::MAX }
+    }
+
+    /// Reads a client's request, which may have at most [`limits::REQUEST_ELEMENTS_MAX`] elements. An element can be as
+    /// short as a byte, so the frame size alone would allow for seconds of decoding.
+    pub const fn for_request(frame: &'a [u8]) -> Self {
+        Self { bytes: frame, invalid_strings: None, elements_left: limits::REQUEST_ELEMENTS_MAX }
+    }
+
+    #[inline]
+    fn count_elements(&mut self, count: usize) -> Result<(), DecodeError> {
+        self.elements_left = self.elements_left.checked_sub(count).ok_or(DecodeErrorKind::TooManyElements)?;
+        Ok(())
     }
 
     /// Makes the decoder list up to [`limits::REPLACED_STRINGS_MAX`] invalid strings outside of tagged fields.
@@ -244,6 +260,7 @@ impl<'a> Decoder<'a> {
         if needed > self.remaining() {
             return Err(DecodeErrorKind::Truncated { needed, left: self.remaining() }.into());
         }
+        self.count_elements(count)?;
         Ok(Some(count))
     }
 
@@ -270,10 +287,13 @@ impl<'a> Decoder<'a> {
             let needed = count.saturating_mul(2);
             return Err(DecodeErrorKind::Truncated { needed, left: self.remaining() }.into());
         }
+        self.count_elements(count)?;
         for _ in 0..count {
             let tag = self.uvarint()?;
             let size = self.uvarint()? as usize;
-            each(tag, &mut Decoder::new(self.take(size)?))?;
+            let mut field = Self { elements_left: self.elements_left, ..Self::new(self.take(size)?) };
+            each(tag, &mut field)?;
+            self.elements_left = field.elements_left;
         }
         Ok(())
     }
@@ -299,5 +319,25 @@ fn not_null(length: i64) -> Result<Option<usize>, DecodeError> {
         -1 => Ok(None),
         0.. => Ok(Some(length as usize)),
         _ => Err(DecodeErrorKind::NegativeLength(length as i32).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrays_and_tagged_fields_of_a_request_share_one_limit() {
+        // The count of an array, then two sections with one empty tagged field each.
+        let mut bytes = (limits::REQUEST_ELEMENTS_MAX as i32 - 1).to_be_bytes().to_vec();
+        bytes.extend([1, 0, 0, 1, 0, 0]);
+        bytes.resize(2 * limits::REQUEST_ELEMENTS_MAX, 0);
+
+        let too_many = Err(DecodeErrorKind::TooManyElements.into());
+        for (mut decoder, expected) in [(Decoder::new(&bytes), Ok(())), (Decoder::for_request(&bytes), too_many)] {
+            decoder.array_count(false, 1).unwrap();
+            decoder.skip_tagged_fields().unwrap();
+            assert_eq!(decoder.skip_tagged_fields(), expected);
+        }
     }
 }

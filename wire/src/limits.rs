@@ -12,6 +12,10 @@ pub const FRAME_BYTES_MAX_DEFAULT: usize = 104_857_600;
 /// The maximum string length in bytes. Kafka applies it to compact strings too.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
+/// The maximum number of array elements and tagged fields in a request, at all levels together. It allows for the
+/// assignment of three replicas to each of 100,000 partitions.
+pub const REQUEST_ELEMENTS_MAX: usize = 500_000;
+
 /// The maximum number of strings in a request whose invalid UTF-8 is replaced.
 pub(crate) const REPLACED_STRINGS_MAX: usize = 1 << 18;
 
@@ -36,6 +40,19 @@ pub const DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT: usize = 128 << 20;
 
 /// The default limit on records per produced batch.
 pub const BATCH_RECORDS_MAX_DEFAULT: usize = 1 << 20;
+
+/// The limit on the headers of a produced record. They take at least 2 MiB, twice Kafka's default limit on a batch.
+pub const RECORD_HEADERS_MAX: usize = 1 << 20;
+
+/// The size of the records in a *light* batch, which takes about 10 ms to decode at worst. It covers the default batch
+/// sizes of all common clients.
+pub const LIGHT_BATCH_BYTES_MAX: usize = 1280 << 10;
+
+/// The compressed size of a light batch with gzip or zstd, in which a few bytes can make the decoder rebuild its tables.
+pub const LIGHT_BATCH_ENTROPY_CODED_BYTES_MAX: usize = 128 << 10;
+
+/// The records in a light batch.
+pub const LIGHT_BATCH_RECORDS_MAX: usize = 16_384;
 
 /// The maximum number of record errors reported for a batch.
 pub const RECORD_ERRORS_MAX: usize = 100;

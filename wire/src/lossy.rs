@@ -34,7 +34,7 @@ crate::api_table!(request_decoder);
 /// Returns `None` if there is no such sequence, if the request has another error, or if a string becomes too long.
 pub fn replace_invalid_utf8(frame: &[u8]) -> Option<Vec<u8>> {
     let invalid = RefCell::default();
-    let mut decoder = Decoder::new(frame);
+    let mut decoder = Decoder::for_request(frame);
     let header = RequestHeader::decode(&mut decoder).ok()?;
     skip_request(header.api()?, header.request_api_version, &mut decoder.listing_invalid_strings(&invalid)).ok()?;
 

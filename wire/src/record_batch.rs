@@ -59,6 +59,7 @@ mod validate;
 mod varint;
 mod walk;
 
+use alloc::borrow::Cow;
 use core::fmt;
 
 pub use attributes::{Attributes, TimestampType};
@@ -75,6 +76,9 @@ pub use reencode::Reencoding;
 pub use timestamp_lookup::{find_max_timestamp, find_offset_by_timestamp};
 pub use validate::{BatchRejection, Depth, InvalidRecords, ProduceRules, RecordError, Validated, validate};
 pub use walk::{RecordFault, RecordsError};
+
+use crate::compression::{Compression, CompressionError};
+use crate::limits::{LIGHT_BATCH_BYTES_MAX, LIGHT_BATCH_ENTROPY_CODED_BYTES_MAX, LIGHT_BATCH_RECORDS_MAX};
 
 /// The size of a batch's header: everything before its first record.
 pub const HEADER_LEN: usize = 61;
@@ -274,17 +278,37 @@ impl<'a> RecordBatch<'a> {
 
     /// Returns the uncompressed records section, borrowed if possible. Fails if decompression exceeds
     /// `decompressed_bytes_max`.
-    pub fn decompressed_payload(
-        &self,
-        decompressed_bytes_max: usize,
-    ) -> Result<alloc::borrow::Cow<'a, [u8]>, RecordsError> {
+    pub fn decompressed_payload(&self, decompressed_bytes_max: usize) -> Result<Cow<'a, [u8]>, RecordsError> {
         let compression = self.attributes().compression().ok_or(RecordsError::UNKNOWN_COMPRESSION)?;
-        if compression == crate::compression::Compression::None {
+        if compression == Compression::None {
             return Ok(self.payload().into());
         }
         let bytes = crate::compression::decompress(compression, self.payload(), decompressed_bytes_max)
             .map_err(|error| RecordsError { index: None, fault: RecordFault::Compression(error) })?;
         Ok(bytes.into())
+    }
+
+    /// Returns whether the batch is light, provided that it decompresses to at most [`LIGHT_BATCH_BYTES_MAX`].
+    #[inline]
+    pub fn may_be_light(&self) -> bool {
+        let len = self.payload().len();
+        let is_entropy_coded =
+            || matches!(self.attributes().compression(), Some(Compression::Gzip | Compression::Zstd));
+        let is_short =
+            len <= LIGHT_BATCH_ENTROPY_CODED_BYTES_MAX || (len <= LIGHT_BATCH_BYTES_MAX && !is_entropy_coded());
+        is_short && self.record_count() <= LIGHT_BATCH_RECORDS_MAX as i32
+    }
+
+    /// Like [`Self::decompressed_payload`], but returns `None` unless the batch is light. The time for this call and for
+    /// iterating over the records is then short enough for an event loop.
+    pub fn light_payload(&self) -> Option<Result<Cow<'a, [u8]>, RecordsError>> {
+        if !self.may_be_light() {
+            return None;
+        }
+        match self.decompressed_payload(LIGHT_BATCH_BYTES_MAX) {
+            Err(RecordsError { fault: RecordFault::Compression(CompressionError::TooLarge { .. }), .. }) => None,
+            result => Some(result),
+        }
     }
 }
 

@@ -22,6 +22,12 @@ pub const ID_HEADER: &str = "corelog-schedule-id";
 /// The maximum size of the records of a schedule's batch, after decompression.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
+/// The limit on the records of a produced batch, which a schedule indexes in one step.
+pub const BATCH_RECORDS_MAX: usize = 32_768;
+
+/// The limit on the headers of all those records.
+pub const BATCH_HEADERS_MAX: usize = 1 << 19;
+
 /// The control record type of a [`CheckpointValue`]. Kafka numbers its types from 0, and clients skip unknown ones.
 pub const CHECKPOINT_TYPE: i16 = 0x4353;
 

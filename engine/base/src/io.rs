@@ -20,6 +20,7 @@ use corelog_wire::sasl::scram::ScramHash;
 use smallvec::SmallVec;
 
 use crate::config::{ConnectionBounds, Endpoint, TlsSettings};
+use crate::job::{Job, JobHandle};
 use crate::store::{StoreRequest, StoreRequestId, StoreResult};
 pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
 use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
@@ -501,6 +502,8 @@ pub enum Action {
         /// The work.
         verification: Box<Verification>,
     },
+    /// Runs a job on the shard's worker thread, then polls the shard.
+    Run(Job),
     /// Sends a request to the object store from another thread, then reports [`Event::Stored`].
     Store {
         /// Echoed in the event.
@@ -545,6 +548,13 @@ pub enum Action {
     },
     /// Shutdown is complete. No further action follows.
     Stopped,
+}
+
+/// Starts `work` on the shard's worker thread.
+pub fn spawn<T: Send + 'static>(actions: &mut Vec<Action>, work: impl FnOnce() -> T + Send + 'static) -> JobHandle<T> {
+    let (handle, job) = JobHandle::new(work);
+    actions.push(Action::Run(job));
+    handle
 }
 
 /// The progress of a shard's group commit. It is only a hint: a reactor may ignore it.

@@ -8,6 +8,7 @@ pub mod config;
 pub mod ids;
 pub mod internal_topics;
 pub mod io;
+pub mod job;
 pub mod limits;
 pub mod metrics;
 pub mod pattern;

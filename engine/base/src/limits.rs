@@ -79,7 +79,8 @@ pub const CLOSE_WARNINGS_MAX: u32 = 200;
 /// See [`CLOSE_WARNINGS_MAX`].
 pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(10);
 
-/// Recompression budget per event loop iteration. Produce requests beyond it resume in the next iteration.
+/// Recompression budget per event loop iteration. Produce requests beyond it resume in the next iteration. A larger
+/// batch is recompressed on the worker thread.
 pub const REENCODED_BYTES_PER_ITERATION: usize = 64 << 10;
 
 /// Bytes of decompression output that cost one byte of the recompression budget.
@@ -87,6 +88,12 @@ pub const DECOMPRESSED_BYTES_PER_REENCODED: usize = 16;
 
 /// Bytes of decompression input that cost one byte of the recompression budget.
 pub const COMPRESSED_BYTES_PER_REENCODED: usize = 4;
+
+/// Bytes of a large Produce request that cost one byte of the recompression budget.
+pub const APPENDED_BYTES_PER_REENCODED: usize = 64;
+
+/// Further cost of each batch in a large Produce request, in bytes of the recompression budget.
+pub const APPENDED_BATCH_BYTES: usize = 16;
 
 /// Cost of rejecting a batch, in bytes of the recompression budget.
 pub const REJECTED_BATCH_BYTES: usize = 256;
@@ -161,8 +168,23 @@ pub const LISTENER_CONFIGS_MAX: usize = 4_096;
 /// because a string of the protocol has at most 32,767 bytes.
 pub const TOPIC_PATTERN_TERMS_MAX: usize = 40_000;
 
-/// Terms of a regular expression for other text, which is matched within one event loop iteration.
+/// Terms of a regular expression for other text.
 pub const TEXT_PATTERN_TERMS_MAX: usize = 4_000;
+
+/// Cost of compiling a regular expression, in units of about one term. Case folding and Unicode classes add to it.
+pub const PATTERN_COST_MAX: usize = 200_000;
+
+/// Cost and length of a regular expression that a shard compiles itself. Others go to its worker thread.
+pub const LIGHT_PATTERN_COST_MAX: usize = 1_000;
+
+/// Terms of a regular expression times bytes of text that a shard matches itself for one request.
+pub const LIGHT_MATCH_STEPS_MAX: usize = 1 << 20;
+
+/// Terms of a regular expression times bytes of text that the worker thread matches for one request.
+pub const MATCH_STEPS_MAX: usize = 1 << 30;
+
+/// Length of a client id that the patterns of client metrics subscriptions can match.
+pub const MATCHED_CLIENT_ID_BYTES_MAX: usize = 1_024;
 
 /// Compiled size of a regular expression, per permitted term.
 pub const PATTERN_BYTES_PER_TERM: usize = 160;

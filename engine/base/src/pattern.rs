@@ -10,7 +10,9 @@ pub use re2::SyntaxError;
 use regex::bytes::{Regex, RegexBuilder};
 use thiserror::Error;
 
-use crate::limits::{PATTERN_BYTES_PER_TERM, TEXT_PATTERN_TERMS_MAX, TOPIC_PATTERN_TERMS_MAX};
+use crate::limits::{
+    LIGHT_PATTERN_COST_MAX, PATTERN_BYTES_PER_TERM, PATTERN_COST_MAX, TEXT_PATTERN_TERMS_MAX, TOPIC_PATTERN_TERMS_MAX,
+};
 
 /// An error from compiling a [`Pattern`].
 #[derive(Debug, Error)]
@@ -21,6 +23,9 @@ pub enum PatternError {
     /// The pattern has more than this many terms.
     #[error("more than {0} terms once repetitions are written out")]
     TooLarge(usize),
+    /// The classes of the pattern take too long to build.
+    #[error("too many Unicode classes or wide ranges")]
+    TooManyClasses,
     /// The pattern names an unknown Unicode class, is nested too deeply, or is too large once compiled.
     #[error("unknown Unicode class, too many nested groups, or too large once compiled")]
     Unsupported,
@@ -34,6 +39,16 @@ pub struct Pattern {
 }
 
 impl Pattern {
+    /// Returns whether a pattern in RE2/J's syntax compiles, or fails to, quickly enough for a shard's event loop.
+    #[must_use]
+    pub fn is_light(pattern: &str) -> bool {
+        if pattern.len() > LIGHT_PATTERN_COST_MAX {
+            return false;
+        }
+        let Ok(translation) = re2::translate(pattern, re2::Alphabet::Unicode) else { return true };
+        translation.terms.saturating_add(translation.class_cost) <= LIGHT_PATTERN_COST_MAX
+    }
+
     /// Compiles a pattern in RE2/J's syntax that is matched against topic names (KIP-848).
     ///
     /// # Errors
@@ -73,9 +88,12 @@ impl Pattern {
         if pattern.len() > terms_max {
             return Err(PatternError::TooLarge(terms_max));
         }
-        let re2::Translation { text, terms } = re2::translate(pattern, alphabet)?;
+        let re2::Translation { text, terms, class_cost } = re2::translate(pattern, alphabet)?;
         if terms > terms_max {
             return Err(PatternError::TooLarge(terms_max));
+        }
+        if terms + class_cost > PATTERN_COST_MAX {
+            return Err(PatternError::TooManyClasses);
         }
         Ok(Self { regex: compile(&format!(r"\A(?:{text})\z"), true, terms_max)?, terms })
     }
@@ -181,6 +199,21 @@ mod tests {
 
         for compile in [Pattern::for_text, Pattern::from_java] {
             assert!(compile(r"\p{L}+-[a-z]{1,64}\.[\w-]{1,249}\.[\w-]{1,249}").unwrap().matches("größe-a.b.c"));
+        }
+    }
+
+    #[test]
+    fn cost_counts_repetitions_and_case_folding() {
+        for pattern in [r"(?i)orders\..*", r"(?is)[\Wa].\p{Any}", r"[\x00-\x{ffff}]", "("] {
+            assert!(Pattern::is_light(pattern), "{pattern}");
+        }
+        for pattern in [r"(?i)[\x00-\x{ffff}]", r"(?i)\pL\pL", "(a{40}){40}", &"a".repeat(1_001)] {
+            assert!(!Pattern::is_light(pattern), "{pattern}");
+        }
+
+        let wide = r"(?i)[\x00-\x{10ffff}]".repeat(6);
+        for compile in [Pattern::for_topics, Pattern::for_text] {
+            assert!(matches!(compile(&wide), Err(PatternError::TooManyClasses)));
         }
     }
 

@@ -19,6 +19,7 @@ mod scanner;
 pub mod target;
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 
 use corelog_base::metrics::{SchedulePartitionStats, ScheduleStats};
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
@@ -43,6 +44,8 @@ struct Shared {
     reads: BTreeMap<ReadId, PartitionId>,
     /// The memory that the index of one partition may use, in bytes.
     budget: usize,
+    /// Cloned by the one scan that has a batch decompressed on the worker thread, which bounds the memory for results.
+    worker_permit: Arc<()>,
     stats: ScheduleStats,
 }
 

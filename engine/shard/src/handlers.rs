@@ -21,6 +21,7 @@ pub(crate) mod delayed;
 mod gather;
 mod leader_endpoints;
 pub(crate) mod messages;
+mod offload;
 mod proposals;
 mod request;
 mod response;
@@ -188,6 +189,8 @@ pub(crate) enum HandlerResult {
     Verifying(records::produce::SuspendedProduce),
     /// Resume when a proposed change of a topic's key partitioner may have been decided.
     AwaitingPartitioner(records::produce::SuspendedProduce),
+    /// Resume when the worker thread has inspected the next batch.
+    AwaitingWorker(records::produce::SuspendedProduce),
 }
 
 /// The shard on which a handler is first invoked.
@@ -349,6 +352,7 @@ handlers! {
 
 delayed_operations! {
     Forwarded(delayed::Forwarded): [] gathers Frame;
+    Offloaded(offload::Offloaded): [Expired];
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     Proposals(proposals::DelayedProposals): [ProposalResult, Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];

@@ -433,6 +433,9 @@ impl KafkaServer {
     /// Dispatches queued requests, one per connection at a time.
     pub(crate) fn poll_requests(&mut self, env: &mut Env<'_>) {
         self.scheduler.renew_budget();
+        if self.scheduler.awaits_worker() {
+            self.scheduler.finish_job();
+        }
         for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
             // A metadata write is validated only while no proposal is in flight.
             let write = if self.purgatory.awaits_proposals() { None } else { self.metadata_writes.pop() };
@@ -447,6 +450,9 @@ impl KafkaServer {
                 None if write.is_some() => {}
                 None => break,
             }
+        }
+        if self.scheduler.awaits_worker() {
+            self.scheduler.start_job(env.cx.actions);
         }
         self.metadata_writes.poll_barrier(env.cx.metadata);
     }
@@ -735,7 +741,16 @@ impl KafkaServer {
             HandlerResult::AwaitingPartitioner(produce) => {
                 self.scheduler.await_partitioner(connection, original().clone(), produce)
             }
-            HandlerResult::Backpressured(produce) => self.scheduler.suspend(connection, original().clone(), produce),
+            HandlerResult::AwaitingWorker(produce) => {
+                self.scheduler.await_worker(connection, original().clone(), produce)
+            }
+            HandlerResult::Backpressured(produce) => {
+                let has_had_turn = env.cx.partitions.recompression_budget() == 0 && produce.work.is_none();
+                self.scheduler.suspend(connection, original().clone(), produce);
+                if has_had_turn {
+                    self.scheduler.move_to_back(id.connection);
+                }
+            }
         }
     }
 

@@ -20,6 +20,7 @@ use corelog_base::limits;
 use corelog_wire::compression::{Compression, CompressionError, decompress};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
+use corelog_wire::limits::{LIGHT_BATCH_BYTES_MAX, LIGHT_BATCH_ENTROPY_CODED_BYTES_MAX};
 
 /// Push interval when no subscription matches. Same as in Kafka.
 const DEFAULT_INTERVAL_MS: u64 = 300_000;
@@ -225,7 +226,9 @@ impl Telemetry {
 fn matches(subscription: &ClientMetricsConfig, id: ClientInstanceId, source: &Source<'_>) -> bool {
     subscription.matches.iter().all(|(field, pattern)| match field {
         MatchField::ClientInstanceId => pattern.matches(&id.to_string()),
-        MatchField::ClientId => pattern.matches(source.client_id),
+        MatchField::ClientId => {
+            source.client_id.len() <= limits::MATCHED_CLIENT_ID_BYTES_MAX && pattern.matches(source.client_id)
+        }
         MatchField::ClientSoftwareName => pattern.matches(source.software.0),
         MatchField::ClientSoftwareVersion => pattern.matches(source.software.1),
         MatchField::ClientSourceAddress => pattern.matches(&source.address.ip().to_canonical().to_string()),
@@ -261,11 +264,17 @@ impl Instance {
             return Ok(None);
         }
 
+        // The metrics are only logged, so those that take long to decode are accepted without a summary.
+        if codec != Compression::None && push.metrics.len() > LIGHT_BATCH_ENTROPY_CODED_BYTES_MAX {
+            return Ok(None);
+        }
         let decompressed_max = bytes_max.saturating_mul(limits::TELEMETRY_DECOMPRESSED_MAX);
-        let decompressed = decompress(codec, push.metrics, decompressed_max).map_err(|error| match error {
-            CompressionError::TooLarge { .. } => ErrorCode::TELEMETRY_TOO_LARGE,
-            CompressionError::Corrupt(_) => ErrorCode::INVALID_RECORD,
-        })?;
+        let decompressed = match decompress(codec, push.metrics, decompressed_max.min(LIGHT_BATCH_BYTES_MAX)) {
+            Ok(decompressed) => decompressed,
+            Err(CompressionError::TooLarge { bytes_max }) if bytes_max < decompressed_max => return Ok(None),
+            Err(CompressionError::TooLarge { .. }) => return Err(ErrorCode::TELEMETRY_TOO_LARGE),
+            Err(CompressionError::Corrupt(_)) => return Err(ErrorCode::INVALID_RECORD),
+        };
         otlp::describe(&decompressed).map(Some).ok_or(ErrorCode::INVALID_RECORD)
     }
 }

@@ -359,6 +359,7 @@ impl Compactor {
             stage: CompactionStage::Mapping,
             bytes_read: 0,
             bytes_written: 0,
+            offloaded: None,
             writing: None,
             lock: None,
         };

@@ -13,6 +13,7 @@ pub mod ab_file;
 mod aborted_repair;
 mod append;
 mod backlog;
+pub mod batch_search;
 pub mod checkpoint;
 pub mod compaction;
 mod disk_space;

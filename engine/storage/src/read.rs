@@ -37,6 +37,7 @@ use corelog_wire::error_code::ErrorCode;
 
 pub(crate) use self::search::check_batch;
 use self::search::{ScanResult, advance};
+use crate::batch_search::BatchSearcher;
 use crate::log::aborted_search::{AbortedFile, AbortedSearch};
 use crate::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::log::index_files;
@@ -48,7 +49,6 @@ use crate::read::backlog::BacklogReads;
 use crate::read::cache::{ReadCache, is_corrupt};
 use crate::read::fetch::Gathered;
 use crate::read::files::OpenSegments;
-use crate::read::timestamps::find_in_tail;
 use crate::read::verified::VerifiedRanges;
 use crate::submit::{Io, opened_files};
 use crate::{
@@ -59,8 +59,6 @@ use crate::{
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Minimum size of one read.
 const READ_BYTES_MIN: u64 = 64 << 10;
-/// Bytes of cached batches that timestamp lookups may scan per iteration. A compressed batch uses the whole budget.
-const LOOKUP_BYTES_PER_ITERATION: usize = 64 << 10;
 /// Bytes of reads started per iteration; the last may exceed it. The kernel copies cached pages during submission.
 const READ_BYTES_PER_ITERATION: usize = 1 << 20;
 /// Limits on the reads in flight, which may all complete in the same iteration.
@@ -242,8 +240,9 @@ pub(crate) struct Reads {
     pub(crate) corrupt_aborted: Vec<(PartitionId, Offset)>,
     /// Timestamp lookups deferred by the scan budget.
     lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
-    /// Scan budget used in this iteration.
-    searched_bytes: usize,
+    /// Timestamp lookups that have reached a batch for the worker thread.
+    awaiting_worker: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
+    searcher: BatchSearcher,
 }
 
 impl Reads {
@@ -338,7 +337,8 @@ impl Reads {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
-        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty();
+        let can_search = !self.awaiting_worker.is_empty() && self.searcher.is_idle();
+        let has_work = can_start || can_search || !self.lookups.is_empty() || !self.claimed.is_empty();
         if has_work { Some(Instant::ZERO) } else { self.backlog.next_deadline() }
     }
 
@@ -498,9 +498,14 @@ impl Reads {
             self.files.expire(now);
             self.ahead.expire(now);
         }
-        while let Some((id, partition, target)) =
-            self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
+        if !self.awaiting_worker.is_empty()
+            && self.searcher.poll(cx.io.actions)
+            && self.searcher.has_budget()
+            && let Some(lookup) = self.awaiting_worker.pop_front()
         {
+            self.lookups.push_front(lookup);
+        }
+        while let Some((id, partition, target)) = self.lookups.pop_front_if(|_| self.searcher.has_budget()) {
             let p = &partitions[partition];
             report(self.start_lookup(id, p, target, p.committed_end(), cx), id, cx.events);
         }
@@ -681,7 +686,7 @@ impl Reads {
 
     /// Continues a job with `data` from its segment.
     fn handle_data(&mut self, p: &PartitionLog, mut job: ReadJob, data: &bytes::Bytes, cx: &mut ReadContext<'_>) {
-        match advance(p, &mut job, data, cx.io.block) {
+        match advance(p, &mut job, data, cx.io.block, &mut self.searcher) {
             ScanResult::At { position, len, expected } => {
                 job.stage = ReadStage::Data { position, len, trusted: true };
                 job.expected = expected;
@@ -703,6 +708,7 @@ impl Reads {
                 self.submit(p, job, cx);
             }
             ScanResult::Batches(batches) => self.handle_batches(p, job, batches, cx),
+            ScanResult::Pending(target) => report(self.await_worker(job.id, p, target, cx), job.id, cx.events),
             ScanResult::Found(found) => finish(&job, Ok(Some(found)), cx.events),
             ScanResult::Exhausted if job.gathered.is_some() => self.finish_gathered(p, job, cx),
             ScanResult::Exhausted => self.next_segment(p, job, cx),
@@ -760,8 +766,7 @@ impl Reads {
             return self.submit(p, job, cx);
         }
 
-        let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes);
-        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.events);
+        report(self.search_tail(job.id, p, at_ms, job.end, cx), job.id, cx.events);
     }
 
     /// Takes the segments whose index files were found missing or corrupt.
@@ -808,9 +813,10 @@ impl Reads {
         self.paced.retain(|job| job.partition != partition);
         self.awaiting_swap.retain(|job| job.partition != partition);
 
-        for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
+        for (id, ..) in self.lookups.iter().chain(&self.awaiting_worker).filter(|(_, of, _)| *of == partition) {
             cx.events.lookups.push((*id, Err(error)));
         }
+        self.awaiting_worker.retain(|(_, of, _)| *of != partition);
         self.lookups.retain(|(_, of, _)| *of != partition);
 
         self.files.remove_partition(partition);
@@ -822,6 +828,7 @@ impl Reads {
     /// Whether nothing is being read.
     pub(crate) fn is_idle(&self) -> bool {
         self.lookups.is_empty()
+            && self.awaiting_worker.is_empty()
             && self.jobs.is_empty()
             && self.abandoned.is_empty()
             && self.ahead.is_idle()

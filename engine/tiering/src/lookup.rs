@@ -7,13 +7,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_base::limits::SCANNED_BATCH_BYTES_MAX;
+use corelog_base::job::POLL_INTERVAL;
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
 use corelog_metadata::remote::RemoteSegment;
+use corelog_storage::batch_search::{BatchSearcher, SearchError};
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::{batches, find_max_timestamp, find_offset_by_timestamp};
+use corelog_wire::record_batch::{RecordBatch, batches};
 
 use crate::cache::{Cache, Miss};
 use crate::context::Context;
@@ -43,17 +44,22 @@ struct RemoteLookup {
     index: Option<(i64, Arc<SegmentIndex>)>,
     /// The largest timestamp of the whole segments in these offsets, so that not every poll scans them.
     scanned: Option<(Range<Offset>, i64)>,
+    /// Whether the last attempt reached a batch for the worker thread.
+    awaits_worker: bool,
     /// Set by the first poll.
     deadline: Option<Instant>,
 }
 
 /// The lookups in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Lookups(Vec<RemoteLookup>);
+pub(crate) struct Lookups {
+    pending: Vec<RemoteLookup>,
+    searcher: BatchSearcher,
+}
 
 impl Lookups {
     pub(crate) fn start(&mut self, id: ReadId, partition: PartitionId, target: TimestampTarget) {
-        self.0.push(RemoteLookup {
+        self.pending.push(RemoteLookup {
             id,
             partition,
             target,
@@ -62,6 +68,7 @@ impl Lookups {
             local_start: Offset(0),
             index: None,
             scanned: None,
+            awaits_worker: false,
             deadline: None,
         });
     }
@@ -70,7 +77,9 @@ impl Lookups {
     pub(crate) fn handle_log_events(&mut self, events: &LogEvents) -> bool {
         let mut has_results = false;
         for (read, result) in events.lookups_of(ReadOwner::Tiering) {
-            if let Some(lookup) = self.0.iter_mut().find(|it| matches!(it.local, Local::Pending(id) if id == *read)) {
+            if let Some(lookup) =
+                self.pending.iter_mut().find(|it| matches!(it.local, Local::Pending(id) if id == *read))
+            {
                 lookup.local = Local::Done(*result);
                 has_results = true;
             }
@@ -81,12 +90,15 @@ impl Lookups {
     /// Advances all lookups. Returns the next deadline.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, cache: &mut Cache) -> Option<Instant> {
         let now = cx.now.monotonic;
-        self.0.retain_mut(|lookup| {
+        let searcher = &mut self.searcher;
+        searcher.reset_budget();
+        searcher.poll(cx.actions);
+        self.pending.retain_mut(|lookup| {
             let deadline = *lookup.deadline.get_or_insert(now + cx.config.remote.lookup_timeout);
             let result = if !cx.logs.exists(lookup.partition) || cx.logs.is_stopping() {
                 Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
             } else {
-                match lookup.attempt(cx, cache) {
+                match lookup.attempt(cx, cache, searcher) {
                     Ok(result) => result,
                     Err(Miss::Pending) if now < deadline => return true,
                     Err(Miss::Pending) => Err(ErrorCode::REQUEST_TIMED_OUT),
@@ -96,7 +108,15 @@ impl Lookups {
             cx.logs.events_mut().lookups.push((lookup.id, result));
             false
         });
-        self.0.iter().filter_map(|lookup| lookup.deadline).min()
+
+        let is_idle = searcher.poll(cx.actions);
+        if !searcher.has_budget() {
+            return Some(now);
+        }
+        if !is_idle || self.pending.iter().any(|lookup| lookup.awaits_worker) {
+            return Some(now + POLL_INTERVAL);
+        }
+        self.pending.iter().filter_map(|lookup| lookup.deadline).min()
     }
 }
 
@@ -106,11 +126,21 @@ fn remote_only(log: &PartitionLog, from: Offset) -> &[RemoteSegment] {
 }
 
 impl RemoteLookup {
-    fn attempt(&mut self, cx: &mut Context<'_>, cache: &mut Cache) -> Result<LookupResult, Miss> {
+    fn attempt(
+        &mut self,
+        cx: &mut Context<'_>,
+        cache: &mut Cache,
+        searcher: &mut BatchSearcher,
+    ) -> Result<LookupResult, Miss> {
+        if !searcher.has_budget() || (self.awaits_worker && !searcher.is_idle()) {
+            return Err(Miss::Pending);
+        }
+        self.awaits_worker = false;
+
         loop {
             if let TimestampTarget::At(at_ms) = self.target
                 && matches!(self.local, Local::NotStarted)
-                && let Some(found) = self.find_remotely(cx, cache, at_ms)?
+                && let Some(found) = self.find_remotely(cx, cache, searcher, at_ms)?
             {
                 return Ok(Ok(Some(found)));
             }
@@ -123,7 +153,7 @@ impl RemoteLookup {
             let (TimestampTarget::Max, Ok(local_max)) = (self.target, local) else { return Ok(local) };
 
             // On a tie, the earlier record counts (KIP-734).
-            let remote_max_ms = self.remote_max_timestamp(cx, cache)?;
+            let remote_max_ms = self.remote_max_timestamp(cx, cache, searcher)?;
             if remote_max_ms < local_max.map_or(0, |found| found.timestamp_ms) {
                 return Ok(local);
             }
@@ -147,6 +177,23 @@ impl RemoteLookup {
         if let Local::Done(result) = self.local { Ok(result) } else { Err(Miss::Pending) }
     }
 
+    fn search(
+        &mut self,
+        searcher: &mut BatchSearcher,
+        batch: &RecordBatch<'_>,
+        target: TimestampTarget,
+        from: Offset,
+    ) -> Result<Option<(i64, i64)>, Miss> {
+        match searcher.find(self.partition, batch, target, from) {
+            Ok(found) => Ok(found),
+            Err(SearchError::Pending) => {
+                self.awaits_worker = true;
+                Err(Miss::Pending)
+            }
+            Err(SearchError::Corrupt(_)) => Err(Miss::Failed),
+        }
+    }
+
     fn index(
         &mut self,
         cx: &mut Context<'_>,
@@ -166,6 +213,7 @@ impl RemoteLookup {
         &mut self,
         cx: &mut Context<'_>,
         cache: &mut Cache,
+        searcher: &mut BatchSearcher,
         at_ms: i64,
     ) -> Result<Option<FoundOffset>, Miss> {
         let log = cx.logs.partition(self.partition);
@@ -189,11 +237,11 @@ impl RemoteLookup {
                 let from = self.searched_to.0;
                 for batch in batches(&cache.chunk(segment, partition, &index, number, cx.actions)?) {
                     let batch = batch.map_err(|_| Miss::Failed)?;
-                    if batch.last_offset() < from {
+                    if batch.last_offset() < from || batch.max_timestamp() < at_ms {
                         continue;
                     }
-                    let found = find_offset_by_timestamp(&batch, at_ms, from, SCANNED_BATCH_BYTES_MAX);
-                    if let Some((offset, timestamp_ms)) = found.map_err(|_| Miss::Failed)? {
+                    let found = self.search(searcher, &batch, TimestampTarget::At(at_ms), Offset(from))?;
+                    if let Some((offset, timestamp_ms)) = found {
                         let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
                         return Ok(Some(FoundOffset { offset: Offset(offset), timestamp_ms, leader_epoch }));
                     }
@@ -205,7 +253,12 @@ impl RemoteLookup {
     }
 
     /// Returns the largest timestamp in the segments that the local log lacks, or -1.
-    fn remote_max_timestamp(&mut self, cx: &mut Context<'_>, cache: &mut Cache) -> Result<i64, Miss> {
+    fn remote_max_timestamp(
+        &mut self,
+        cx: &mut Context<'_>,
+        cache: &mut Cache,
+        searcher: &mut BatchSearcher,
+    ) -> Result<i64, Miss> {
         let log = cx.logs.partition(self.partition);
         let partition = log.index();
         let start = log.first_offset();
@@ -234,7 +287,7 @@ impl RemoteLookup {
             if batch.base_offset() >= start.0 && batch.record_count() > 0 {
                 max_ms = max_ms.max(batch.max_timestamp());
             } else if batch.last_offset() >= start.0 {
-                let found = find_max_timestamp(&batch, start.0, SCANNED_BATCH_BYTES_MAX).map_err(|_| Miss::Failed)?;
+                let found = self.search(searcher, &batch, TimestampTarget::Max, start)?;
                 max_ms = max_ms.max(found.map_or(-1, |(_, timestamp_ms)| timestamp_ms));
             }
         }

@@ -206,10 +206,11 @@ impl Node {
             });
             empty = if actions.is_empty() { empty + 1 } else { 0 };
             assert!(empty < IDLE_POLLS_MAX, "shard is busy-looping");
+            let has_jobs = actions.iter().any(|action| matches!(action, Action::Run(_)));
             self.apply_actions(to, &mut actions);
             self.actions = actions;
             let deadline = self.machines[usize::from(to.0)].next_deadline().map(|at| at.0);
-            if deadline.is_none_or(|at_us| at_us > self.now.monotonic.0) {
+            if !has_jobs && deadline.is_none_or(|at_us| at_us > self.now.monotonic.0) {
                 break;
             }
         }
@@ -240,6 +241,7 @@ impl Node {
                 }
                 Action::Connect { .. } => panic!("the node has no peers"),
                 Action::Ready => self.is_ready = true,
+                Action::Run(job) => job.run(),
                 Action::Store { id, request } => self.store_requests.push((id, *request)),
                 Action::Move { .. } => panic!("moves are disabled"),
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}

@@ -178,8 +178,9 @@ pub struct BatchRejection {
 }
 
 impl BatchRejection {
+    /// Creates a rejection without per-record errors.
     #[cold]
-    fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code,
             message: message.into(),
@@ -197,6 +198,12 @@ impl BatchRejection {
     #[cold]
     fn invalid_offset(message: String) -> Self {
         Self { counts: InvalidRecords { offset_or_sequence: 1, ..InvalidRecords::default() }, ..Self::invalid(message) }
+    }
+}
+
+impl From<RecordsError> for BatchRejection {
+    fn from(error: RecordsError) -> Self {
+        reject_records(error)
     }
 }
 

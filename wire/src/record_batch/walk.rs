@@ -9,7 +9,9 @@
 use super::varint::{Malformed, read_varint, read_varlong, unzigzag_32, unzigzag_64};
 use super::{NO_TIMESTAMP, RecordBatch, TimestampType};
 use crate::compression::{Compression, CompressionError, Reader};
-use crate::limits::{DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT, RECORD_WINDOW_BYTES, VARINT64_BYTES_MAX};
+use crate::limits::{
+    DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT, RECORD_HEADERS_MAX, RECORD_WINDOW_BYTES, VARINT64_BYTES_MAX,
+};
 
 /// The smallest record: a byte each for length, attributes, two deltas, two null lengths and no headers.
 pub(super) const RECORD_LEN_MIN: usize = 7;
@@ -241,7 +243,7 @@ fn skip_nullable<S: Source>(source: &mut S, length: i32) -> Result<(), RecordFau
 /// Not inlined because most records have no headers. Each header takes at least two bytes, which bounds the count.
 #[inline(never)]
 fn skip_headers<S: Source>(source: &mut S, count: i32, body_len: usize) -> Result<(), RecordFault> {
-    if count < 0 || count as usize > body_len / 2 {
+    if count < 0 || count as usize > RECORD_HEADERS_MAX.min(body_len / 2) {
         return Err(RecordFault::HeaderCount(count));
     }
     for _ in 0..count {

@@ -12,9 +12,26 @@ pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
     }
     let max_distance = word.len().div_ceil(3);
     // Cheap prefilter: one request can contain thousands of unknown keys.
-    let plausible = candidates.filter(|candidate| candidate.len().abs_diff(word.len()) <= max_distance);
+    let plausible = candidates.filter(|candidate| distance_min(word, candidate) <= max_distance);
     let (distance, best) = plausible.map(|candidate| (distance(word, candidate), candidate)).min()?;
     if distance <= max_distance { Some(best) } else { None }
+}
+
+/// A lower bound on [`distance`] in linear time: the bytes of the longer word that the other lacks.
+fn distance_min(a: &str, b: &str) -> usize {
+    let mut unmatched = [0_u8; 256];
+    for byte in a.bytes() {
+        unmatched[usize::from(byte)] += 1;
+    }
+
+    let mut common = 0;
+    for byte in b.bytes() {
+        if unmatched[usize::from(byte)] > 0 {
+            unmatched[usize::from(byte)] -= 1;
+            common += 1;
+        }
+    }
+    a.len().max(b.len()) - common
 }
 
 /// Levenshtein distance over bytes.

@@ -3,6 +3,9 @@
 //! The two differ in what is a literal: here `{`, and `[` or `&&` in a class, can be one, and any punctuation can be
 //! escaped. So every character is written as a code point, and every flag is applied to the terms that it affects. Only
 //! whole texts are matched, so captures and laziness are dropped.
+//!
+//! The `regex` crate folds the case of a class one code point at a time, unless all of its parts are folded already. So each
+//! part gets brackets of its own, and only the ranges that the pattern spells out can be expensive.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -11,6 +14,15 @@ use alloc::vec::Vec;
 
 /// The largest count in `{n,m}`.
 const REPEAT_MAX: usize = 1_000;
+
+/// The cost of looking up a Unicode class, and of folding its case. See [`Translation::class_cost`].
+const UNICODE_CLASS_COST: usize = 32;
+const UNICODE_FOLDING_COST: usize = 512;
+/// The code points of a range whose case is folded for one unit of cost.
+const FOLDED_CHARS_PER_COST: usize = 32;
+
+/// All characters, as the complement of an empty class, which leaves nothing to fold.
+const ANY: &str = "[^0&&1]";
 
 const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space", "upper", "word",
@@ -38,6 +50,8 @@ pub(super) struct Translation {
     pub(super) text: String,
     /// The number of characters, classes, assertions and operators, with counted repetitions written out.
     pub(super) terms: usize,
+    /// The further work of building the classes, in units of about one term.
+    pub(super) class_cost: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -71,7 +85,7 @@ pub(super) fn translate(pattern: &str, alphabet: Alphabet) -> Result<Translation
         flags: Flags::default(),
         groups: Vec::new(),
         names: BTreeSet::new(),
-        out: Translation { text: String::new(), terms: 0 },
+        out: Translation { text: String::new(), terms: 0, class_cost: 0 },
         operand_terms: None,
     };
 
@@ -207,7 +221,7 @@ impl<'a> Translator<'a> {
             }
             '^' => self.push(if self.flags.is_multi_line { "(?m:^)" } else { "(?:^)" }),
             '$' => self.push(if self.flags.is_multi_line { "(?m:$)" } else { "(?:$)" }),
-            '.' => self.push_class(if self.flags.dot_matches_newline { r"\x00-\x{10ffff}" } else { r"^\n" }),
+            '.' => self.push_class(if self.flags.dot_matches_newline { ANY } else { r"^\n" }),
             '[' => self.class()?,
             '\\' => self.escaped_term()?,
             char => self.push_literal(char),
@@ -276,6 +290,7 @@ impl<'a> Translator<'a> {
         let mut is_first = true;
         while is_first || !self.accept("]") {
             is_first = false;
+            self.out.class_cost += 1;
             if let Some(class) = self.posix_class()? {
                 items.push_str(&class);
             } else if let Some(class) = self.class_escape()? {
@@ -287,7 +302,10 @@ impl<'a> Translator<'a> {
                 if last < first {
                     return Err(INVALID_RANGE);
                 }
-                items.push_str(&format!("{}-{}", code_point(first), code_point(last)));
+                if self.flags.ignores_case {
+                    self.out.class_cost += (last as usize - first as usize) / FOLDED_CHARS_PER_COST;
+                }
+                items.push_str(&format!("[{}-{}]", code_point(first), code_point(last)));
             }
         }
         self.push_class(&items);
@@ -332,6 +350,7 @@ impl<'a> Translator<'a> {
                 let name =
                     if self.accept("{") { self.until("}").map(String::from) } else { self.next().map(String::from) };
                 let name = name.ok_or(INVALID_RANGE)?;
+                self.out.class_cost += if self.flags.ignores_case { UNICODE_FOLDING_COST } else { UNICODE_CLASS_COST };
                 is_negated ^= name.starts_with('^');
                 unicode_class(name.strip_prefix('^').unwrap_or(&name))?
             }
@@ -376,7 +395,7 @@ fn unicode_class(name: &str) -> Result<String, SyntaxError> {
         && name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
     match name {
         _ if !is_name => Err(INVALID_RANGE),
-        "Any" => Ok(r"\x00-\x{10ffff}".into()),
+        "Any" => Ok(ANY.into()),
         _ if name.len() <= 2 && name != "Yi" => Ok(format!(r"\p{{gc={name}}}")),
         _ => Ok(format!(r"\p{{sc={name}}}")),
     }

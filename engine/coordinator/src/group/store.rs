@@ -146,7 +146,7 @@ impl GroupStore {
     /// Calls `operation` with a group, if it exists. Follow with [`Self::handle_group_change`] if it may change.
     pub(super) fn with_group<R>(
         &mut self,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
         index: i32,
         group: &str,
         operation: impl FnOnce(&mut AnyGroup, &mut GroupContext<'_>) -> R,
@@ -156,8 +156,18 @@ impl GroupStore {
         let entry = self.table.entry_mut(index, group)?;
         let config = cx.group_config(group);
         let topics_version = self.topic_changes + cx.authorizer.map_or(0, TopicAuthorizer::version);
-        let mut gx = GroupContext { cx, config: &config, budget: &mut self.budget, may_grow, topics_version };
-        Some(operation(&mut entry.group, &mut gx))
+        let mut actions = Vec::new();
+        let mut gx = GroupContext {
+            cx,
+            config: &config,
+            budget: &mut self.budget,
+            may_grow,
+            topics_version,
+            actions: &mut actions,
+        };
+        let result = operation(&mut entry.group, &mut gx);
+        cx.actions.append(&mut actions);
+        Some(result)
     }
 
     /// Logs, converts, accounts for and schedules a group after it may have changed.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use corelog_base::ids::random_topic_id;
 use corelog_base::io::LogLevel;
+use corelog_base::job::POLL_INTERVAL;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_partition::rpc::{Call, CallId, CallOwner};
 use corelog_partition::{Commit, CommitPoint, Fetched, PartitionId, ReadId, WriteKind};
@@ -177,6 +178,9 @@ impl SchedulePartition {
                 self.back_off(cx, &reason);
                 self.retry_at
             });
+        }
+        if self.scanner.awaits_worker() {
+            deadline = deadline.min(now + POLL_INTERVAL);
         }
         if has_scanned { now } else { deadline.min(now + SLEEP_MAX) }
     }

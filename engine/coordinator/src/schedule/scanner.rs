@@ -1,10 +1,15 @@
 //! Reads a partition's committed records into its index.
 
+use alloc::borrow::Cow;
 use alloc::format;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::Range;
 
+use bytes::Bytes;
 use corelog_base::io::LogLevel;
+use corelog_base::io::spawn;
+use corelog_base::job::JobHandle;
 use corelog_base::types::Offset;
 use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
@@ -47,6 +52,35 @@ pub(super) fn read(
     chunk
 }
 
+/// A batch that a scan has stopped at, because it is not light.
+#[derive(Debug)]
+struct HeavyBatch {
+    base_offset: Offset,
+    /// Its decompression, with [`Shared::worker_permit`], once that was available. A failure yields no bytes.
+    job: Option<(JobHandle<Vec<u8>>, Arc<()>)>,
+}
+
+impl HeavyBatch {
+    fn new(cx: &mut Context<'_>, shared: &Shared, base_offset: Offset, bytes: Bytes) -> Self {
+        if Arc::strong_count(&shared.worker_permit) > 1 {
+            return Self { base_offset, job: None };
+        }
+        let job = spawn(cx.actions, move || {
+            let (batch, _) = RecordBatch::split_from(&bytes).expect("the chunk has read the header");
+            batch.decompressed_payload(BATCH_BYTES_MAX).unwrap_or_default().into_owned()
+        });
+        Self { base_offset, job: Some((job, Arc::clone(&shared.worker_permit))) }
+    }
+
+    /// Returns whether the scan can start the job, or take its result.
+    fn is_ready(&mut self, shared: &Shared) -> bool {
+        match &mut self.job {
+            Some((job, _)) => job.poll(),
+            None => Arc::strong_count(&shared.worker_permit) == 1,
+        }
+    }
+}
+
 /// An index with the reads of its two scans.
 #[derive(Debug)]
 pub(super) struct Scanner {
@@ -54,6 +88,8 @@ pub(super) struct Scanner {
     log: PartitionId,
     tail: Reader,
     refill: Reader,
+    /// Indexed by [`Scan`].
+    heavy: [Option<HeavyBatch>; 2],
     /// Covers the records that were read since the index was last empty.
     placement: Option<Placement>,
     has_warned: bool,
@@ -62,7 +98,19 @@ pub(super) struct Scanner {
 impl Scanner {
     pub(super) fn new(log: PartitionId, start: Offset, delay_ms: i64) -> Self {
         let index = Index::new(start, delay_ms);
-        Self { index, log, tail: Reader::default(), refill: Reader::default(), placement: None, has_warned: false }
+        Self {
+            index,
+            log,
+            tail: Reader::default(),
+            refill: Reader::default(),
+            heavy: [None, None],
+            placement: None,
+            has_warned: false,
+        }
+    }
+
+    pub(super) fn awaits_worker(&self) -> bool {
+        self.heavy.iter().any(Option::is_some)
     }
 
     pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
@@ -79,6 +127,8 @@ impl Scanner {
         range: Range<Offset>,
         delivered: &Delivered,
     ) -> Result<bool, ErrorCode> {
+        // A scan that pauses or fails gives up its permit.
+        let mut heavy = self.heavy[scan as usize].take();
         if range.is_empty() {
             return Ok(false);
         }
@@ -90,9 +140,15 @@ impl Scanner {
             return Ok(true);
         }
 
+        if heavy.as_mut().is_some_and(|heavy| !heavy.is_ready(shared)) {
+            self.heavy[scan as usize] = heavy;
+            return Ok(false);
+        }
+
         let log = self.log;
         let max_bytes = self.index.read_bytes();
         let Some(chunk) = read(cx, shared, (log, self.reader(scan)), first..range.end, max_bytes, true)? else {
+            self.heavy[scan as usize] = heavy;
             return Ok(false);
         };
 
@@ -105,9 +161,21 @@ impl Scanner {
             if batch.is_deliverable {
                 let contents = chunk.contiguous(batch);
                 let (batch, _) = RecordBatch::split_from(&contents).expect("the chunk has read the header");
-                let (decompressed_bytes, invalid) = self.scan_batch(scan, &batch, first, delivered);
+                let base_offset = Offset(batch.base_offset());
+                let payload = match heavy.take_if(|heavy| heavy.base_offset == base_offset) {
+                    Some(HeavyBatch { job, .. }) => job.map(|(job, _)| Cow::Owned(job.into_result())),
+                    None => batch.light_payload().map(Result::unwrap_or_default),
+                };
+                let Some(payload) = payload else {
+                    self.heavy[scan as usize] = Some(HeavyBatch::new(cx, shared, base_offset, contents.clone()));
+                    end = base_offset;
+                    break;
+                };
+
+                // Decompression may have failed only at its end.
+                let decompressed_bytes = if payload.is_empty() { BATCH_BYTES_MAX } else { payload.len() };
                 bytes += decompressed_bytes.saturating_sub(batch.payload().len());
-                skipped += invalid;
+                skipped += self.scan_batch(scan, &batch, &payload, first, delivered);
             }
             if bytes >= STEP_BYTES_MAX {
                 end = batch.end;
@@ -115,6 +183,9 @@ impl Scanner {
             }
         }
 
+        if end <= first {
+            return Ok(false);
+        }
         self.reader(scan).release_below(end);
         self.index.handle_scanned(scan, end, bytes);
         shared.stats.scanned_bytes += bytes as u64;
@@ -125,24 +196,24 @@ impl Scanner {
         Ok(true)
     }
 
-    /// Passes the records from offset `first` on to the index. Returns their decompressed size and how many are invalid.
+    /// Passes the records from offset `first` on to the index. Returns how many are invalid.
     fn scan_batch(
         &mut self,
         scan: Scan,
         batch: &RecordBatch<'_>,
+        payload: &[u8],
         first: Offset,
         delivered: &Delivered,
-    ) -> (usize, u64) {
+    ) -> u64 {
         let count = batch.record_count().unsigned_abs().into();
-        let payload = match batch.decompressed_payload(BATCH_BYTES_MAX) {
-            Ok(payload) if payload.len() <= BATCH_BYTES_MAX => payload,
-            _ => return (BATCH_BYTES_MAX, count),
-        };
+        if payload.len() > BATCH_BYTES_MAX {
+            return count;
+        }
 
         // An imported batch may have offsets that are out of order.
         let mut next = first.0.max(batch.base_offset());
         let mut valid = 0;
-        for record in batch.records(&payload).with_any_offsets().map_while(Result::ok) {
+        for record in batch.records(payload).with_any_offsets().map_while(Result::ok) {
             if record.offset < first.0 {
                 valid += 1;
             } else if (next..batch.next_offset()).contains(&record.offset) {
@@ -155,7 +226,7 @@ impl Scanner {
                 }
             }
         }
-        (payload.len(), count - valid)
+        count - valid
     }
 
     /// Restricts the topic to the partitioners that match this partition, if it has pending records.

@@ -3,7 +3,6 @@
 //! The limits are checked when a record is produced to the schedule. A record that was accepted is delivered even if they
 //! have changed since, so that no record is lost or blocks the others.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,10 +17,9 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::partitioner::{PARTITIONER_CONFIG, Partitioner, partition_of};
 use corelog_wire::record_batch::conditional::EXPECTED_OFFSET_HEADER;
 use corelog_wire::record_batch::{
-    self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, InvalidRecords, NewRecord, ProduceRules, Record,
-    RecordBatch, RecordError,
+    self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, NewRecord, ProduceRules, Record, RecordBatch, RecordError,
 };
-use corelog_wire::schedule::{BATCH_BYTES_MAX, Round, ScheduleHeaders};
+use corelog_wire::schedule::{BATCH_BYTES_MAX, BATCH_HEADERS_MAX, BATCH_RECORDS_MAX, Round, ScheduleHeaders};
 
 use super::entry::Entry;
 
@@ -49,7 +47,7 @@ impl Target {
         let topic = image.topic_by_name(name).ok_or_else(|| format!("its target {name} does not exist"))?;
 
         // Concurrent changes, each valid by itself, can form a loop.
-        if ScheduleConfig::is_in_loop(schedule.topic(), image, &BTreeMap::new()) {
+        if ScheduleConfig::is_in_loop(schedule.topic(), image) {
             return Err(format!("its target {name} leads back to it"));
         }
         Ok(Self::new(broker, topic))
@@ -117,43 +115,51 @@ pub fn append(now: Now, leader: &mut LeaderHandle<'_>, admitted: Admitted, bytes
     Ok(())
 }
 
-/// Checks a valid batch that a client sends to a schedule with the given target. The broker's defaults stand in for the
-/// limits of a target that does not exist.
+/// Returns the config of a schedule's target. The broker's defaults stand in for a target that does not exist.
+pub fn config_of(broker: &BrokerConfig, image: &MetadataImage, target: &str) -> TopicConfig {
+    image.topic_by_name(target).map_or_else(|| broker.topic_defaults.clone(), |topic| Target::new(broker, topic).config)
+}
+
+/// Checks a valid batch, with its decompressed `payload`, that a client sends to a schedule. `config` is that of `target`.
 ///
 /// # Errors
 /// `INVALID_RECORD` for a malformed header or a record that the target would refuse, and `MESSAGE_TOO_LARGE`.
 #[cold]
 pub fn check_produced(
-    broker: &BrokerConfig,
-    image: &MetadataImage,
     target: &str,
+    config: &TopicConfig,
     batch: &RecordBatch<'_>,
+    payload: &[u8],
 ) -> Result<(), BatchRejection> {
-    let rejection = |code, message, record_errors| BatchRejection {
-        code,
-        message,
-        record_errors,
-        scanned_bytes: 0,
-        counts: InvalidRecords::default(),
-    };
-    let payload = batch.decompressed_payload(BATCH_BYTES_MAX).ok();
-    let Some(payload) = payload.filter(|payload| payload.len() <= BATCH_BYTES_MAX) else {
-        let message = format!("The records of a schedule's batch are limited to {BATCH_BYTES_MAX} bytes");
-        return Err(rejection(ErrorCode::MESSAGE_TOO_LARGE, message, Vec::new()));
-    };
-
-    let existing = image.topic_by_name(target).map(|topic| Target::new(broker, topic));
-    let config = existing.as_ref().map_or(&broker.topic_defaults, |target| &target.config);
     let may_be_too_large = HEADER_LEN + payload.len() > batch_bytes_max(config);
-    for (index, record) in (0..).zip(batch.records(&payload).map_while(Result::ok)) {
+    let mut headers = 0;
+    for (index, record) in (0..).zip(batch.records(payload)) {
+        let record = record?;
+        headers += record.headers.len();
+        if payload.len() > BATCH_BYTES_MAX || index as usize >= BATCH_RECORDS_MAX || headers > BATCH_HEADERS_MAX {
+            return Err(too_large());
+        }
+
         if let Err((code, message)) = check_record(&record, (target, config), may_be_too_large) {
             // With record errors, the Java producer would not split a batch that is too large.
             let is_invalid = code == ErrorCode::INVALID_RECORD;
             let record_errors = is_invalid.then(|| RecordError { index, message: message.clone() });
-            return Err(rejection(code, message, record_errors.into_iter().collect()));
+            return Err(BatchRejection {
+                record_errors: record_errors.into_iter().collect(),
+                ..BatchRejection::new(code, message)
+            });
         }
     }
     Ok(())
+}
+
+/// Returns the rejection of a batch that exceeds the limits of a schedule.
+pub fn too_large() -> BatchRejection {
+    let message = format!(
+        "The records of a schedule's batch are limited to {BATCH_BYTES_MAX} bytes, {BATCH_RECORDS_MAX} records and \
+         {BATCH_HEADERS_MAX} headers"
+    );
+    BatchRejection::new(ErrorCode::MESSAGE_TOO_LARGE, message)
 }
 
 fn check_record(

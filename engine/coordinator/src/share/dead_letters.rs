@@ -5,10 +5,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_base::io::spawn;
+use corelog_base::job::JobHandle;
 use corelog_base::types::Offset;
 use corelog_partition::PartitionId;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, Records};
 
 use super::chunk::Chunk;
 use super::window::DeadLetters;
@@ -58,15 +60,28 @@ pub(super) fn destination(cx: &Context<'_>, name: &str, source_partition: i32) -
     })
 }
 
-/// Returns a batch with a prefix of `letters`, and the end of that prefix. Keys and values are copied from `source`,
-/// unless they exceed the destination's size limit.
+/// A batch of dead letters, and the end of the source offsets that it covers.
+pub(super) type Built = (Vec<u8>, Offset);
+
+/// The inputs of [`Draft::build`] other than the records.
+struct Draft {
+    topic: String,
+    partition: i32,
+    group: String,
+    now_ms: i64,
+    letters: DeadLetters,
+    destination: Destination,
+}
+
+/// Returns a batch with a prefix of `letters` or, unless their source batch is light, the job that builds it. Keys and values
+/// are copied from `source`, unless they exceed the destination's size limit.
 pub(super) fn build(
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     (log, group): (PartitionId, &str),
     mut letters: DeadLetters,
     source: Option<&Chunk>,
     destination: Destination,
-) -> (Vec<u8>, Offset) {
+) -> Result<Built, JobHandle<Built>> {
     // The dead letters of one call come from one source batch, or from one gap between batches.
     let mut bytes = Bytes::new();
     if let Some(chunk) = source {
@@ -81,44 +96,66 @@ pub(super) fn build(
         letters.end = letters.end.min(source_end);
     }
 
-    // Records that cannot be decoded become dead letters without a key and value.
-    let batch = RecordBatch::split_from(&bytes).ok().map(|(batch, _)| batch);
-    let payload = batch.and_then(|batch| batch.decompressed_payload(DECOMPRESSED_BYTES_MAX).ok());
-    let records = batch.iter().zip(&payload).flat_map(|(batch, payload)| batch.records(payload));
-    let mut records = records.map_while(Result::ok).skip_while(|record| record.offset < letters.first.0).peekable();
-
     let log = cx.partitions.replica(log);
-    let partition = log.index().to_string();
-    let deliveries = letters.deliveries.to_string();
-    let message = if letters.is_rejected {
-        "Offset rejected by client."
-    } else {
-        "Offset delivery count exceeded the threshold."
+    let draft = Draft {
+        topic: log.topic().into(),
+        partition: log.index(),
+        group: group.into(),
+        now_ms: cx.now.wall_ms,
+        letters,
+        destination,
     };
 
-    let mut builder = BatchBuilder::new();
-    for offset in letters.first.0..letters.end.0 {
-        let record = records.next_if(|record| record.offset == offset);
-        let (key, value) = record.map_or((None, None), |record| (record.key, record.value));
-        let contents = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        let size = builder.uncompressed_size() + RECORD_OVERHEAD + log.topic().len() + group.len() + contents;
-
-        if builder.record_count() > 0 && size > destination.batch_bytes_max.min(BATCH_BYTES) {
-            return (builder.build(), Offset(offset));
-        }
-        let (key, value) = if size <= destination.batch_bytes_max { (key, value) } else { (None, None) };
-
-        let offset = offset.to_string();
-        let headers = [
-            ("__dlq.errors.topic", log.topic()),
-            ("__dlq.errors.partition", &partition),
-            ("__dlq.errors.offset", &offset),
-            ("__dlq.errors.group", group),
-            ("__dlq.errors.delivery.count", &deliveries),
-            ("__dlq.errors.message", message),
-        ];
-        let headers = headers.map(|(name, text)| (name.as_bytes(), Some(text.as_bytes())));
-        builder.append(&NewRecord { timestamp: cx.now.wall_ms, key, value, headers: &headers });
+    // Records that cannot be decoded become dead letters without a key and value.
+    let Ok((batch, _)) = RecordBatch::split_from(&bytes) else { return Ok(draft.build(None)) };
+    if let Some(payload) = batch.light_payload() {
+        return Ok(draft.build(Some(batch.records(&payload.unwrap_or_default()))));
     }
-    (builder.build(), letters.end)
+    Err(spawn(cx.actions, move || {
+        let (batch, _) = RecordBatch::split_from(&bytes).expect("parsed above");
+        let payload = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX).unwrap_or_default();
+        draft.build(Some(batch.records(&payload)))
+    }))
+}
+
+impl Draft {
+    fn build(self, records: Option<Records<'_>>) -> Built {
+        let Self { topic, partition, group, now_ms, letters, destination } = self;
+        let records = records.into_iter().flatten().map_while(Result::ok);
+        let mut records = records.skip_while(|record| record.offset < letters.first.0).peekable();
+
+        let partition = partition.to_string();
+        let deliveries = letters.deliveries.to_string();
+        let message = if letters.is_rejected {
+            "Offset rejected by client."
+        } else {
+            "Offset delivery count exceeded the threshold."
+        };
+
+        let mut builder = BatchBuilder::new();
+        for offset in letters.first.0..letters.end.0 {
+            let record = records.next_if(|record| record.offset == offset);
+            let (key, value) = record.map_or((None, None), |record| (record.key, record.value));
+            let contents = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+            let size = builder.uncompressed_size() + RECORD_OVERHEAD + topic.len() + group.len() + contents;
+
+            if builder.record_count() > 0 && size > destination.batch_bytes_max.min(BATCH_BYTES) {
+                return (builder.build(), Offset(offset));
+            }
+            let (key, value) = if size <= destination.batch_bytes_max { (key, value) } else { (None, None) };
+
+            let offset = offset.to_string();
+            let headers = [
+                ("__dlq.errors.topic", topic.as_str()),
+                ("__dlq.errors.partition", &partition),
+                ("__dlq.errors.offset", &offset),
+                ("__dlq.errors.group", &group),
+                ("__dlq.errors.delivery.count", &deliveries),
+                ("__dlq.errors.message", message),
+            ];
+            let headers = headers.map(|(name, text)| (name.as_bytes(), Some(text.as_bytes())));
+            builder.append(&NewRecord { timestamp: now_ms, key, value, headers: &headers });
+        }
+        (builder.build(), letters.end)
+    }
 }

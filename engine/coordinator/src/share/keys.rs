@@ -10,16 +10,18 @@
 //! - Keys are compared by checksum. A collision orders two keys together, which costs only parallelism.
 //! - The number of runs is limited, which also limits the spans of the window and the size of the stored state.
 
+mod decoder;
 mod deferral;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use corelog_base::io::Action;
 use corelog_base::limits;
 use corelog_base::types::Offset;
-use corelog_wire::record_batch::{RecordBatch, crc_of};
 
+use self::decoder::{KeyDecoder, Rest};
 use super::ShareMember;
 use super::chunk::{Batch, Chunk};
 use super::window::{Run, Window};
@@ -81,6 +83,7 @@ pub(super) struct KeyIndex {
     undecodable_end: Offset,
     /// The version of the window that the heads reflect.
     version: u64,
+    decoder: KeyDecoder,
 }
 
 impl Default for KeyIndex {
@@ -91,11 +94,23 @@ impl Default for KeyIndex {
             scanned_end: Offset(0),
             undecodable_end: Offset::MIN,
             version: 0,
+            decoder: KeyDecoder::default(),
         }
     }
 }
 
 impl KeyIndex {
+    /// Returns whether a scan waits for the worker thread, as of the last [`Self::poll_decoder`].
+    pub(super) fn is_decoding(&self) -> bool {
+        self.decoder.job.as_ref().is_some_and(|(_, job)| !job.is_finished())
+    }
+
+    pub(super) fn poll_decoder(&mut self) {
+        if let Some((_, job)) = &mut self.decoder.job {
+            job.poll();
+        }
+    }
+
     pub(super) fn run_count(&self) -> usize {
         self.runs.len()
     }
@@ -190,7 +205,7 @@ impl KeyIndex {
 
     /// Indexes records of `chunk`, which includes the offset of [`IndexTask::Scan`]. Offsets without deliverable records
     /// are archived.
-    pub(super) fn scan(&mut self, window: &mut Window, chunk: &Chunk, limits: &ScanLimits) {
+    pub(super) fn scan(&mut self, window: &mut Window, chunk: &Chunk, limits: &ScanLimits, actions: &mut Vec<Action>) {
         self.scanned_end = window.next_unfinished(self.scanned_end);
         assert!(chunk.offsets.contains(&self.scanned_end), "the scan has no hole");
 
@@ -208,7 +223,7 @@ impl KeyIndex {
             } else if window.next_unfinished(self.scanned_end) >= batch.end {
                 self.scanned_end = batch.end;
             } else {
-                scanned_bytes += self.scan_batch(window, chunk, batch, limits);
+                scanned_bytes += self.scan_batch(window, chunk, batch, limits, actions);
             }
 
             let is_interrupted = self.scanned_end < batch.end || self.scanned_end <= self.undecodable_end;
@@ -220,30 +235,41 @@ impl KeyIndex {
     }
 
     /// Indexes the records of `batch` until the index is full. Returns the bytes that were decoded.
-    fn scan_batch(&mut self, window: &mut Window, chunk: &Chunk, batch: &Batch, limits: &ScanLimits) -> usize {
+    fn scan_batch(
+        &mut self,
+        window: &mut Window,
+        chunk: &Chunk,
+        batch: &Batch,
+        limits: &ScanLimits,
+        actions: &mut Vec<Action>,
+    ) -> usize {
         if batch.end > self.undecodable_end {
-            let from = self.scanned_end;
-            let decoded = decode_keys(&chunk.contiguous(batch), from, limits.decompressed_bytes_max, |offset, key| {
+            let bytes = chunk.contiguous(batch);
+            let Some(keys) = self.decoder.decode(&bytes, self.scanned_end, limits.decompressed_bytes_max, actions)
+            else {
+                return 0;
+            };
+            for (offset, key) in keys.records {
+                if self.runs.len() >= limits.runs_max {
+                    return keys.bytes;
+                }
+
                 // Offsets that compaction removed are passed together with the next record.
-                let has_room = self.runs.len() < limits.runs_max;
-                if has_room {
-                    self.skip_to(window, offset);
-                    if deferral::is_deferred(window, key, offset) {
-                        window.skip_unnormalized(offset, offset + 1);
-                        self.scanned_end = offset + 1;
-                    } else {
-                        self.push(window, key);
-                    }
+                self.skip_to(window, offset);
+                if deferral::is_deferred(window, key, offset) {
+                    window.skip_unnormalized(offset, offset + 1);
+                    self.scanned_end = offset + 1;
+                } else {
+                    self.push(window, key);
                 }
-                has_room
-            });
-            match decoded {
-                Some((bytes, true)) => {
+            }
+            match keys.rest {
+                Rest::Empty => {
                     self.skip_to(window, batch.end);
-                    return bytes;
+                    return keys.bytes;
                 }
-                Some((bytes, false)) => return bytes,
-                None => self.undecodable_end = batch.end,
+                Rest::From(_) => return keys.bytes,
+                Rest::Undecodable => self.undecodable_end = batch.end,
             }
         }
 
@@ -299,31 +325,4 @@ pub(super) fn runs_max(run_count: usize, free_runs: usize, locks_max: i64) -> us
 
 fn runs_of(key: OrderKey) -> Range<(OrderKey, Offset)> {
     (key, Offset::MIN)..(key, Offset::MAX)
-}
-
-/// Calls `visit` with the offset and key of each record from `from` on, while it returns true.
-///
-/// Returns the size of the records and whether all were visited, or `None` if the batch is malformed or too large.
-fn decode_keys(
-    bytes: &[u8],
-    from: Offset,
-    decompressed_bytes_max: usize,
-    mut visit: impl FnMut(Offset, OrderKey) -> bool,
-) -> Option<(usize, bool)> {
-    let (batch, _) = RecordBatch::split_from(bytes).ok()?;
-    let payload = batch.decompressed_payload(decompressed_bytes_max).ok()?;
-
-    let mut next = batch.base_offset();
-    for record in batch.records(&payload) {
-        // The records of imported batches were not validated.
-        let record = record.ok().filter(|record| (next..batch.next_offset()).contains(&record.offset))?;
-        next = record.offset + 1;
-
-        let offset = Offset(record.offset);
-        let key = record.key.map_or(OrderKey::Unordered(offset), |key| OrderKey::Checksum(crc_of(key)));
-        if offset >= from && !visit(offset, key) {
-            return Some((payload.len(), false));
-        }
-    }
-    Some((payload.len(), true))
 }

@@ -19,6 +19,7 @@ use core::ops::Range;
 
 use corelog_base::config::{KeyPartitioning, ShareOffsetReset, ShareOrder};
 use corelog_base::io::LogLevel;
+use corelog_base::job::{JobHandle, POLL_INTERVAL};
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
@@ -124,6 +125,8 @@ pub(super) struct SharePartition {
     pub(super) key_reader: Reader,
     /// The dead letters being written, until the call succeeds.
     dead_letters: Option<DeadLetters>,
+    /// Builds their batch.
+    dead_letter_job: Option<JobHandle<dead_letters::Built>>,
     dead_letter_call: Option<CallId>,
     dead_letter_retry_at: Option<Instant>,
     /// The start of the idle timeout.
@@ -163,6 +166,7 @@ impl SharePartition {
             keys: KeyIndex::default(),
             key_reader: Reader::default(),
             dead_letters: None,
+            dead_letter_job: None,
             dead_letter_call: None,
             dead_letter_retry_at: None,
             used_at: cx.now.monotonic,
@@ -247,9 +251,10 @@ impl SharePartition {
         run.filter(has_enough)
     }
 
-    /// Returns the next task of the key index with its limits, unless a disk read for one is in flight.
+    /// Returns the next task of the key index with its limits, unless a disk read or a job for one is in flight.
     fn next_index_task(&self, cx: &Context<'_>, shared: &Shared) -> Option<(IndexTask, ScanLimits)> {
-        if self.settings.order != ShareOrder::Key || !self.may_acquire() || self.key_reader.in_flight().is_some() {
+        let is_waiting = self.key_reader.in_flight().is_some() || self.keys.is_decoding();
+        if self.settings.order != ShareOrder::Key || !self.may_acquire() || is_waiting {
             return None;
         }
 
@@ -273,12 +278,12 @@ impl SharePartition {
             IndexTask::Defer => self.keys.defer(&mut self.window, &limits),
             IndexTask::Scan(from) => {
                 if let Some(chunk) = self.read_keys(cx, shared, from..limits.readable_end)? {
-                    self.keys.scan(&mut self.window, &chunk, &limits);
+                    self.keys.scan(&mut self.window, &chunk, &limits, cx.actions);
                 }
             }
             IndexTask::Rescan(from) => {
                 if let Some(chunk) = self.read_keys(cx, shared, from..limits.readable_end)? {
-                    self.keys.rescan(&mut self.window, &chunk, from, &limits);
+                    self.keys.rescan(&mut self.window, &chunk, from, &limits, cx.actions);
                 }
             }
         }
@@ -552,6 +557,7 @@ impl SharePartition {
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> bool {
         let now = cx.now.monotonic;
         self.refresh(cx);
+        self.keys.poll_decoder();
         if self.configured_order != ShareOrder::None {
             fix_partition_count(cx, self.key.0);
         }
@@ -616,7 +622,8 @@ impl SharePartition {
 
     /// Returns the time at which [`Self::release`] and [`Self::advance`] are due.
     pub(super) fn next_deadline(&self, now: Instant) -> Instant {
-        let retries = [self.retry_at, self.dead_letter_retry_at].into_iter().flatten().filter(|at| *at > now);
+        let poll_at = (self.keys.is_decoding() || self.dead_letter_job.is_some()).then(|| now + POLL_INTERVAL);
+        let retries = [self.retry_at, self.dead_letter_retry_at, poll_at].into_iter().flatten().filter(|at| *at > now);
         retries.fold(self.window.next_deadline().unwrap_or(self.used_at + IDLE_TIMEOUT), Instant::min)
     }
 
@@ -712,9 +719,10 @@ impl SharePartition {
 
         let is_due =
             self.dead_letter_call.is_none() && self.dead_letter_retry_at.is_none_or(|at| at <= cx.now.monotonic);
-        if !is_due {
+        if !is_due || self.dead_letter_job.as_mut().is_some_and(|job| !job.poll()) {
             return;
         }
+        let built = self.dead_letter_job.take().map(JobHandle::into_result);
         let Some(mut letters) = self.dead_letters else { return };
 
         let name = self.settings.dead_letter_topic.as_deref().unwrap_or_default();
@@ -745,7 +753,7 @@ impl SharePartition {
         if letters.first < log_start {
             // These records are deleted, so there is nothing to copy.
             letters.end = letters.end.min(log_start);
-        } else if self.settings.copies_dead_letters {
+        } else if self.settings.copies_dead_letters && built.is_none() {
             if letters.first >= self.readable_end(cx) {
                 self.dead_letter_retry_at = Some(cx.now.monotonic + RETRY_DELAY);
                 return;
@@ -757,7 +765,14 @@ impl SharePartition {
             }
         }
 
-        let (batch, end) = dead_letters::build(cx, (self.key.0, &self.key.1), letters, source.as_deref(), destination);
+        let build = || dead_letters::build(cx, (self.key.0, &self.key.1), letters, source.as_deref(), destination);
+        let (batch, end) = match built.map_or_else(build, Ok) {
+            Ok(built) => built,
+            Err(job) => {
+                self.dead_letter_job = Some(job);
+                return;
+            }
+        };
         let call = Call::AppendDeadLetters { batch };
         let call = cx.calls.send(CallOwner::SharePartitions, destination.topic_id, destination.partition, call);
         self.dead_letters = Some(DeadLetters { end, ..letters });

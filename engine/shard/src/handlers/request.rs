@@ -73,7 +73,8 @@ pub(crate) struct Attempt {
     pub(crate) permit: WritePermit,
     /// Monotonic time of the first invocation.
     pub(crate) since: Instant,
-    /// Whether the request has already waited for earlier writes to become durable, or for a check of its key stores.
+    /// Whether the request has already waited for earlier writes to become durable, or for a check of its key stores or
+    /// its regular expression.
     pub(crate) has_waited: bool,
 }
 
@@ -94,7 +95,7 @@ impl<'a> RequestContext<'a> {
     /// Decodes the header and checks that the API version is supported.
     #[inline]
     pub(crate) fn new(cx: &Context<'_>, request: &'a Request, attempt: Attempt) -> Result<Self, RequestError> {
-        let mut body = Decoder::new(&request.frame);
+        let mut body = Decoder::for_request(&request.frame);
         let header = RequestHeader::decode(&mut body).map_err(RequestError::Header)?;
         let key = header.request_api_key;
         let version = header.request_api_version;
@@ -127,6 +128,14 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn decode<M: Message<'a>>(&self) -> Result<M, RequestError> {
         let ReplyTo { api, version, .. } = self.to;
         M::decode(&mut self.body.clone(), version).map_err(|error| RequestError::Decode { api, version, error })
+    }
+
+    /// Like [`Self::check_entries`], for a request that sets the configs of `resources`. Validating a resource or a long value
+    /// costs as much as several entries. Kafka's controller too refuses over 10,000 changes at once.
+    pub(crate) fn check_config_work(&self, resources: usize) -> Result<(), RequestError> {
+        const ENTRIES_PER_RESOURCE: usize = 10;
+        const BYTES_PER_ENTRY: usize = 64;
+        self.check_entries((resources * ENTRIES_PER_RESOURCE).max(self.body.remaining() / BYTES_PER_ENTRY))
     }
 
     /// Rejects a request with more than [`REQUEST_ENTRIES_MAX`] topics, partitions or other entries.

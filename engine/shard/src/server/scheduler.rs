@@ -3,10 +3,12 @@
 //! Invariants:
 //! - A connection is in at most one queue.
 //! - Only Produce requests wait for log capacity. They are served in arrival order, whichever shard they came from.
+//!   One that uses up an iteration's CPU budget, or waits for the worker thread, lets those of other connections pass.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use corelog_base::io::Action;
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, RequestId};
 use corelog_partition::transaction_writes::Verdict;
@@ -16,14 +18,27 @@ use super::connections::Connections;
 use super::read_memory::ReadMemory;
 use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
-use crate::handlers::records::produce::{SuspendedProduce, any_partition, is_led_by_node};
+use crate::handlers::records::produce::{PendingBatch, SuspendedProduce, any_partition, is_led_by_node};
 use crate::handlers::{ApiSpec, Request};
+
+/// From this size on, a request other than Produce counts towards the budget for large responses. It may have thousands of
+/// entries, and many connections may send one at once.
+const LARGE_REQUEST_BYTES: usize = 16 << 10;
 
 /// A source of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Connection(ConnectionId),
     SubRequest(RequestId),
+}
+
+impl Source {
+    fn connection(self) -> ConnectionId {
+        match self {
+            Self::Connection(id) => id,
+            Self::SubRequest(id) => id.connection,
+        }
+    }
 }
 
 /// The next unit of work.
@@ -46,13 +61,17 @@ pub(super) struct Scheduler {
     verifying: BTreeMap<ConnectionId, Vec<Source>>,
     /// Suspended requests that wait for a change of a key partitioner, in order.
     awaiting_partitioner: Vec<Source>,
+    /// Suspended requests that wait for the worker thread, in order. Only the first may have started its job.
+    awaiting_worker: VecDeque<Source>,
+    /// The later sub-requests of each of their connections, in order.
+    behind_worker: BTreeMap<ConnectionId, Vec<Source>>,
     /// Connections whose next response may be large, while the read memory is exhausted.
     blocked_on_memory: VecDeque<ConnectionId>,
     /// Whether read memory was released after the last attempt to dispatch from `blocked_on_memory`.
     has_memory: bool,
     /// Connections whose next Produce request waits for other shards to release forwarded frames.
     blocked_on_forwarding: VecDeque<ConnectionId>,
-    /// Connections whose next response may be large, while this iteration's budget for such responses is exhausted.
+    /// Connections whose next request or response may be large, while this iteration's budget for those is exhausted.
     blocked_on_budget: VecDeque<ConnectionId>,
     /// The part of that budget that is used.
     large_response_bytes: usize,
@@ -77,6 +96,7 @@ impl Scheduler {
     ) -> bool {
         let Some(frame) = connection.next_frame() else { return false };
         let api = ApiSpec::of_frame(frame);
+        let frame_bytes = frame.len();
 
         // Leave the head of the queue first, so that waiting for another resource does not block other producers.
         let was_first = self.blocked_producers.front() == Some(&Source::Connection(id));
@@ -96,11 +116,15 @@ impl Scheduler {
             enqueue(&mut self.blocked_on_memory, id, connection);
             return false;
         }
-        if api.has_large_response && !self.has_budget() {
+        let is_large_request = !api.appends_records && frame_bytes >= LARGE_REQUEST_BYTES;
+        if (api.has_large_response || is_large_request) && !self.has_budget() {
             enqueue(&mut self.blocked_on_budget, id, connection);
             return false;
         }
         if !api.appends_records {
+            if is_large_request {
+                self.large_response_bytes += frame_bytes;
+            }
             return true;
         }
         if forwarded.is_full(cx) {
@@ -137,13 +161,18 @@ impl Scheduler {
     /// Returns a request from another shard if it may be dispatched, and queues it otherwise.
     pub(super) fn admit_subrequest(&mut self, cx: &mut Context<'_>, request: Request) -> Option<Request> {
         let appends_records = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.appends_records);
+        let source = Source::SubRequest(request.id);
+        if appends_records && let Some(held) = self.behind_worker.get_mut(&request.id.connection) {
+            held.push(source);
+            self.suspended.insert(source, (request, None));
+            return None;
+        }
         if !appends_records
             || self.blocked_producers.is_empty() && cx.partitions.can_accept(0)
             || is_misdirected(cx, &request.frame)
         {
             return Some(request);
         }
-        let source = Source::SubRequest(request.id);
         self.blocked_producers.push_back(source);
         self.suspended.insert(source, (request, None));
         None
@@ -160,6 +189,65 @@ impl Scheduler {
     pub(super) fn suspend(&mut self, connection: Option<&mut Connection>, request: Request, produce: SuspendedProduce) {
         let source = self.store(connection, request, produce);
         self.blocked_producers.push_front(source);
+    }
+
+    /// Moves the requests of a connection to the end of the producer queue.
+    pub(super) fn move_to_back(&mut self, id: ConnectionId) {
+        let sources = self.take_blocked(id);
+        self.blocked_producers.extend(sources);
+    }
+
+    /// Removes the requests of a connection from the producer queue, and returns them in order.
+    fn take_blocked(&mut self, id: ConnectionId) -> Vec<Source> {
+        let taken = self.blocked_producers.iter().copied().filter(|source| source.connection() == id).collect();
+        self.blocked_producers.retain(|source| source.connection() != id);
+        taken
+    }
+
+    /// Holds a request and the later ones of its connection until its job is finished. `connection` is `None` for a
+    /// sub-request.
+    pub(super) fn await_worker(
+        &mut self,
+        connection: Option<&mut Connection>,
+        request: Request,
+        produce: SuspendedProduce,
+    ) {
+        let source = self.store(connection, request, produce);
+        let later = self.take_blocked(source.connection());
+        self.awaiting_worker.push_back(source);
+        self.behind_worker.entry(source.connection()).or_default().extend(later);
+    }
+
+    #[inline]
+    pub(super) fn awaits_worker(&self) -> bool {
+        !self.awaiting_worker.is_empty()
+    }
+
+    /// Starts the next job, unless an earlier result waits for log capacity. Recompressed batches thus cannot accumulate.
+    #[cold]
+    pub(super) fn start_job(&mut self, actions: &mut Vec<Action>) {
+        if self.pending_batch(self.blocked_producers.front().copied()).is_none()
+            && let Some(batch) = self.pending_batch(self.awaiting_worker.front().copied())
+        {
+            batch.start(actions);
+        }
+    }
+
+    /// Puts the request whose job is finished, if any, at the head of the producer queue.
+    #[cold]
+    pub(super) fn finish_job(&mut self) {
+        if self.pending_batch(self.awaiting_worker.front().copied()).is_some_and(PendingBatch::poll)
+            && let Some(source) = self.awaiting_worker.pop_front()
+        {
+            let later = self.behind_worker.remove(&source.connection()).unwrap_or_default();
+            self.resume_first(later);
+            self.blocked_producers.push_front(source);
+        }
+    }
+
+    fn pending_batch(&mut self, source: Option<Source>) -> Option<&mut PendingBatch> {
+        let (_, produce) = self.suspended.get_mut(&source?)?;
+        produce.as_mut()?.work.as_deref_mut()
     }
 
     /// Holds a request until [`Self::handle_verified`]. `connection` is `None` for a sub-request.
@@ -286,6 +374,9 @@ impl Scheduler {
     /// Drops the connection's suspended request, if any.
     pub(super) fn cancel(&mut self, id: ConnectionId) {
         self.suspended.remove(&Source::Connection(id));
+        if self.behind_worker.remove(&id).is_some() {
+            self.awaiting_worker.retain(|source| *source != Source::Connection(id));
+        }
     }
 
     /// Removes a connection from all queues.

@@ -16,6 +16,7 @@ use corelog_base::config::{BrokerConfig, ConnectionBounds};
 use corelog_base::io::{
     Action, DirEntry, Disk, EIO, IoError, LogLevel, OpId, OpOwner, Piece, Pieces, Step, Steps, StorageTask,
 };
+use corelog_base::job::Job;
 use corelog_base::store::{StoreRequest, StoreRequestId};
 use corelog_base::types::{
     ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
@@ -27,10 +28,12 @@ use corelog_storage::{LogStore, PartitionId};
 use corelog_test_disk::{Fault, FaultDisk, StepKind};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
+use corelog_wire::compression::Compression;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::ids::TopicId;
+use corelog_wire::limits::LIGHT_BATCH_BYTES_MAX;
 use corelog_wire::message::{Message, Request};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
@@ -88,6 +91,10 @@ pub(crate) struct TestBroker {
     pub(crate) authenticated: BTreeSet<ConnectionId>,
     /// Requests to the object store that the test has not completed.
     pub(crate) store_requests: Vec<(ShardId, StoreRequestId, StoreRequest)>,
+    /// Jobs for the worker threads, until [`Self::run_jobs`].
+    jobs: Vec<(ShardId, Job)>,
+    /// The number of jobs that have run.
+    pub(crate) jobs_run: usize,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
 }
@@ -162,6 +169,8 @@ impl TestBroker {
             bounds: ConnectionBounds::default(),
             verifications: Vec::new(),
             store_requests: Vec::new(),
+            jobs: Vec::new(),
+            jobs_run: 0,
             authenticated: BTreeSet::new(),
         };
         host.tick();
@@ -340,6 +349,31 @@ impl TestBroker {
         self.deliver();
     }
 
+    /// Plays the worker threads. Returns whether there was a job.
+    pub(crate) fn run_jobs(&mut self) -> bool {
+        let before = self.jobs_run;
+        for (shard, job) in core::mem::take(&mut self.jobs) {
+            job.run();
+            self.jobs_run += 1;
+            self.poll_shard(shard, Event::Tick);
+            self.deliver();
+        }
+        self.jobs_run > before
+    }
+
+    /// Like [`Self::commit`], but also lets the time pass after which the results of jobs are noticed.
+    pub(crate) fn finish_jobs(&mut self) {
+        self.commit();
+        loop {
+            let before = self.jobs_run;
+            self.advance_ms(1);
+            self.commit();
+            if self.jobs_run == before {
+                return;
+            }
+        }
+    }
+
     /// Runs one iteration on every shard.
     pub(crate) fn tick(&mut self) {
         for shard in self.machine_ids() {
@@ -391,6 +425,7 @@ impl TestBroker {
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
+                Action::Run(job) => self.jobs.push((shard, job)),
                 Action::Store { id, request } => self.store_requests.push((shard, id, *request)),
                 Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
@@ -501,6 +536,7 @@ impl TestBroker {
                     self.event(Event::Completed { op, result });
                 }
                 None if self.has_more() => self.tick(),
+                None if self.run_jobs() => {}
                 None => break,
             }
         }
@@ -779,6 +815,17 @@ pub(crate) fn batch_at(timestamp: i64, values: &[&str]) -> Vec<u8> {
             value: Some(value.as_bytes()),
             headers: &[],
         });
+    }
+    builder.build()
+}
+
+/// Returns a small zstd batch that is not light. Its three records have these keys, and the timestamps from `timestamp` on.
+pub(crate) fn heavy_batch(timestamp: i64, keys: [&str; 3]) -> Vec<u8> {
+    let mut builder = BatchBuilder::new().compression(Compression::Zstd, None);
+    let padding = vec![0; LIGHT_BATCH_BYTES_MAX / 2];
+    for (timestamp, key) in (timestamp..).zip(keys) {
+        let key = Some(key.as_bytes());
+        builder.append(&NewRecord { timestamp, key, value: key, headers: &[(b"padding", Some(&padding))] });
     }
     builder.build()
 }

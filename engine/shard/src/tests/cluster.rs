@@ -322,6 +322,7 @@ impl TestCluster {
             }
             Action::PauseInput(_) | Action::ResumeInput(_) | Action::LimitConnections(_) | Action::LoadTls(_) => {}
             Action::Move { .. } => panic!("each node has one shard"),
+            Action::Run(job) => job.run(),
             Action::Store { .. } => panic!("no topic is tiered"),
             Action::Verify { .. } | Action::Authenticated(_) => panic!("no listener uses SASL"),
         }

@@ -140,8 +140,8 @@ fn recompression_does_not_delay_commits() {
     let log = host.partition(topic, 0);
     let producer = host.open(100);
     let id = host.open(101);
-    let records = batch(&["x"; 40_000]);
-    let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
+    let records = batch(&["x"; 4_000]);
+    let partitions = [PartitionProduceData { index: 0, records: Some(&records) }; 10];
     let topics = [TopicProduceData { name: "slow", partition_data: (&partitions).into(), ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: (&topics).into(), ..Default::default() };
     host.send(producer, 12, &request);

@@ -27,7 +27,9 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Request;
 use corelog_wire::record_batch::conditional::{CONDITIONAL_CONFIG, EXPECTED_OFFSET_HEADER};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
-use corelog_wire::schedule::{BATCH_BYTES_MAX, DELAY_CONFIG, DELIVER_AT_HEADER, ID_HEADER, TARGET_CONFIG};
+use corelog_wire::schedule::{
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, DELAY_CONFIG, DELIVER_AT_HEADER, ID_HEADER, TARGET_CONFIG,
+};
 
 use crate::server::testing::{TestBroker, decode};
 
@@ -490,4 +492,28 @@ fn setting_the_target_needs_write_on_it() {
 
     // That would copy the records of a topic that the client cannot read.
     assert_eq!(fixture.alter(&[("secret", TARGET_CONFIG, "open")]), [DENIED]);
+}
+
+#[test]
+fn heavy_batch_is_decompressed_on_the_worker() {
+    let mut f = Fixture::new(&[], &[]);
+    let padding = at(DAY_MS, &"x".repeat(700_000));
+    f.schedule(&[at(100, "first")]);
+    f.schedule(&[padding.clone(), padding, at(101, "second")]);
+    f.schedule(&[at(102, "third")]);
+    f.host.finish_jobs();
+    assert_eq!(f.delivered_after(200), ["first", "second", "third"]);
+    assert_eq!(f.host.jobs_run, 2);
+
+    let many = alloc::vec![delayed(""); BATCH_RECORDS_MAX + 1];
+    assert_eq!(f.try_schedule(&many).0, ErrorCode::MESSAGE_TOO_LARGE);
+}
+
+#[test]
+fn chains_are_limited() {
+    let mut f = Fixture::with(|_| {});
+    for length in 1..=33 {
+        let codes = f.create(&[(&length.to_string(), &[(TARGET_CONFIG, &(length - 1).to_string())])]);
+        assert_eq!(codes, [if length <= 32 { NONE } else { INVALID_CONFIG }]);
+    }
 }

@@ -6,10 +6,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask, is_data_error};
+use corelog_base::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask, is_data_error, spawn};
+use corelog_base::job::JobHandle;
 use corelog_base::types::{Instant, Now, Offset};
 use corelog_wire::compression::{Compression, CompressionError};
-use corelog_wire::limits::{BATCH_RECORDS_MAX_DEFAULT, DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT};
+use corelog_wire::limits::{BATCH_RECORDS_MAX_DEFAULT, DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT, LIGHT_BATCH_BYTES_MAX};
 use corelog_wire::record_batch::{RecordBatch, RecordsError, Reencoding};
 
 use crate::compaction::filter::{FilterContext, FilteredBatch, MaxTimestamp};
@@ -48,6 +49,8 @@ pub(super) struct CompactionJob {
     pub(super) stage: CompactionStage,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
+    /// The work on the source's next batch, if that is not light. The worker thread has the offset map meanwhile.
+    pub(super) offloaded: Option<JobHandle<(OffsetMap, Result<Processed, RecordsError>)>>,
     /// The files that the write in flight opens.
     pub(super) writing: Option<Vec<FileId>>,
     /// Held, with a job slot, during a write, and from the journal entry of a replacement to the end of its swap.
@@ -113,12 +116,28 @@ pub(super) enum StepResult {
     Failed(String),
 }
 
-/// The result of mapping or copying one batch.
-struct Processed {
-    /// The work to charge to the poll's budget.
-    bytes: usize,
+/// The work on the records of one batch.
+#[derive(Clone, Copy)]
+enum BatchTask {
+    Map { first_dirty: Offset, is_discardable: bool },
+    Filter(FilterContext),
+}
+
+/// The result of a [`BatchTask`].
+pub(super) enum Processed {
+    Mapped,
     /// The offset map has no room for one of the batch's keys, which ends the mapping.
-    is_map_full: bool,
+    MapFull,
+    Filtered(FilteredBatch, FilterContext),
+}
+
+impl BatchTask {
+    fn run(self, batch: &RecordBatch<'_>, payload: &[u8], keys: &mut OffsetMap) -> Result<Processed, RecordsError> {
+        match self {
+            Self::Map { first_dirty, is_discardable } => map_batch(batch, payload, keys, first_dirty, is_discardable),
+            Self::Filter(context) => Ok(Processed::Filtered(filter::filter(batch, payload, keys, context)?, context)),
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -161,6 +180,13 @@ impl CompactionJob {
         if *budget <= 0 {
             pacer.wake_at(Instant::ZERO);
             return StepResult::Wait;
+        }
+
+        if self.offloaded.is_some() {
+            let Some(job) = self.offloaded.take_if(JobHandle::poll) else { return StepResult::Wait };
+            let (offset_map, result) = job.into_result();
+            self.offset_map = offset_map;
+            return self.finish_batch(result, cx);
         }
 
         match &mut self.stage {
@@ -233,13 +259,64 @@ impl CompactionJob {
         let data = self.source.data.slice(..size);
         let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
         let is_mapping = matches!(self.stage, CompactionStage::Mapping);
-        let result = if is_mapping { map_batch(self, &batch) } else { copy_batch(p, self, &batch) };
+        if is_mapping && Offset(batch.last_offset()) < self.first_dirty && !batch.attributes().is_transactional() {
+            *budget -= size as isize;
+            return self.finish_batch(Ok(Processed::Mapped), cx);
+        }
+
+        let payload = match batch.light_payload().transpose() {
+            Ok(payload) => payload,
+            Err(error) => return self.finish_batch(Err(error), cx),
+        };
+        *budget -= payload.as_ref().map_or(LIGHT_BATCH_BYTES_MAX, |payload| payload.len().max(size)) as isize;
+
+        // Only the payload of a marker matters here, and markers are light.
+        let is_discardable = self.transactions.advance_past(&batch, payload.as_deref().unwrap_or_default());
+        let task = if is_mapping {
+            BatchTask::Map { first_dirty: self.first_dirty, is_discardable }
+        } else {
+            BatchTask::Filter(self.filter_context(p, &batch, is_discardable))
+        };
+        if let Some(payload) = payload {
+            let result = task.run(&batch, &payload, &mut self.offset_map);
+            return self.finish_batch(result, cx);
+        }
+
+        let data = data.clone();
+        let mut offset_map = self.offset_map.take();
+        self.offloaded = Some(spawn(cx.io.actions, move || {
+            let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
+            let payload = batch.decompressed_payload(CLEANED_BYTES_MAX);
+            let result = payload.and_then(|payload| task.run(&batch, &payload, &mut offset_map));
+            (offset_map, result)
+        }));
+        StepResult::Wait
+    }
+
+    fn filter_context(&self, p: &PartitionLog, batch: &RecordBatch<'_>, is_discardable: bool) -> FilterContext {
+        FilterContext {
+            now_ms: self.now_ms,
+            delete_retention_ms: self.delete_retention_ms,
+            is_discardable,
+            keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == self.bound,
+            may_expire: p.compaction.may_expire(Offset(batch.next_offset())),
+        }
+    }
+
+    /// Applies the result for the source's next batch, and moves past it.
+    fn finish_batch(&mut self, result: Result<Processed, RecordsError>, cx: &mut CompactionContext<'_>) -> StepResult {
+        let data = self.source.data.clone();
+        let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
+        self.source.advance_past(&batch);
+
+        let result = match result {
+            Ok(Processed::Mapped) => Ok(()),
+            Ok(Processed::MapFull) => return self.begin_copying(cx),
+            Ok(Processed::Filtered(outcome, context)) => copy_batch(self, &batch, outcome, context),
+            Err(error) => Err(error.into()),
+        };
         match result {
-            Ok(Processed { bytes, is_map_full }) => {
-                *budget -= bytes as isize;
-                self.source.advance_past(&batch);
-                if is_map_full { self.begin_copying(cx) } else { StepResult::Continue }
-            }
+            Ok(()) => StepResult::Continue,
             Err(reason) => StepResult::Failed(format!("the batch at offset {}: {reason}", batch.base_offset())),
         }
     }
@@ -589,44 +666,39 @@ fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> StepResult {
 }
 
 /// Adds a batch's keys to the offset map.
-fn map_batch(job: &mut CompactionJob, batch: &RecordBatch<'_>) -> Result<Processed, BatchError> {
-    if Offset(batch.last_offset()) < job.first_dirty && !batch.attributes().is_transactional() {
-        return Ok(Processed { bytes: batch.size(), is_map_full: false });
-    }
-
-    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let is_discardable = job.transactions.advance_past(batch, &payload);
+fn map_batch(
+    batch: &RecordBatch<'_>,
+    payload: &[u8],
+    keys: &mut OffsetMap,
+    first_dirty: Offset,
+    is_discardable: bool,
+) -> Result<Processed, RecordsError> {
     if !batch.attributes().is_control() && !is_discardable {
-        for record in batch.records(&payload) {
+        for record in batch.records(payload) {
             let record = record?;
-            if Offset(record.offset) < job.first_dirty {
+            if Offset(record.offset) < first_dirty {
                 continue;
             }
             if let Some(key) = record.key
-                && !job.offset_map.put(key, Offset(record.offset))
+                && !keys.put(key, Offset(record.offset))
             {
-                return Ok(Processed { bytes: payload.len(), is_map_full: true });
+                return Ok(Processed::MapFull);
             }
-            job.offset_map.complete_to(Offset(record.offset));
+            keys.complete_to(Offset(record.offset));
         }
     }
 
-    job.offset_map.complete_to(Offset(batch.last_offset()));
-    Ok(Processed { bytes: payload.len().max(batch.size()), is_map_full: false })
+    keys.complete_to(Offset(batch.last_offset()));
+    Ok(Processed::Mapped)
 }
 
 /// Copies the surviving records of a batch.
-fn copy_batch(p: &PartitionLog, job: &mut CompactionJob, batch: &RecordBatch<'_>) -> Result<Processed, BatchError> {
-    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let context = FilterContext {
-        now_ms: job.now_ms,
-        delete_retention_ms: job.delete_retention_ms,
-        is_discardable: job.transactions.advance_past(batch, &payload),
-        keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
-        may_expire: p.compaction.may_expire(Offset(batch.next_offset())),
-    };
-    let outcome = filter::filter(batch, &payload, &job.offset_map, context)?;
-
+fn copy_batch(
+    job: &mut CompactionJob,
+    batch: &RecordBatch<'_>,
+    outcome: FilteredBatch,
+    context: FilterContext,
+) -> Result<(), BatchError> {
     let CompactionStage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
     if !matches!(outcome, FilteredBatch::Unchanged(_)) {
         output.is_changed = true;
@@ -648,5 +720,5 @@ fn copy_batch(p: &PartitionLog, job: &mut CompactionJob, batch: &RecordBatch<'_>
             }
         },
     }
-    Ok(Processed { bytes: payload.len().max(batch.size()), is_map_full: false })
+    Ok(())
 }

@@ -50,6 +50,11 @@ impl OffsetMap {
         Self { slots, count, secret, len: 0, len_max: as_size(len_max), latest: first - 1 }
     }
 
+    /// Moves the table out. This map is unusable until it is assigned again.
+    pub(super) fn take(&mut self) -> Self {
+        Self { slots: core::mem::take(&mut self.slots), ..*self }
+    }
+
     /// Zeroes about `bytes` more of the table, to avoid one long stall. Returns the bytes zeroed, or 0 when done.
     pub(super) fn initialize(&mut self, bytes: usize) -> usize {
         let more = (self.count - self.slots.len()).min(bytes / KEY_BYTES as usize + 1);

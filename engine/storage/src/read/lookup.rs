@@ -4,7 +4,8 @@ use corelog_base::types::Offset;
 use corelog_wire::error_code::ErrorCode;
 
 use super::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
-use super::{LOOKUP_BYTES_PER_ITERATION, Purpose, ReadContext, ReadJob, Reads};
+use super::{Purpose, ReadContext, ReadJob, Reads};
+use crate::batch_search::SearchError;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget};
@@ -20,7 +21,7 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let id = self.new_id(owner);
-        if !self.lookups.is_empty() || self.searched_bytes >= LOOKUP_BYTES_PER_ITERATION {
+        if !self.lookups.is_empty() || !self.searcher.has_budget() {
             self.lookups.push_back((id, p.id(), target));
             return Lookup::Pending(id);
         }
@@ -46,10 +47,7 @@ impl Reads {
         let Some(segment) = candidate else { return Lookup::Done(None) };
 
         if partition.is_cached(begin(segment)) {
-            return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
-                Ok(found) => Lookup::Done(found),
-                Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
-            };
+            return self.search_tail(id, partition, at_ms, end, cx);
         }
         self.start_scan(id, partition, Purpose::Time { at_ms }, segment.base_offset, end, cx)
     }
@@ -65,16 +63,54 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let best = best.filter(|found| found.offset >= p.log_start);
-        let known = later(best, largest_timestamp(p, end, &mut self.searched_bytes));
+        let known = match largest_timestamp(p, end, &mut self.searcher) {
+            Ok(largest) => later(best, largest),
+            Err(SearchError::Pending) => return self.await_worker(id, p, TimestampTarget::Max, cx),
+            Err(SearchError::Corrupt(_)) => return Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
+        };
         if let Some(segment) = segment_to_scan(p, known, scanned, end) {
             return self.start_scan(id, p, Purpose::MaxTimestamp { from: p.log_start, best }, segment, end, cx);
         }
 
         match known {
-            // The in-memory state identifies only the batch.
-            Some(found) if known != best => self.start_lookup(id, p, TimestampTarget::At(found.timestamp_ms), end, cx),
-            _ => Lookup::Done(known),
+            // Only the batch is known so far.
+            Some(found) => self.start_lookup(id, p, TimestampTarget::At(found.timestamp_ms), end, cx),
+            None => Lookup::Done(None),
         }
+    }
+
+    /// Ends a lookup by timestamp in the tail cache.
+    pub(super) fn search_tail(
+        &mut self,
+        id: ReadId,
+        p: &PartitionLog,
+        at_ms: i64,
+        end: Offset,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        match find_in_tail(p, at_ms, end, &mut self.searcher) {
+            Ok(found) => Lookup::Done(found),
+            Err(SearchError::Pending) => self.await_worker(id, p, TimestampTarget::At(at_ms), cx),
+            Err(SearchError::Corrupt(_)) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
+        }
+    }
+
+    /// Has a lookup start over when the searcher is idle.
+    pub(super) fn await_worker(
+        &mut self,
+        id: ReadId,
+        p: &PartitionLog,
+        target: TimestampTarget,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        // The lookup that the job is for goes first, before other results can displace its own.
+        if self.searcher.has_new_job() {
+            self.awaiting_worker.push_front((id, p.id(), target));
+        } else {
+            self.awaiting_worker.push_back((id, p.id(), target));
+        }
+        self.searcher.poll(cx.io.actions);
+        Lookup::Pending(id)
     }
 
     fn start_scan(
@@ -95,6 +131,6 @@ impl Reads {
     /// Resets the scan budget.
     #[inline]
     pub(crate) fn reset_lookup_budget(&mut self) {
-        self.searched_bytes = 0;
+        self.searcher.reset_budget();
     }
 }

@@ -10,13 +10,13 @@ use core::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use corelog_base::types::{LeaderEpoch, Offset};
-use corelog_wire::record_batch;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
-use crate::FoundOffset;
+use crate::batch_search::{BatchSearcher, SearchError};
 use crate::log::partition_log::PartitionLog;
-use crate::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
+use crate::read::timestamps::later;
 use crate::read::{Purpose, ReadJob, ReadStage, flushed_len, read_len};
+use crate::{FoundOffset, TimestampTarget};
 
 /// The result of scanning one buffer.
 pub(super) enum ScanResult {
@@ -28,6 +28,8 @@ pub(super) enum ScanResult {
     Batches(VerifiedBatches),
     /// The result of a lookup by timestamp.
     Found(FoundOffset),
+    /// The lookup for this target must wait for the worker thread.
+    Pending(TimestampTarget),
     /// The flushed part of the segment has nothing more to return.
     Exhausted,
     /// The segment is corrupt, as described by this log message.
@@ -80,10 +82,16 @@ struct BufferScan<'a> {
 
 /// Scans `data`, which starts at the block containing the job's position. A max-timestamp lookup accumulates its result
 /// in `job`.
-pub(super) fn advance(log: &PartitionLog, job: &mut ReadJob, data: &Bytes, block: usize) -> ScanResult {
+pub(super) fn advance(
+    log: &PartitionLog,
+    job: &mut ReadJob,
+    data: &Bytes,
+    block: usize,
+    searcher: &mut BatchSearcher,
+) -> ScanResult {
     let mut scan = BufferScan::new(log, job, data, block);
     while scan.position() < scan.end {
-        if let Break(result) = scan.visit_batch() {
+        if let Break(result) = scan.visit_batch(searcher) {
             return result;
         }
     }
@@ -131,7 +139,7 @@ impl<'a> BufferScan<'a> {
     }
 
     /// Verifies the current batch, applies the job to it and moves past it, unless the scan ends there.
-    fn visit_batch(&mut self) -> ControlFlow<ScanResult> {
+    fn visit_batch(&mut self, searcher: &mut BatchSearcher) -> ControlFlow<ScanResult> {
         let batch = match RecordBatch::split_from(&self.bytes[self.at..]) {
             Ok((batch, _)) => batch,
             Err(MalformedBatch::Incomplete(needed)) if self.is_plausible_size(needed) => {
@@ -153,8 +161,8 @@ impl<'a> BufferScan<'a> {
         match self.job.purpose {
             _ if !is_wanted => self.last_skipped = Some(self.at),
             Purpose::Fetch { from, max_bytes, min_one_batch } => self.select(&batch, from, max_bytes, min_one_batch)?,
-            Purpose::Time { at_ms } => self.find_timestamp(&batch, at_ms)?,
-            Purpose::MaxTimestamp { from, best } => self.raise_max_timestamp(&batch, from, best)?,
+            Purpose::Time { at_ms } => self.find_timestamp(searcher, &batch, at_ms)?,
+            Purpose::MaxTimestamp { from, best } => self.raise_max_timestamp(searcher, &batch, from, best)?,
         }
 
         self.expected = Some(Offset(batch.next_offset()));
@@ -229,28 +237,49 @@ impl<'a> BufferScan<'a> {
     }
 
     /// Ends the scan at the current batch's first record with a timestamp of at least `at_ms`, if it has one.
-    fn find_timestamp(&self, batch: &RecordBatch<'_>, at_ms: i64) -> ControlFlow<ScanResult> {
-        match record_batch::find_offset_by_timestamp(batch, at_ms, self.log.log_start.0, DECOMPRESSED_BYTES_MAX) {
-            Ok(Some(record)) => Break(ScanResult::Found(found_in(batch, record))),
-            Ok(None) => Continue(()),
-            Err(error) => Break(self.corrupt(self.at, &error)),
+    fn find_timestamp(
+        &self,
+        searcher: &mut BatchSearcher,
+        batch: &RecordBatch<'_>,
+        at_ms: i64,
+    ) -> ControlFlow<ScanResult> {
+        match self.search(searcher, batch, TimestampTarget::At(at_ms), self.log.log_start)? {
+            Some(found) => Break(ScanResult::Found(found)),
+            None => Continue(()),
         }
     }
 
-    /// Replaces the job's `best` record if the current batch has a later one at or after offset `from`.
+    /// Replaces the job's `best` if the current batch has a later timestamp at or after offset `from`.
     fn raise_max_timestamp(
         &mut self,
+        searcher: &mut BatchSearcher,
         batch: &RecordBatch<'_>,
         from: Offset,
         best: Option<FoundOffset>,
     ) -> ControlFlow<ScanResult> {
-        match record_batch::find_max_timestamp(batch, from.0, DECOMPRESSED_BYTES_MAX) {
-            Ok(record) => {
-                let found = record.map(|record| found_in(batch, record));
-                self.job.purpose = Purpose::MaxTimestamp { from, best: later(best, found) };
-                Continue(())
-            }
-            Err(error) => Break(self.corrupt(self.at, &error)),
+        // The header describes a whole batch. The record is looked up once the largest timestamp is known.
+        let found = if Offset(batch.base_offset()) < from {
+            self.search(searcher, batch, TimestampTarget::Max, from)?
+        } else if batch.record_count() > 0 && batch.max_timestamp() >= 0 {
+            Some(found_in(batch, (batch.base_offset(), batch.max_timestamp())))
+        } else {
+            None
+        };
+        self.job.purpose = Purpose::MaxTimestamp { from, best: later(best, found) };
+        Continue(())
+    }
+
+    fn search(
+        &self,
+        searcher: &mut BatchSearcher,
+        batch: &RecordBatch<'_>,
+        target: TimestampTarget,
+        from: Offset,
+    ) -> ControlFlow<ScanResult, Option<FoundOffset>> {
+        match searcher.find(self.log.id(), batch, target, from) {
+            Ok(record) => Continue(record.map(|record| found_in(batch, record))),
+            Err(SearchError::Pending) => Break(ScanResult::Pending(target)),
+            Err(SearchError::Corrupt(error)) => Break(self.corrupt(self.at, &error)),
         }
     }
 
@@ -392,7 +421,7 @@ pub(super) mod tests {
 
     use corelog_base::config::TopicConfig;
     use corelog_wire::ids::TopicId;
-    use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+    use corelog_wire::record_batch::{self, BatchBuilder, NewRecord};
 
     use super::*;
     use crate::checkpoint::{PartitionCheckpoint, SealedSegment};
@@ -473,7 +502,7 @@ pub(super) mod tests {
             let to = (position + len).min(flushed_len(p, Offset(0))).next_multiple_of(block);
             let cut = |at: u64| (at as usize).min(file.len());
             let data = Bytes::copy_from_slice(&file[cut(from)..cut(to)]);
-            match advance(p, &mut job, &data, BLOCK) {
+            match advance(p, &mut job, &data, BLOCK, &mut BatchSearcher::default()) {
                 ScanResult::At { position, len, expected } => {
                     job.stage = ReadStage::Data { position, len, trusted: true };
                     job.expected = expected;
@@ -597,7 +626,8 @@ pub(super) mod tests {
         let mut job = job(&p, Purpose::Time { at_ms: 1_002 }, ReadStage::Index);
         job.time_hint = Some((Offset(1), 1_001));
         job.stage = ReadStage::Data { position: 0, len: 1 << 16, trusted: false };
-        let ScanResult::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK) else {
+        let ScanResult::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK, &mut BatchSearcher::default())
+        else {
             panic!("expected an offset")
         };
         assert_eq!(found.offset, Offset(2));
@@ -653,7 +683,7 @@ pub(super) mod tests {
         let mut job =
             job(&p, purpose(Offset(2)), ReadStage::Data { position: 2 * batch as u64, len: 1 << 16, trusted: false });
         job.offset_hint = Some(Offset(2));
-        let found = advance(&p, &mut job, &Bytes::from(file), BLOCK);
+        let found = advance(&p, &mut job, &Bytes::from(file), BLOCK, &mut BatchSearcher::default());
         assert!(matches!(found, ScanResult::Corrupt(_)), "a valid index entry must not restart the scan");
     }
 

@@ -3,25 +3,21 @@
 use core::cmp::{Ordering, Reverse};
 
 use corelog_base::types::Offset;
-use corelog_wire::compression::Compression;
-use corelog_wire::record_batch::{self, RecordBatch};
+use corelog_wire::record_batch::RecordBatch;
 
-use crate::FoundOffset;
+use crate::batch_search::{BatchSearcher, SearchError};
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::log::tail::Batch;
-use crate::read::LOOKUP_BYTES_PER_ITERATION;
+use crate::{FoundOffset, TimestampTarget};
 
-/// Decompression limit per batch. It covers every batch that Produce admits.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = corelog_base::limits::SCANNED_BATCH_BYTES_MAX;
-
-/// Finds the first cached record below `end` with a timestamp of at least `at_ms`. Adds the cost to `searched_bytes`.
+/// Finds the first cached record below `end` with a timestamp of at least `at_ms`.
 pub(super) fn find_in_tail(
     p: &PartitionLog,
     at_ms: i64,
     end: Offset,
-    searched_bytes: &mut usize,
-) -> Result<Option<FoundOffset>, record_batch::RecordsError> {
+    searcher: &mut BatchSearcher,
+) -> Result<Option<FoundOffset>, SearchError> {
     let visible = |b: &&Batch| b.last_offset < end;
     for batch in p.tail.batches().iter().take_while(visible) {
         if batch.max_timestamp_ms < at_ms || batch.last_offset < p.log_start {
@@ -30,8 +26,7 @@ pub(super) fn find_in_tail(
 
         let bytes = p.tail.copy(batch);
         let Ok((view, _)) = RecordBatch::split_from(&bytes) else { continue };
-        *searched_bytes += scan_cost(&view);
-        let found = record_batch::find_offset_by_timestamp(&view, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX)?;
+        let found = searcher.find(p.id(), &view, TimestampTarget::At(at_ms), p.log_start)?;
         if let Some((offset, timestamp_ms)) = found {
             return Ok(Some(FoundOffset { offset: Offset(offset), timestamp_ms, leader_epoch: batch.leader_epoch }));
         }
@@ -39,17 +34,13 @@ pub(super) fn find_in_tail(
     Ok(None)
 }
 
-/// Returns the scan budget that a batch consumes.
-fn scan_cost(batch: &RecordBatch<'_>) -> usize {
-    match batch.attributes().compression() {
-        Some(Compression::None) => batch.size(),
-        _ => LOOKUP_BYTES_PER_ITERATION,
-    }
-}
-
 /// Finds the largest timestamp below `end` (KIP-734) and a lower bound on the offset of its first record, using only
-/// in-memory state. See [`segment_to_scan`] for the cases that need a disk read. Adds the cost to `searched_bytes`.
-pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
+/// in-memory state. See [`segment_to_scan`] for the cases that need a disk read.
+pub(super) fn largest_timestamp(
+    p: &PartitionLog,
+    end: Offset,
+    searcher: &mut BatchSearcher,
+) -> Result<Option<FoundOffset>, SearchError> {
     // On a tie the lower offset wins.
     let mut best: Option<(i64, Reverse<Offset>)> = None;
     let mut consider = |timestamp_ms: i64, offset: Offset| {
@@ -80,22 +71,15 @@ pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &
         && batch.base_offset < p.log_start
         && batch.offset_of_max_timestamp < p.log_start
         && batch.last_offset < end
-        && let Some((timestamp_ms, offset)) = largest_in(&p.tail.copy(batch), p.log_start, searched_bytes)
+        && let Ok((view, _)) = RecordBatch::split_from(&p.tail.copy(batch))
+        && let Some((offset, timestamp_ms)) = searcher.find(p.id(), &view, TimestampTarget::Max, p.log_start)?
     {
-        consider(timestamp_ms, offset);
+        consider(timestamp_ms, Offset(offset));
     }
 
-    let (timestamp_ms, Reverse(offset)) = best?;
+    let Some((timestamp_ms, Reverse(offset))) = best else { return Ok(None) };
     let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch());
-    Some(FoundOffset { offset, timestamp_ms, leader_epoch })
-}
-
-/// The largest timestamp in a batch from an offset on, and the first offset with it.
-fn largest_in(bytes: &[u8], from: Offset, searched_bytes: &mut usize) -> Option<(i64, Offset)> {
-    let (batch, _) = RecordBatch::split_from(bytes).ok()?;
-    *searched_bytes += scan_cost(&batch);
-    let found = record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX).ok()?;
-    found.map(|(offset, timestamp_ms)| (timestamp_ms, Offset(offset)))
+    Ok(Some(FoundOffset { offset, timestamp_ms, leader_epoch }))
 }
 
 /// Returns the base offset of the next segment above `after` that must be scanned: its recorded maximum is below the log

@@ -415,6 +415,10 @@ impl World {
                 }
                 Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}
                 Action::Verify { connection, verification } => self.verify(connection, *verification),
+                Action::Run(job) => {
+                    job.run();
+                    self.wake(node, core, self.now_us);
+                }
                 Action::Store { id, request } => self.send_to_store(node, core, id, *request),
                 Action::Authenticated(_) => {}
                 Action::Mark(mark) => self.report.increment(mark_label(mark)),

@@ -266,6 +266,7 @@ impl Store {
                     self.written_bytes += steps.iter().map(written_bytes).sum::<usize>();
                     self.disk.submit(op, steps);
                 }
+                Action::Run(job) => job.run(),
                 Action::Log { level: LogLevel::Error | LogLevel::Warn, message } => {
                     let is_injected = message.contains("errno 28") || message.contains("errno 24");
                     assert!(is_injected || self.expects_corruption || !events.corrupt.is_empty(), "{message}")

@@ -41,15 +41,13 @@ impl ScheduleConfig {
         (key == TIMESTAMP_TYPE && Self::target_of(overrides).is_some()).then_some("LogAppendTime")
     }
 
-    /// Returns whether the chain of targets that starts at `topic` leads back to it. `changed` has targets that replace
-    /// those in `image`.
+    /// Returns whether the chain of targets that starts at `topic` leads back to it.
     #[must_use]
-    pub fn is_in_loop(topic: &str, image: &MetadataImage, changed: &BTreeMap<&str, Option<&str>>) -> bool {
+    pub fn is_in_loop(topic: &str, image: &MetadataImage) -> bool {
         let mut visited = BTreeSet::new();
         let mut current = topic;
         while visited.insert(current) {
-            let stored = || Self::target_of(image.topic_by_name(current)?.configs());
-            match changed.get(current).copied().unwrap_or_else(stored) {
+            match image.topic_by_name(current).and_then(|topic| Self::target_of(topic.configs())) {
                 Some(target) => current = target,
                 None => return false,
             }

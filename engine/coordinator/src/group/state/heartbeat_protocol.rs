@@ -30,6 +30,7 @@ use alloc::vec::Vec;
 use core::fmt::{self, Debug};
 
 use corelog_base::config::{BrokerConfig, GroupConfig, MembershipConfig};
+use corelog_base::io::Action;
 use corelog_base::types::{Instant, Micros};
 use corelog_wire::consumer_offsets::heartbeat_protocol::{HeartbeatGroupKey, RecordTypes};
 use corelog_wire::decoder::DecodeError;
@@ -163,6 +164,8 @@ pub struct GroupContext<'a> {
     pub(crate) may_grow: bool,
     /// Changes whenever a topic is created or deleted, or the ACLs change.
     pub(crate) topics_version: u64,
+    /// Jobs for the worker thread, which the shard emits after the operation.
+    pub(crate) actions: &'a mut Vec<Action>,
 }
 
 /// A failed request.

@@ -13,11 +13,12 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::ops::Range;
 
+use corelog_base::io::Action;
 use corelog_base::limits;
 use corelog_base::types::Offset;
 use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 
-use super::{KeyIndex, OrderKey, SCAN_BYTES_MAX, ScanLimits, decode_keys, runs_of};
+use super::{KeyIndex, OrderKey, Rest, SCAN_BYTES_MAX, ScanLimits, runs_of};
 use crate::share::chunk::Chunk;
 use crate::share::window::Window;
 
@@ -100,7 +101,14 @@ impl KeyIndex {
 
     /// Indexes deferred records of `chunk`, starting at the offset of [`super::IndexTask::Rescan`]. The read serves every
     /// key that is deferred from an offset within it.
-    pub(in crate::share) fn rescan(&mut self, window: &mut Window, chunk: &Chunk, from: Offset, limits: &ScanLimits) {
+    pub(in crate::share) fn rescan(
+        &mut self,
+        window: &mut Window,
+        chunk: &Chunk,
+        from: Offset,
+        limits: &ScanLimits,
+        actions: &mut Vec<Action>,
+    ) {
         assert!(chunk.offsets.contains(&from), "the rescan has no hole");
         let mut end = chunk.offsets.end.min(self.scanned_end).min(limits.readable_end);
 
@@ -121,20 +129,29 @@ impl KeyIndex {
 
             // The topic's limit may have been higher at the scan. That deferred no record which it could not decode.
             let bytes_max = DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-            let decoded = decode_keys(&chunk.contiguous(batch), from, bytes_max, |offset, key| {
+            let first = from.max(batch.first);
+            let Some(keys) = self.decoder.decode(&chunk.contiguous(batch), first, bytes_max, actions) else {
+                end = end.min(first);
+                break;
+            };
+            if let Rest::From(next) = keys.rest {
+                end = end.min(next);
+            }
+
+            for (offset, key) in keys.records {
                 if offset >= end || self.runs.len() >= runs_max {
                     end = end.min(offset);
-                    return false;
+                    break;
                 }
                 if !is_deferred(window, key, offset) {
-                    return true;
+                    continue;
                 }
-                let OrderKey::Checksum(checksum) = key else { return true };
-                let Some(room) = rooms.get_mut(&checksum) else { return true };
+                let OrderKey::Checksum(checksum) = key else { continue };
+                let Some(room) = rooms.get_mut(&checksum) else { continue };
                 if *room == 0 {
                     rooms.remove(&checksum);
                     window.defer(checksum, offset);
-                    return true;
+                    continue;
                 }
 
                 let runs = self.runs.len();
@@ -144,9 +161,8 @@ impl KeyIndex {
                     Some(last) if last.end == offset => last.end = offset + 1,
                     _ => found.push(offset..offset + 1),
                 }
-                true
-            });
-            scanned_bytes += decoded.map_or(batch.bytes.len(), |(bytes, _)| bytes);
+            }
+            scanned_bytes += keys.bytes;
         }
 
         for offsets in found {

@@ -21,6 +21,7 @@ pub(crate) fn handle(
     let request: AlterConfigsRequest<'_> = request_cx.decode()?;
     let entries = |resource: AlterConfigsResource<'_>| 1 + resource.configs.len();
     request_cx.check_entries(request.resources.iter().map(entries).sum())?;
+    request_cx.check_config_work(request.resources.len())?;
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(None));
     }

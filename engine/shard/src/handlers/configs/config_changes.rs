@@ -215,6 +215,12 @@ fn check_new_target(
         let changed = earlier.chain([(topic, Some(target))]).collect();
         schedule_target::check(cx.metadata.image(), topic, target, &changed)?;
     }
+
+    // Each check reads all earlier changes.
+    const TARGET_CHANGES_MAX: usize = 256;
+    if staged.targets.len() == TARGET_CHANGES_MAX {
+        return Err(invalid_request(format!("One request can change the targets of {TARGET_CHANGES_MAX} schedules.")));
+    }
     staged.targets.push((topic.into(), target.map(String::from)));
     Ok(())
 }

@@ -4,17 +4,18 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use bytes::Bytes;
 use corelog_base::config::{
-    ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster, describe_group,
-    describe_topic,
+    BrokerConfig, ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster,
+    describe_group, describe_topic,
 };
 use corelog_base::limits;
 use corelog_metadata::controller::Rejection;
-use corelog_metadata::{ConfigResource, topic_name};
+use corelog_metadata::{ConfigResource, TopicImage, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
     BOOLEAN_TYPE, BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLASS_TYPE, CLIENT_METRICS_RESOURCE, DOUBLE_TYPE,
@@ -29,7 +30,23 @@ use corelog_wire::message::Message;
 
 use crate::context::Context;
 use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request};
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::offload::offload;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+
+/// The resources that a shard describes itself. Each has up to hundreds of keys, so more go to the worker thread.
+const LIGHT_RESOURCES_MAX: usize = 32;
+
+/// The state of a resource that its description needs, apart from the broker's config.
+#[derive(Clone)]
+enum Source {
+    Topic(Arc<TopicImage>),
+    /// With the demotions.
+    Cluster(Arc<[ConfigDescription]>),
+    Broker,
+    Group(Arc<BTreeMap<String, String>>),
+    ClientMetrics(Arc<BTreeMap<String, String>>),
+    Loggers,
+}
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -40,37 +57,67 @@ pub(crate) fn handle(
     let entries = |resource: DescribeConfigsResource<'_>| 1 + resource.configuration_keys.map_or(0, |keys| keys.len());
     request_cx.check_entries(request.resources.iter().map(entries).sum())?;
 
+    // A resource that is repeated shares its state.
+    let mut distinct = BTreeMap::new();
+    let mut sources = Vec::with_capacity(request.resources.len());
+    for DescribeConfigsResource { resource_type: kind, resource_name: name, .. } in request.resources {
+        let source = distinct.entry((kind, name)).or_insert_with(|| {
+            authorize(cx, request_cx, AclOperation::DescribeConfigs, kind, name).and_then(|()| find(cx, kind, name))
+        });
+        sources.push(source.clone());
+    }
+
+    let to = request_cx.to;
+    if sources.len() <= LIGHT_RESOURCES_MAX {
+        return Ok(respond(to, cx.config, &request, sources));
+    }
+    let config = cx.config.clone();
+    let body = request_cx.request.frame.slice_ref(request_cx.body.rest());
+    Ok(offload(cx, 2 * body.len() + size_of_val(&*sources), move || {
+        match DescribeConfigsRequest::decode(&mut Decoder::new(&body), to.version) {
+            Ok(request) => respond(to, &config, &request, sources),
+            Err(error) => HandlerResult::Close(RequestError::Decode { api: to.api, version: to.version, error }),
+        }
+    }))
+}
+
+fn respond(
+    to: ReplyTo,
+    config: &BrokerConfig,
+    request: &DescribeConfigsRequest<'_>,
+    sources: Vec<Result<Source, Rejection>>,
+) -> HandlerResult {
     // Encode each resource immediately to bound memory: a request may list every topic, and descriptions are much
     // larger than their encoding.
-    let version = request_cx.to.version;
+    let version = to.version;
     let mut remaining_bytes = limits::DESCRIBED_BYTES_MAX;
     let mut responses = Vec::with_capacity(request.resources.len());
 
     // Topics without overrides have identical descriptions, so compute that one once.
     let mut cached_defaults: Option<Vec<ConfigDescription>> = None;
-    for resource in request.resources {
-        let uses_defaults = is_default_topic_query(cx, &resource);
+    for (resource, source) in request.resources.iter().zip(sources) {
+        let uses_defaults = resource.configuration_keys.is_none_or(|keys| keys.is_empty())
+            && matches!(&source, Ok(Source::Topic(topic)) if topic.configs().is_empty());
         let cached = if uses_defaults { cached_defaults.take() } else { None };
         let described = if remaining_bytes == 0 {
             Err(response_too_large())
         } else {
-            authorize(cx, request_cx, AclOperation::DescribeConfigs, resource.resource_type, resource.resource_name)
-                .and_then(|()| cached.map_or_else(|| describe(cx, &resource), Ok))
+            source.map(|source| cached.unwrap_or_else(|| describe(config, &resource, &source)))
         };
 
-        let mut response = encode_single(&request, &resource, &described, version);
+        let mut response = encode_single(request, &resource, &described, version);
         if let Ok(bytes) = &response {
             if let Some(rest) = remaining_bytes.checked_sub(bytes.len()) {
                 remaining_bytes = rest;
             } else {
                 remaining_bytes = 0;
-                response = encode_single(&request, &resource, &Err(response_too_large()), version);
+                response = encode_single(request, &resource, &Err(response_too_large()), version);
             }
         }
 
         match response {
             Ok(response) => responses.push(response),
-            Err(error) => return Err(RequestError::Encode { api: request_cx.to.api, version, error }),
+            Err(error) => return HandlerResult::Close(RequestError::Encode { api: to.api, version, error }),
         }
 
         if uses_defaults {
@@ -84,15 +131,7 @@ pub(crate) fn handle(
         response.results.first().expect("one result per resource")
     };
     let results: Vec<DescribeConfigsResult<'_>> = responses.iter().map(|response| result(response)).collect();
-    Ok(request_cx.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
-}
-
-/// Returns whether `resource` requests all keys of a topic that has no overrides.
-fn is_default_topic_query(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> bool {
-    let topic = || cx.metadata.image().topic_by_name(resource.resource_name);
-    resource.resource_type == TOPIC_RESOURCE
-        && resource.configuration_keys.is_none_or(|keys| keys.is_empty())
-        && topic().is_some_and(|topic| topic.configs().is_empty())
+    to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() })
 }
 
 /// Encodes a response containing only this resource.
@@ -131,51 +170,52 @@ fn describe_demotion((broker, reason): (corelog_metadata::ids::BrokerId, &str)) 
     )
 }
 
-fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<Vec<ConfigDescription>, Rejection> {
+fn describe(config: &BrokerConfig, resource: &DescribeConfigsResource<'_>, source: &Source) -> Vec<ConfigDescription> {
     // An empty list selects all keys, like null.
     let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
     let keys: Option<BTreeSet<&str>> = keys.map(|keys| keys.iter().collect());
     let is_requested = |name: &str| keys.as_ref().is_none_or(|keys| keys.contains(name));
-    let name = resource.resource_name;
-    match resource.resource_type {
+    match source {
+        Source::Topic(topic) => describe_topic(config, topic.configs(), is_requested),
+        Source::Cluster(demotions) => {
+            let mut configs = describe_cluster(config, is_requested);
+            // Tools that copy the configs of a cluster must not find these.
+            if keys.as_ref().is_some_and(|keys| keys.contains(DEMOTIONS_KEY)) {
+                configs.extend_from_slice(demotions);
+            }
+            configs
+        }
+        Source::Broker => describe_broker(config, is_requested),
+        Source::Group(overrides) => describe_group(config, overrides, is_requested),
+        Source::ClientMetrics(overrides) => describe_client_metrics(config, overrides, is_requested),
+        Source::Loggers => super::broker_loggers::describe(&config.loggers, is_requested),
+    }
+}
+
+fn find(cx: &Context<'_>, resource_type: i8, name: &str) -> Result<Source, Rejection> {
+    let overrides =
+        |resource| Arc::new(cx.metadata.image().resource_configs().get(&resource).cloned().unwrap_or_default());
+    match resource_type {
         TOPIC_RESOURCE => {
             topic_name::validate(name)?;
             let topic = cx.metadata.image().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-            Ok(describe_topic(cx.config, topic.configs(), is_requested))
+            Ok(Source::Topic(Arc::clone(topic)))
         }
         BROKER_RESOURCE if name.is_empty() => {
-            let mut configs = describe_cluster(cx.config, is_requested);
-            // Tools that copy the configs of a cluster must not find these.
-            if keys.as_ref().is_some_and(|keys| keys.contains(DEMOTIONS_KEY)) {
-                configs.extend(cx.metadata.image().demotions().map(describe_demotion));
-            }
-            Ok(configs)
+            Ok(Source::Cluster(cx.metadata.image().demotions().map(describe_demotion).collect()))
         }
-        BROKER_RESOURCE => {
-            check_broker_id(cx, name)?;
-            Ok(describe_broker(cx.config, is_requested))
-        }
+        BROKER_RESOURCE => check_broker_id(cx, name).map(|_| Source::Broker),
         GROUP_RESOURCE if name.is_empty() => Err(invalid_request("Group name must not be empty".to_string())),
         CLIENT_METRICS_RESOURCE if name.is_empty() => {
             Err(invalid_request("Client metrics subscription name must not be empty".to_string()))
         }
-        GROUP_RESOURCE => {
-            let overrides = resource_overrides(cx, &ConfigResource::Group(name.to_string()));
-            Ok(describe_group(cx.config, &overrides, is_requested))
-        }
+        GROUP_RESOURCE => Ok(Source::Group(overrides(ConfigResource::Group(name.to_string())))),
         CLIENT_METRICS_RESOURCE => {
-            let overrides = resource_overrides(cx, &ConfigResource::ClientMetrics(name.to_string()));
-            Ok(describe_client_metrics(cx.config, &overrides, is_requested))
+            Ok(Source::ClientMetrics(overrides(ConfigResource::ClientMetrics(name.to_string()))))
         }
-        BROKER_LOGGER_RESOURCE => {
-            check_broker_id(cx, name).map(|_| super::broker_loggers::describe(&cx.config.loggers, is_requested))
-        }
+        BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Source::Loggers),
         other => Err(invalid_request(format!("Unsupported resource type: {other}"))),
     }
-}
-
-fn resource_overrides(cx: &Context<'_>, resource: &ConfigResource) -> BTreeMap<String, String> {
-    cx.metadata.image().resource_configs().get(resource).cloned().unwrap_or_default()
 }
 
 fn unknown_topic(name: &str) -> Rejection {

@@ -100,9 +100,12 @@ fn describe(
 /// Estimates the response bytes for a group's members.
 fn estimated_size(described: &GroupSummary<'_>) -> usize {
     const MEMBER_BYTES: usize = 256;
-    let string_bytes = |it: &MemberDescription<'_>| it.member_id.len() + it.client_id.len() + it.client_host.len();
+    let string_bytes = |it: &MemberDescription<'_>| {
+        it.member_id.len() + it.instance_id.map_or(0, str::len) + it.client_id.len() + it.client_host.len()
+    };
     let member = |it: &MemberDescription<'_>| MEMBER_BYTES + string_bytes(it) + it.metadata.len() + it.assignment.len();
-    described.members.iter().map(member).sum()
+    let protocol_bytes = described.protocol_type.map_or(0, str::len) + described.protocol_name.map_or(0, str::len);
+    protocol_bytes + described.members.iter().map(member).sum::<usize>()
 }
 
 impl GroupDescription {

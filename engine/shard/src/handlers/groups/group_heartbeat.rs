@@ -33,8 +33,9 @@ use corelog_wire::error_code::ErrorCode;
 use super::routing::{authorize, locate};
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::offload::offload;
 use crate::handlers::share::fetch::MEMBER_ID_BYTES_MAX;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
+use crate::handlers::{Attempt, Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::security::Resource;
 
 /// The first ConsumerGroupHeartbeat version in which the client generates its member id (KIP-1082).
@@ -70,6 +71,22 @@ pub(crate) mod consumer {
 
         let topics = subscribed_topics(request_cx, request.subscribed_topic_names)?;
         let regex = request.subscribed_topic_regex;
+        if let Some(regex) = regex
+            && !request_cx.attempt.has_waited
+            && !Pattern::is_light(regex)
+        {
+            let group = request.group_id;
+            return Ok(
+                match authorize(cx, request_cx, group)
+                    .and_then(|()| locate(&mut services.coordinator, cx, request_cx, group))
+                {
+                    Ok(_) => check_on_worker(cx, request_cx, regex.into()),
+                    Err(LocateError::OtherShard(shard)) => HandlerResult::Forward(shard),
+                    Err(LocateError::Rejected(error)) => respond(request_cx.to, &Err(error.into())),
+                },
+            );
+        }
+
         let needs_id = request_cx.to.version < FIRST_WITH_CLIENT_MEMBER_ID
             && request.member_epoch == JOIN_EPOCH
             && request.member_id.is_empty();
@@ -125,7 +142,25 @@ pub(crate) mod consumer {
             return Err(Rejection::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
         }
 
-        let Some(regex) = request.subscribed_topic_regex.filter(|regex| !regex.is_empty()) else { return Ok(()) };
+        // The worker thread has checked any other expression.
+        request
+            .subscribed_topic_regex
+            .filter(|regex| !regex.is_empty() && Pattern::is_light(regex))
+            .map_or(Ok(()), check_regex)
+    }
+
+    /// Has the handler invoked again if `regex` is valid.
+    fn check_on_worker(cx: &Context<'_>, request_cx: &RequestContext<'_>, regex: String) -> HandlerResult {
+        let to = request_cx.to;
+        let request = request_cx.request.clone();
+        let attempt = Attempt { has_waited: true, ..request_cx.attempt };
+        offload(cx, request.frame.len() + regex.len(), move || match check_regex(&regex) {
+            Ok(()) => HandlerResult::Retry(request, attempt),
+            Err(rejection) => respond(to, &Err(rejection)),
+        })
+    }
+
+    fn check_regex(regex: &str) -> Result<(), Rejection> {
         Pattern::for_topics(regex).map(drop).map_err(|error| {
             let message = format!("SubscribedTopicRegex `{regex:.100}` is not a valid regular expression: {error}.");
             Rejection::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message)

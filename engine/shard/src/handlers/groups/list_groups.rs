@@ -1,10 +1,13 @@
 //! ListGroups handler: gathers groups from all shards, filtered by state and type.
 
+use alloc::collections::BTreeSet;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_coordinator::group::requests::GroupListing;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
@@ -25,14 +28,12 @@ pub(crate) fn handle(
     let request: ListGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.states_filter.len() + request.types_filter.len())?;
 
-    let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
-        filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
-    };
+    let types = normalized(request.types_filter);
+    let states = normalized(request.states_filter);
+    let matches =
+        |filter: &BTreeSet<String>, name: &str| filter.is_empty() || filter.contains(&name.to_ascii_lowercase());
     let found = coordinator.list(&mut cx.for_coordinator()).map(|mut groups| {
-        groups.retain(|listed| {
-            matches_filter(&request.types_filter, listed.group_type)
-                && matches_filter(&request.states_filter, listed.state)
-        });
+        groups.retain(|listed| matches(&types, listed.group_type) && matches(&states, listed.state));
         if !request_cx.is_allowed(cx, AclOperation::Describe, Resource::Cluster) {
             groups.retain(|listed| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Group(&listed.group)));
         }
@@ -43,6 +44,10 @@ pub(crate) fn handle(
     let weight = request_cx.body.remaining() * 2;
     let listings = PerShard::new(cx, request_cx.is_subrequest, found);
     Ok(listings.respond_when_done(cx, weight, move |_, listings| respond(to, join_lists(listings))))
+}
+
+fn normalized<'a>(filter: Array<'a, &'a str>) -> BTreeSet<String> {
+    filter.iter().map(|name| name.trim().to_ascii_lowercase()).collect()
 }
 
 fn respond(to: ReplyTo, found: Listing) -> HandlerResult {

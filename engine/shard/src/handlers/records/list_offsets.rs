@@ -2,7 +2,7 @@
 //!
 //! With `read_committed`, the latest offset is the last stable offset, and records at or above it are not found.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use corelog_base::types::{LeaderEpoch, Offset};
@@ -62,10 +62,11 @@ pub(crate) fn handle(
     let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new() };
     let version = request_cx.to.version;
     let is_read_committed = request.isolation_level == READ_COMMITTED;
-    let duplicates = duplicates(&request);
+    let occurrences = occurrences(&request);
     let mut lookups = Vec::new();
     let mut may_wait_for_store = false;
     for topic in request.topics {
+        let of_topic = &occurrences[topic.name];
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.name));
         for partition in topic.partitions {
             let mut response = ListOffsetsPartitionResponse {
@@ -77,7 +78,7 @@ pub(crate) fn handle(
             };
             let found = if let Err(error) = access {
                 Err(error)
-            } else if duplicates.contains(&(topic.name, partition.partition_index)) {
+            } else if of_topic[&partition.partition_index] > 1 {
                 Err(ErrorCode::INVALID_REQUEST)
             } else if !is_supported(partition.timestamp, version) {
                 Err(ErrorCode::UNSUPPORTED_VERSION)
@@ -117,19 +118,16 @@ pub(crate) fn handle(
     Ok(Wait::new(weight).lookups(lookups).shards(shards).deadline(deadline).delay(pending))
 }
 
-/// Partitions that the request names more than once.
-fn duplicates<'a>(request: &ListOffsetsRequest<'a>) -> BTreeSet<(&'a str, i32)> {
-    let mut seen = BTreeSet::new();
-    let mut duplicates = BTreeSet::new();
+/// Counts how often the request names each partition of each topic.
+fn occurrences<'a>(request: &ListOffsetsRequest<'a>) -> BTreeMap<&'a str, BTreeMap<i32, usize>> {
+    let mut occurrences: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for topic in request.topics {
+        let of_topic = occurrences.entry(topic.name).or_default();
         for partition in topic.partitions {
-            let key = (topic.name, partition.partition_index);
-            if !seen.insert(key) {
-                duplicates.insert(key);
-            }
+            *of_topic.entry(partition.partition_index).or_default() += 1;
         }
     }
-    duplicates
+    occurrences
 }
 
 /// Whether `version` supports `timestamp`. Negative timestamps are sentinels.

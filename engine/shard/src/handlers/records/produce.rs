@@ -5,14 +5,15 @@
 //! partition, so it may be larger than the journal. Batches are validated in the request frame, without per-record
 //! allocation.
 //!
-//! This file has the state of a request. Each batch passes through [`authorization`], [`admission`] and [`append`], and
-//! ends as a [`PartitionResult`], from which [`response`] builds the response.
+//! This file has the state of a request. Each batch passes through [`authorization`], [`admission`], [`inspection`] and
+//! [`append`], and ends as a [`PartitionResult`], from which [`response`] builds the response.
 
 mod admission;
 mod append;
 mod authorization;
 mod conditional;
 mod import;
+mod inspection;
 mod partition_result;
 mod partitioning;
 mod refusal;
@@ -36,11 +37,12 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::header::RequestHeader;
+use corelog_wire::limits::LIGHT_BATCH_BYTES_MAX;
 use corelog_wire::message::Message;
 use corelog_wire::record_batch::import::ACKS_IMPORT;
 use smallvec::SmallVec;
 
-use self::append::Recompression;
+pub(crate) use self::inspection::PendingBatch;
 pub(crate) use self::partition_result::PartitionResult;
 use self::response::{TopicName, TopicResult};
 pub(crate) use self::split::ProducePart;
@@ -87,17 +89,19 @@ pub(crate) struct SuspendedProduce {
     pending: DelayedProduce,
     /// Log capacity required to resume.
     pub(crate) next_bytes: usize,
-    /// Recompression in progress for the next partition.
-    work: Option<Box<Recompression>>,
+    /// The inspection of the next partition's batch, if it has begun.
+    pub(crate) work: Option<Box<PendingBatch>>,
 }
 
 /// The outcome of one append attempt.
 enum AppendStep {
     /// The batch was appended or rejected, or belongs to another shard.
     Done(PartitionResult),
-    /// Out of log capacity, or of CPU budget for this iteration.
-    Suspended(Box<Recompression>),
-    /// An import needs log capacity for this many bytes.
+    /// The batch must be inspected on the worker thread.
+    AwaitingWorker(Box<PendingBatch>),
+    /// The inspected batch needs log capacity.
+    Suspended(Box<PendingBatch>),
+    /// Try again when there is log capacity for this many bytes.
     Blocked(usize),
     /// The batch can be accepted only after a change of the topic's key partitioner.
     AwaitingPartitioner,
@@ -186,7 +190,7 @@ pub(crate) fn any_partition(
     frame: &[u8],
     predicate: impl Fn((TopicId, PartitionIndex), i16) -> bool,
 ) -> bool {
-    let mut body = Decoder::new(frame);
+    let mut body = Decoder::for_request(frame);
     let Ok(header) = RequestHeader::decode(&mut body) else { return false };
     let version = header.request_api_version;
     if header.api() != Some(ApiKey::Produce) || !ApiKey::Produce.serves(version) {
@@ -228,7 +232,7 @@ impl DelayedProduce {
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
         request: &ProduceRequest<'_>,
-        mut work: Option<Box<Recompression>>,
+        mut work: Option<Box<PendingBatch>>,
     ) -> HandlerResult {
         // A sub-request must not overtake an earlier one of its connection.
         if cx.partitions.partitioner_changes().is_waiting(request_cx.request.id.connection) {
@@ -307,6 +311,7 @@ impl DelayedProduce {
                         AppendStep::Done(result) => result,
                         AppendStep::Blocked(next_bytes) => return self.suspend(next_bytes, None),
                         AppendStep::AwaitingPartitioner => return self.await_partitioner(None),
+                        AppendStep::AwaitingWorker(work) => return self.await_worker(work),
                         AppendStep::Suspended(work) => return self.suspend(work.bytes(len), Some(work)),
                     };
                 result.limit_record_errors(&mut self.record_errors_left);
@@ -317,8 +322,15 @@ impl DelayedProduce {
                     }
                     count_failure(cx, known, &result, len);
                 }
-                if len > limits::OVERSIZED_BYTES {
-                    cx.partitions.hold_until_flushed(&request_cx.request.frame);
+                if request_cx.request.frame.len() > LIGHT_BATCH_BYTES_MAX {
+                    // Even uncompressed, a request of this size may take too long for one iteration.
+                    if is_local {
+                        let cost = limits::APPENDED_BATCH_BYTES + len / limits::APPENDED_BYTES_PER_REENCODED;
+                        cx.partitions.charge_recompression(cost);
+                    }
+                    if len > limits::OVERSIZED_BYTES {
+                        cx.partitions.hold_until_flushed(&request_cx.request.frame);
+                    }
                 }
                 self.partitions.push(result);
             }
@@ -331,12 +343,17 @@ impl DelayedProduce {
 
     /// Makes the request wait until there is log capacity for `next_bytes`, and CPU budget.
     #[inline]
-    fn suspend(self, next_bytes: usize, work: Option<Box<Recompression>>) -> HandlerResult {
+    fn suspend(self, next_bytes: usize, work: Option<Box<PendingBatch>>) -> HandlerResult {
         HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work })
     }
 
     #[cold]
-    fn await_partitioner(self, work: Option<Box<Recompression>>) -> HandlerResult {
+    fn await_worker(self, work: Box<PendingBatch>) -> HandlerResult {
+        HandlerResult::AwaitingWorker(SuspendedProduce { pending: self, next_bytes: 0, work: Some(work) })
+    }
+
+    #[cold]
+    fn await_partitioner(self, work: Option<Box<PendingBatch>>) -> HandlerResult {
         HandlerResult::AwaitingPartitioner(SuspendedProduce { pending: self, next_bytes: 0, work })
     }
 

@@ -75,6 +75,7 @@ pub(crate) fn handle(
 
     let mut groups = ShardResults::new(request_cx.is_subrequest, request.groups.len());
     let mut lookups = Vec::new();
+    let mut examined_topics = 0;
     for requested in request.groups {
         let entry = groups.len();
         let group = requested.group_id;
@@ -82,13 +83,16 @@ pub(crate) fn handle(
             .and_then(|()| services.coordinator.locate(&mut cx.for_coordinator(), group));
         groups.push(found, |location| {
             // Every call copies the group id, so long ids count as several entries.
-            let has_room = lookups.len() * StateKey::weight(group) < limits::REQUEST_ENTRIES_MAX;
+            let has_room = examined_topics.max(lookups.len() * StateKey::weight(group)) < limits::REQUEST_ENTRIES_MAX;
             let failed = |error| GroupOffsets { group: group.into(), error, topics: Vec::new() };
             let topics = match location {
                 Err(error) => return failed(error),
                 Ok(_) if group.is_empty() => return failed(ErrorCode::INVALID_GROUP_ID),
                 Ok(_) if !has_room => return failed(ErrorCode::INVALID_REQUEST),
-                Ok(index) => select(services, cx, request_cx, index, requested),
+                Ok(index) => {
+                    examined_topics += services.coordinator.share_state(index, group).map_or(0, |it| it.topics.len());
+                    select(services, cx, request_cx, index, requested)
+                }
             };
 
             for (topic, offsets) in topics.iter().enumerate().filter(|(_, offsets)| !offsets.id.is_zero()) {

@@ -61,6 +61,7 @@ pub(crate) fn handle(
         1 + topic.configs.len() + replicas
     };
     request_cx.check_entries(request.topics.iter().map(entries).sum())?;
+    request_cx.check_config_work(request.topics.iter().filter(|topic| !topic.configs.is_empty()).count())?;
 
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {

@@ -36,10 +36,16 @@ pub(crate) fn check(
     target: &str,
     changed: &BTreeMap<&str, Option<&str>>,
 ) -> Result<(), Rejection> {
+    // The limit bounds the work for a request that creates thousands of schedules.
+    const CHAIN_MAX: usize = 32;
+    let stored = |name: &str| ScheduleConfig::target_of(image.topic_by_name(name)?.configs());
+    let mut chain =
+        core::iter::successors(Some(target), |name| changed.get(name).copied().unwrap_or_else(|| stored(name)));
+
     let reason = if is_internal(topic) || is_internal(target) {
         "an internal topic can be neither a schedule nor a target"
-    } else if ScheduleConfig::is_in_loop(topic, image, changed) {
-        "the targets would form a loop"
+    } else if chain.nth(CHAIN_MAX).is_some() {
+        "the targets would form a loop, or a chain of more than 32"
     } else if !image.supports_0_3_extensions() {
         "scheduled delivery cannot be enabled until all nodes are upgraded"
     } else {

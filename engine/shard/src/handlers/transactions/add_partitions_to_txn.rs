@@ -61,17 +61,26 @@ pub(crate) fn handle(
     let requested =
         || topics.iter().flat_map(|(name, indexes)| indexes.iter().map(move |index| (name.as_str(), *index)));
     let id = request.v3_and_below_transactional_id;
-    let check = |name: &str, index| {
-        authorize(cx, request_cx, id)?;
+
+    // Names can be long, so each is examined once and not for every partition.
+    let may_write = authorize(cx, request_cx, id);
+    let check_topic = |name: &str| {
+        may_write?;
         request_cx.authorize(cx, AclOperation::Write, Resource::Topic(name))?;
         // As in Kafka, no ACL covers internal topics here: groups are added with AddOffsetsToTxn.
         if cx.authorizer.is_some() && is_internal(name) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         }
-        check_partition(cx, name, index)
+        Ok(())
     };
-    if requested().any(|(name, index)| check(name, index).is_err()) {
-        let code = |name: &str, index| check(name, index).err().unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
+    let mut checks = Vec::new();
+    for (name, indexes) in &topics {
+        let access = check_topic(name);
+        checks.extend(indexes.iter().map(|index| access.and_then(|()| check_partition(cx, name, *index))));
+    }
+    if checks.iter().any(Result::is_err) {
+        let mut checks = checks.into_iter();
+        let code = |_: &str, _| checks.next().and_then(Result::err).unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
         return Ok(respond(&request_cx.to, &topics, code));
     }
 

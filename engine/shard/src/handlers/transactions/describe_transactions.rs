@@ -42,8 +42,13 @@ pub(crate) fn handle(
                 let state = index.and_then(|index| {
                     let state =
                         services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
-                    remaining =
-                        remaining.checked_sub(state.partitions.memory()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+                    // Sizing a transaction costs almost as much as describing it.
+                    if remaining > 0 {
+                        remaining = remaining.saturating_sub(state.partitions.memory());
+                    }
+                    if remaining == 0 {
+                        return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
+                    }
                     Ok(state.clone())
                 });
                 (id.into(), state)

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::limits::{LIGHT_MATCH_STEPS_MAX, LIGHT_PATTERN_COST_MAX, MATCH_STEPS_MAX};
 use corelog_base::pattern::Pattern;
 use corelog_coordinator::transaction::state;
 use corelog_wire::acl::AclOperation;
@@ -13,6 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::gather::Collector;
+use crate::handlers::offload::offload;
 use crate::handlers::subrequest::{PerShard, join_lists};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
@@ -40,15 +42,12 @@ pub(crate) fn handle(
 
     let states: BTreeSet<&str> = request.state_filters.iter().collect();
     let producer_ids: BTreeSet<i64> = request.producer_id_filters.iter().collect();
-    let pattern =
-        request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()).map(Pattern::for_text).transpose();
     let now_ms = cx.now.wall_ms;
-    let found = pattern.map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION).and_then(|pattern| {
-        let matching = services.transactions.list(&mut cx.for_coordinator())?.filter(|(id, it)| {
+    let found = services.transactions.list(&mut cx.for_coordinator()).map(|all| {
+        let matching = all.filter(|(id, it)| {
             (states.is_empty() || states.contains(it.status.name()))
                 && (producer_ids.is_empty() || producer_ids.contains(&it.producer.id))
                 && (request.duration_filter < 0 || now_ms.saturating_sub(it.start_ms) > request.duration_filter)
-                && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
                 && request_cx.is_allowed(cx, AclOperation::Describe, Resource::TransactionalId(id))
         });
         let listed = matching.map(|(id, it)| ListedTransaction {
@@ -56,7 +55,7 @@ pub(crate) fn handle(
             producer_id: it.producer.id,
             status: it.status,
         });
-        Ok(listed.collect())
+        listed.collect()
     });
 
     let is_known =
@@ -66,7 +65,34 @@ pub(crate) fn handle(
     let to = request_cx.to;
     let weight = request_cx.body.remaining() * 2;
     let listings = PerShard::new(cx, request_cx.is_subrequest, found);
-    Ok(listings.respond_when_done(cx, weight, move |_, listings| respond(to, &unknown_states, &join_lists(listings))))
+    let pattern = String::from(request.transactional_id_pattern.unwrap_or_default());
+    Ok(listings.respond_when_done(cx, weight, move |cx, listings| {
+        let found = join_lists(listings);
+        if pattern.is_empty() {
+            return respond(to, &unknown_states, &found);
+        }
+
+        let is_light =
+            Pattern::is_light(&pattern) && id_bytes(&found) * LIGHT_PATTERN_COST_MAX <= LIGHT_MATCH_STEPS_MAX;
+        let weight = weight + found.as_deref().map_or(0, size_of_val);
+        let work = move || respond(to, &unknown_states, &retain_matching(found, &pattern));
+        if is_light { work() } else { offload(cx, weight, work) }
+    }))
+}
+
+fn id_bytes(found: &Listing) -> usize {
+    found.iter().flatten().map(|it| it.id.len()).sum()
+}
+
+fn retain_matching(found: Listing, pattern: &str) -> Listing {
+    let pattern = Pattern::for_text(pattern).map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION)?;
+    if pattern.terms() * id_bytes(&found) > MATCH_STEPS_MAX {
+        return Err(ErrorCode::INVALID_REGULAR_EXPRESSION);
+    }
+
+    let mut found = found?;
+    found.retain(|it| pattern.matches(&it.id));
+    Ok(found)
 }
 
 fn respond(to: ReplyTo, unknown_states: &[String], found: &Listing) -> HandlerResult {
@@ -115,5 +141,30 @@ mod tests {
         let reply = host.round_trip(id, 2, &request);
         let response: ListTransactionsResponse<'_> = decode(ApiKey::ListTransactions, 2, &reply);
         assert_eq!(response.error_code, ErrorCode::INVALID_REGULAR_EXPRESSION);
+    }
+
+    #[test]
+    fn large_pattern_is_compiled_once_on_the_worker() {
+        let mut host = TestBroker::with_shards(2, |_| {});
+        let id = host.open(1);
+        host.send(
+            id,
+            2,
+            &ListTransactionsRequest { transactional_id_pattern: Some("(?i)a{1000}b"), ..Default::default() },
+        );
+        host.finish_jobs();
+        let reply = host.reply(id);
+        let response: ListTransactionsResponse<'_> = decode(ApiKey::ListTransactions, 2, &reply);
+        assert_eq!((response.error_code, host.jobs_run), (ErrorCode::NONE, 1));
+    }
+
+    #[test]
+    fn matching_is_limited_in_steps() {
+        let id: Arc<str> = "x".repeat(30_000).into();
+        let listed = |_| ListedTransaction { id: Arc::clone(&id), producer_id: 0, status: state::Status::ALL[0].0 };
+        let matches =
+            |count, pattern| retain_matching(Ok((0..count).map(listed).collect()), pattern).map(|it| it.len());
+        assert_eq!((matches(1, "x*"), matches(30, "a{1000}")), (Ok(1), Ok(0)));
+        assert_eq!(matches(40, "a{1000}"), Err(ErrorCode::INVALID_REGULAR_EXPRESSION));
     }
 }

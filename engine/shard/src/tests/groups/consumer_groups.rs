@@ -199,8 +199,22 @@ fn large_regexes_are_resolved() {
             + "(^t)";
     for regex in [joined.as_str(), r"t|[a-z]{1,64}\.[\w-]{1,249}\.[\w-]{1,249}", r"\p{L}"] {
         let mut it = Fixture::new();
-        assert_eq!(it.send(&join_regex("a", regex)), assigned(1, &[]));
+        it.host.send(it.id, 1, &join_regex("a", regex));
+        it.host.finish_jobs();
+        assert_eq!(outcome(&it.host.reply(it.id)).0, assigned(1, &[]));
         assert_eq!(it.send(&beat("a", 1)), assigned(2, ALL));
+        assert_eq!(it.host.jobs_run, if regex.len() > 10 { 2 } else { 0 });
+    }
+}
+
+#[test]
+fn large_regex_is_checked_once_on_the_worker() {
+    for shards in [1, 3] {
+        let mut it = Fixture::with(shards, &[]);
+        it.host.send(it.id, 1, &join_regex("a", r"a{1000}\p{Nonsense}"));
+        it.host.finish_jobs();
+        assert_eq!(outcome(&it.host.reply(it.id)).0, Err(ErrorCode::INVALID_REGULAR_EXPRESSION));
+        assert_eq!(it.host.jobs_run, 1);
     }
 }
 

@@ -117,3 +117,12 @@ fn backfill_of_old_records_makes_one_segment_per_task_interval() {
     let segments = it.store.objects.0.keys().filter(|key| key.ends_with("index")).count();
     assert!((2..=5).contains(&segments), "{segments} segments");
 }
+
+#[test]
+fn remote_heavy_batch_is_searched_on_the_worker() {
+    let mut it = Fixture::new(1, 1, &[("retention.ms", "-1"), ("local.retention.ms", "1")]);
+    it.host.produce("t", 1, &crate::server::testing::heavy_batch(OLD, ["a", "b", "c"]));
+    it.run_until(|it| it.offset(0, EARLIEST_LOCAL_TIMESTAMP) == 3);
+    assert_eq!([OLD + 1, MAX_TIMESTAMP].map(|target| it.offset(0, target)), [1, 2]);
+    assert_eq!(it.host.jobs_run, 3);
+}

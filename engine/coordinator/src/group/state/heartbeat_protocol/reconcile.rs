@@ -38,7 +38,7 @@ impl<P: Protocol> HeartbeatGroup<P> {
 
         // An assignment cannot be interrupted. It gets a budget without limit, which measures its cost.
         let mut left = usize::MAX;
-        let targets = P::assign(self, &mut GroupContext { budget: &mut left, ..*gx });
+        let targets = P::assign(self, &mut GroupContext { budget: &mut left, actions: gx.actions, ..*gx });
         let cost = usize::MAX - left;
         *gx.budget = gx.budget.saturating_sub(cost);
         let Some(targets) = targets else { return };

@@ -1,8 +1,8 @@
 //! The subscriptions of a group's members, and the topics that match their regular expressions.
 //!
 //! Members with equal subscriptions share one value, so the usual group costs as much as a single subscription.
-//! Regular expressions are resolved a few topics at a time. A hash of the subscribed topics tells the group when to
-//! rebalance.
+//! Regular expressions are resolved a few topics at a time, and large ones on the worker thread. A hash of the subscribed
+//! topics tells the group when to rebalance.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -10,6 +10,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::io::spawn;
+use corelog_base::job::JobHandle;
 use corelog_base::limits::PATTERN_BYTES_PER_TERM;
 use corelog_base::pattern::Pattern;
 use corelog_base::types::{Instant, Micros, Session};
@@ -25,6 +27,9 @@ const COMPILE_COST: usize = 2_000;
 const MATCH_COST: usize = 4;
 /// A large expression costs a further unit per term to compile, and per this many terms and bytes of a name to match.
 const MATCH_STEPS_PER_UNIT: usize = 256;
+/// The topics of one job, and the terms times bytes of names after which it lets other jobs run.
+const JOB_TOPICS_MAX: usize = 1_000;
+const JOB_STEPS_MAX: usize = 1 << 26;
 /// Estimated memory per entry of a map, excluding its strings.
 const ENTRY_BYTES: usize = 96;
 
@@ -95,12 +100,42 @@ struct Regex {
 struct Search {
     /// Only topics that this client may describe are included.
     session: Session,
-    /// `None` until the expression is compiled.
+    /// Set once a light expression is compiled.
     pattern: Option<Pattern>,
+    /// Matches any other expression against the topics that follow `after`.
+    job: Option<JobHandle<Option<Matches>>>,
     /// The last topic examined.
     after: String,
     /// The matches so far.
     topics: Vec<Arc<str>>,
+}
+
+/// The result of matching some consecutive topics.
+struct Matches {
+    topics: Vec<Arc<str>>,
+    /// The last topic examined.
+    last: String,
+}
+
+impl Matches {
+    /// Examines a prefix of `names`. Returns `None` if the expression does not compile.
+    fn find(regex: &str, names: Vec<String>) -> Option<Self> {
+        // Keeping the compiled expression between jobs would take megabytes for each group.
+        let pattern = Pattern::for_topics(regex).ok()?;
+        let mut matches = Self { topics: Vec::new(), last: String::new() };
+        let mut steps = 0;
+        for name in names {
+            if pattern.matches(&name) {
+                matches.topics.push(name.as_str().into());
+            }
+            steps += pattern.terms() * name.len();
+            matches.last = name;
+            if steps >= JOB_STEPS_MAX {
+                break;
+            }
+        }
+        Some(matches)
+    }
 }
 
 /// An index over the subscriptions of all members.
@@ -124,7 +159,9 @@ impl Subscriptions {
     pub(crate) fn memory(&self) -> usize {
         // Searches run in order, so a compiled pattern is rarely anywhere but in the first.
         let compiled = self.searches.values().next().and_then(|search| search.pattern.as_ref());
-        self.memory + compiled.map_or(0, |pattern| pattern.terms() * PATTERN_BYTES_PER_TERM)
+        let has_job = self.searches.values().next().is_some_and(|search| search.job.is_some());
+        let job_bytes = if has_job { JOB_TOPICS_MAX * ENTRY_BYTES } else { 0 };
+        self.memory + compiled.map_or(0, |pattern| pattern.terms() * PATTERN_BYTES_PER_TERM) + job_bytes
     }
 
     pub(crate) fn contains(&self, topic: &str) -> bool {
@@ -281,7 +318,8 @@ impl Subscriptions {
         }
 
         state.searched = Some((version, now));
-        let search = Search { session: session.clone(), pattern: None, after: String::new(), topics: Vec::new() };
+        let search =
+            Search { session: session.clone(), pattern: None, job: None, after: String::new(), topics: Vec::new() };
         self.searches.insert(Arc::clone(regex), search);
         true
     }
@@ -297,12 +335,8 @@ impl Subscriptions {
         let mut changed = Vec::new();
         while *gx.budget > 0 {
             let Some(mut entry) = self.searches.first_entry() else { break };
-            if entry.get().pattern.is_none() {
-                let pattern = Pattern::for_topics(entry.key()).ok();
-                *gx.budget = gx.budget.saturating_sub(COMPILE_COST + pattern.as_ref().map_or(0, Pattern::terms));
-                entry.get_mut().pattern = pattern;
-            }
-            if !entry.get_mut().advance(gx) {
+            let regex = Arc::clone(entry.key());
+            if !entry.get_mut().advance(gx, regex) {
                 break;
             }
 
@@ -319,7 +353,15 @@ impl Subscriptions {
 
 impl Search {
     /// Returns whether all topics have been examined. A loaded expression that does not compile matches none.
-    fn advance(&mut self, gx: &mut GroupContext<'_>) -> bool {
+    fn advance(&mut self, gx: &mut GroupContext<'_>, regex: Arc<str>) -> bool {
+        if self.pattern.is_none() {
+            if self.job.is_some() || !Pattern::is_light(&regex) {
+                return self.advance_on_worker(gx, regex);
+            }
+            self.pattern = Pattern::for_topics(&regex).ok();
+            *gx.budget = gx.budget.saturating_sub(COMPILE_COST + self.pattern.as_ref().map_or(0, Pattern::terms));
+        }
+
         let Some(pattern) = &self.pattern else { return true };
         let after = core::mem::take(&mut self.after);
         for topic in gx.cx.metadata.image().topics_after(&after) {
@@ -334,5 +376,24 @@ impl Search {
             }
         }
         true
+    }
+
+    fn advance_on_worker(&mut self, gx: &mut GroupContext<'_>, regex: Arc<str>) -> bool {
+        if self.job.is_some() {
+            let Some(job) = self.job.take_if(JobHandle::poll) else { return false };
+            let Some(Matches { topics, last }) = job.into_result() else { return true };
+            *gx.budget = gx.budget.saturating_sub(MATCH_COST * topics.len());
+            self.topics.extend(topics.into_iter().filter(|name| gx.cx.may_describe_topic(&self.session, name)));
+            self.after = last;
+        }
+
+        let topics = gx.cx.metadata.image().topics_after(&self.after).take(JOB_TOPICS_MAX);
+        let names: Vec<String> = topics.map(|topic| topic.name().into()).collect();
+        if names.is_empty() {
+            return true;
+        }
+        *gx.budget = gx.budget.saturating_sub(names.len());
+        self.job = Some(spawn(gx.actions, move || Matches::find(&regex, names)));
+        false
     }
 }

@@ -174,7 +174,10 @@ fn response_size_is_limited() {
     host.create_topic("long", 1, &[(keys[0], &long)]);
     let fit = limits::DESCRIBED_BYTES_MAX / (long.len() + 100);
     let one = DescribeConfigsResource { configuration_keys: Some((&keys).into()), ..resource(TOPIC_RESOURCE, "long") };
-    let reply = host.round_trip(id, 4, &request(&vec![one; fit + 20]));
+    host.send(id, 4, &request(&vec![one; fit + 20]));
+    host.finish_jobs();
+    assert_eq!(host.jobs_run, 1);
+    let reply = host.reply(id);
     let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, 4, &reply);
     let errors: Vec<ErrorCode> = response.results.iter().map(|one| one.error_code).collect();
     assert!(errors[..fit].iter().all(|error| error.is_none()));

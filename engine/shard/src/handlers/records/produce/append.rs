@@ -1,48 +1,22 @@
-//! Validates one batch, recompresses it if its topic requires that, and appends it.
+//! Has one batch inspected, and appends it.
 
 use alloc::boxed::Box;
-use alloc::string::ToString;
-use alloc::vec::Vec;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::limits;
-use corelog_coordinator::schedule;
 use corelog_metadata::TopicImage;
-use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-use corelog_wire::record_batch::{self, Depth, NO_TIMESTAMP, ProduceRules, RecordBatch, Reencoding, Validated};
+use corelog_wire::record_batch::{
+    BatchRejection, Depth, NO_TIMESTAMP, ProduceRules, RecordBatch, TimestampType, Validated,
+};
 
-use super::admission::{AdmittedBatch, Target, check_append, check_size};
+use super::admission::{AdmittedBatch, Target, check_append};
+use super::conditional::Expectation;
+use super::inspection::{self, Inspected, Inspection, PendingBatch};
 use super::{AppendStep, PartitionResult, ProduceParams, conditional, import, partitioning, verification};
 use crate::context::Context;
 use crate::epoch_bumps;
 use crate::handlers::topics::metadata;
-
-/// A batch being recompressed with the topic's `compression.type`.
-#[derive(Debug)]
-pub(super) struct Recompression {
-    validated: Validated,
-    batch: Reencoded,
-}
-
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "always boxed")]
-enum Reencoded {
-    InProgress(Reencoding),
-    /// Waiting for log capacity. The result may be larger than the original batch.
-    Finished(Vec<u8>),
-}
-
-impl Recompression {
-    /// Returns the log capacity required, given the original batch size `len`.
-    pub(super) fn bytes(&self, len: usize) -> usize {
-        match &self.batch {
-            Reencoded::InProgress(_) => len,
-            Reencoded::Finished(bytes) => bytes.len(),
-        }
-    }
-}
 
 /// Validates and appends one partition's batch, resuming `work` if it was suspended.
 pub(super) fn append(
@@ -51,7 +25,7 @@ pub(super) fn append(
     topic: Option<&TopicImage>,
     index: i32,
     records: Option<&[u8]>,
-    work: Option<Box<Recompression>>,
+    work: Option<Box<PendingBatch>>,
 ) -> AppendStep {
     let AdmittedBatch { target, result, records } = match check_append(cx, params, topic, index, records) {
         Ok(admitted) => admitted,
@@ -61,7 +35,12 @@ pub(super) fn append(
         return import::append(cx, target, result, records);
     }
     if let Some(work) = work {
-        return recompress(cx, params, target, result, records, work);
+        let inspection = Inspection::new(cx, target);
+        if let Some(outcome) = work.into_result(&inspection) {
+            return append_inspected(cx, params, AdmittedBatch { target, result, records }, inspection, outcome);
+        }
+        // Start over, which includes the check of the log capacity.
+        return AppendStep::Blocked(records.len());
     }
 
     let replica = cx.partitions.replica(target.id);
@@ -69,104 +48,78 @@ pub(super) fn append(
     let depth =
         if config.trusts_producers { trusted_depth(replica.topic(), config, records) } else { Depth::AllRecords };
     let rules = rules(params.version, config, depth, cx.now.wall_ms);
-    let (batch, validated) = match record_batch::validate(records, &rules) {
-        Ok(validated) => validated,
-        Err(rejection) => {
-            // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
-            let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-            cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
-            cx.partitions.record_invalid(&rejection.counts);
-            return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
+    let has_record_checks = inspection::has_record_checks(config);
+    let codec = config.compression;
+    let light = match inspection::validate_light(cx, records, rules) {
+        Some(Ok((batch, validated))) => {
+            if !has_record_checks && codec.is_none_or(|codec| codec == validated.compression) {
+                return AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated, None));
+            }
+            Some((batch, validated))
         }
+        Some(Err(rejection)) => return reject(cx, target, result, rejection),
+        None => None,
     };
-
-    if let Some(name) = &config.schedule.target
-        && let Err(rejection) = schedule::target::check_produced(cx.config, cx.metadata.image(), name, &batch)
-    {
-        return refuse_scheduled(cx, target, result, rejection, validated.uncompressed_bytes);
-    }
-
-    // Uncompressed batches above the decompression limit are stored as received.
-    let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-    let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
-    let uncompressed_bytes_max = config.reencoded_bytes_max();
-    let allowed_partitioners = config.allowed_partitioners();
-    if validated.compression != Compression::None && depth == Depth::AllRecords {
-        // Compressed input costs CPU time regardless of its decompressed size.
-        let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-        cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
-    }
-
-    if let Some(allowed) = allowed_partitioners
-        && let Some(step) = partitioning::check(cx, params, target, allowed, &batch)
-    {
-        return step;
-    }
-
-    let Some((to, level)) = codec else {
-        return AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated));
-    };
-    match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
-        Ok(reencoding) => {
-            let work = Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) });
-            recompress(cx, params, target, result, records, work)
-        }
-        Err(error) => {
-            let failed = result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string());
-            AppendStep::Done(failed.with_log_start(cx, target.id))
-        }
-    }
+    inspect(cx, params, AdmittedBatch { target, result, records }, depth, light)
 }
 
-/// Continues recompressing the validated batch in `records` within this iteration's budget, and appends the result.
-fn recompress(
+/// Continues with a batch that needs more than validation, or is not light. A `light` one is already validated.
+#[cold]
+fn inspect(
     cx: &mut Context<'_>,
     params: &ProduceParams<'_>,
-    target: Target,
-    result: PartitionResult,
-    records: &[u8],
-    mut work: Box<Recompression>,
+    admitted: AdmittedBatch<'_>,
+    depth: Depth,
+    light: Option<(RecordBatch<'_>, Validated)>,
 ) -> AppendStep {
-    let (source, _) = RecordBatch::split_from(records).expect("batch was validated");
-    while let Reencoded::InProgress(reencoding) = &mut work.batch {
-        let budget = cx.partitions.recompression_budget();
-        if budget == 0 {
-            return AppendStep::Suspended(work);
-        }
-        match reencoding.step(&source, budget) {
-            0 => break,
-            bytes => cx.partitions.charge_recompression(bytes),
-        }
-    }
-    let Recompression { validated, batch } = *work;
-    let bytes = match batch {
-        Reencoded::InProgress(reencoding) => reencoding.finish(&source),
-        Reencoded::Finished(bytes) => bytes,
-    };
-
-    // The batch may have grown.
-    if let Err((error, message)) = check_size(cx.partitions.replica(target.id).config(), bytes.len()) {
-        return AppendStep::Done(result.with_error_message(error, message).with_log_start(cx, target.id));
-    }
-    if !cx.partitions.has_capacity(bytes.len()) {
-        return AppendStep::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
+    let inspection = Inspection::new(cx, admitted.target);
+    if let Some((batch, validated)) = light
+        && let Some(outcome) = inspection.run_light(cx, &batch, validated)
+    {
+        return append_inspected(cx, params, admitted, inspection, outcome);
     }
 
-    let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
-    AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
+    let rules = rules(params.version, cx.partitions.replica(admitted.target.id).config(), depth, cx.now.wall_ms);
+    let records = params.request_cx.request.frame.slice_ref(admitted.records);
+    AppendStep::AwaitingWorker(Box::new(inspection.offload(records, rules)))
 }
 
-/// Refuses a valid batch of `scanned_bytes` that a schedule cannot deliver.
 #[cold]
-fn refuse_scheduled(
+fn append_inspected(
     cx: &mut Context<'_>,
-    target: Target,
-    result: PartitionResult,
-    rejection: record_batch::BatchRejection,
-    scanned_bytes: usize,
+    params: &ProduceParams<'_>,
+    AdmittedBatch { target, result, records }: AdmittedBatch<'_>,
+    inspection: Inspection,
+    outcome: Result<Inspected, BatchRejection>,
 ) -> AppendStep {
-    let scan_cost = scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-    cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + scan_cost);
+    let inspected = match outcome {
+        Ok(inspected) => inspected,
+        Err(rejection) => return reject(cx, target, result, rejection),
+    };
+    if let Some(matching) = inspected.partitioners {
+        return partitioning::restrict(cx, params, target, result, matching);
+    }
+
+    let bytes = inspected.recompressed.as_deref().unwrap_or(records);
+    if !cx.partitions.has_capacity(bytes.len()) {
+        return AppendStep::Suspended(Box::new(PendingBatch::awaiting_capacity(inspection, inspected)));
+    }
+
+    // Other batches may have been appended since the validation, and append times must not decrease.
+    let mut validated = inspected.validated;
+    if let Some((TimestampType::LogAppendTime, time_ms)) = &mut validated.timestamp_patch {
+        *time_ms = cx.now.wall_ms;
+        validated.max_timestamp = cx.now.wall_ms;
+    }
+
+    let (batch, _) = RecordBatch::split_from(bytes).expect("the inspection has parsed or built the header");
+    let validated = validated.reencoded(&batch);
+    AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated, inspected.expectation.as_ref()))
+}
+
+#[cold]
+fn reject(cx: &mut Context<'_>, target: Target, result: PartitionResult, rejection: BatchRejection) -> AppendStep {
+    cx.partitions.record_invalid(&rejection.counts);
     AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id))
 }
 
@@ -178,6 +131,7 @@ fn append_batch(
     result: PartitionResult,
     batch: &RecordBatch<'_>,
     validated: &Validated,
+    expectation: Option<&Expectation>,
 ) -> PartitionResult {
     let now = cx.now;
     if validated.is_transactional {
@@ -197,18 +151,15 @@ fn append_batch(
         }
     }
 
-    // Other topics look the partition up only once.
-    let mut leader = target.leader(cx);
-    if leader.replica().config().is_conditional {
-        if let Some(refused) = conditional::check(cx, target, result.index, batch, validated) {
+    if let Some(expectation) = expectation {
+        if let Some(refused) = conditional::check(cx, target, result.index, batch, validated, expectation) {
             return refused;
         }
-        leader = target.leader(cx);
     } else if validated.producer_epoch > 0 && validated.base_sequence == 0 && !validated.is_transactional {
         epoch_bumps::report_duplicate(&mut cx.partitions, target.id, batch, cx.actions);
-        leader = target.leader(cx);
     }
 
+    let mut leader = target.leader(cx);
     match leader.append(now, target.admitted, batch, validated) {
         Ok(appended) => PartitionResult {
             base_offset: appended.base_offset,

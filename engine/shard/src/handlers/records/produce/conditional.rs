@@ -8,16 +8,12 @@
 //!   again, and a delayed copy of the refused batch could take it.
 
 use alloc::format;
-use alloc::string::ToString;
 
-use corelog_base::limits;
 use corelog_base::types::Offset;
 use corelog_partition::{RefusedTopic, SequenceCheck};
-use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::conditional::{EXPECTED_OFFSET_HEADER, parse_expected_offset};
-use corelog_wire::record_batch::{RecordBatch, Validated};
+use corelog_wire::record_batch::{RecordBatch, Records, RecordsError, Validated};
 
 use super::PartitionResult;
 use super::admission::Target;
@@ -50,6 +46,7 @@ pub(super) fn check(
     index: i32,
     batch: &RecordBatch<'_>,
     validated: &Validated,
+    expectation: &Expectation,
 ) -> Option<PartitionResult> {
     let now = cx.now;
     let result = PartitionResult { is_local: true, ..PartitionResult::new(index) }.with_log_start(cx, target.id);
@@ -65,20 +62,12 @@ pub(super) fn check(
         return Some(result.with_append_error(error));
     }
 
-    if validated.compression != Compression::None {
-        cx.partitions.charge_recompression(validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED);
-    }
     let replica = cx.partitions.replica(target.id);
     let topic_id = replica.topic_id();
     let log_end = replica.offsets().log_end;
-    let bytes_max = replica.config().reencoded_bytes_max().min(DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT);
-    let payload = match batch.decompressed_payload(bytes_max) {
-        Ok(payload) => payload,
-        Err(error) => return Some(result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string())),
-    };
 
     // Without per-record errors, Java reports the same exception and message for every record of the batch.
-    let refused = match evaluate(batch, &payload, log_end) {
+    let refused = match expectation.evaluate(log_end) {
         Condition::Absent => return None,
         Condition::Met => {
             cx.partitions.conditional_counts().met += 1;
@@ -117,19 +106,44 @@ pub(super) fn check(
     Some(refused)
 }
 
-/// Evaluates every occurrence of the header in a validated batch. A malformed one takes precedence, because the batch can
-/// never succeed.
-fn evaluate(batch: &RecordBatch<'_>, payload: &[u8], log_end: Offset) -> Condition {
-    let mut condition = Condition::Absent;
-    for (index, record) in (0..).zip(batch.records(payload)) {
-        let headers = record.expect("the batch was validated").headers;
-        for (_, value) in headers.filter(|(name, _)| *name == EXPECTED_OFFSET_HEADER.as_bytes()) {
-            let Some(expected) = value.and_then(parse_expected_offset) else { return Condition::Malformed { index } };
-            if matches!(condition, Condition::Absent | Condition::Met) {
-                let is_met = Offset(expected) == log_end + index;
-                condition = if is_met { Condition::Met } else { Condition::Unmet { index, expected } };
+/// The occurrences of the header in a batch that decide its [`Condition`] for any log end offset.
+#[derive(Debug, Default)]
+pub(super) struct Expectation {
+    /// The record index and expected offset of the first one.
+    first: Option<(i64, i64)>,
+    /// The same for the first one that cannot be met together with that.
+    conflicting: Option<(i64, i64)>,
+    /// The record index of the first one that is not an offset.
+    malformed: Option<i64>,
+}
+
+impl Expectation {
+    pub(super) fn of(records: Records<'_>) -> Result<Self, RecordsError> {
+        let mut this = Self::default();
+        for (index, record) in (0..).zip(records) {
+            for (_, value) in record?.headers.filter(|(name, _)| *name == EXPECTED_OFFSET_HEADER.as_bytes()) {
+                let Some(expected) = value.and_then(parse_expected_offset) else {
+                    return Ok(Self { malformed: Some(index), ..this });
+                };
+                let (first_index, first_expected) = *this.first.get_or_insert((index, expected));
+                if expected - index != first_expected - first_index {
+                    this.conflicting.get_or_insert((index, expected));
+                }
             }
         }
+        Ok(this)
     }
-    condition
+
+    /// A malformed header takes precedence, because the batch can never succeed.
+    fn evaluate(&self, log_end: Offset) -> Condition {
+        if let Some(index) = self.malformed {
+            return Condition::Malformed { index };
+        }
+        for (index, expected) in self.first.into_iter().chain(self.conflicting) {
+            if Offset(expected) != log_end + index {
+                return Condition::Unmet { index, expected };
+            }
+        }
+        if self.first.is_some() { Condition::Met } else { Condition::Absent }
+    }
 }

@@ -3,6 +3,7 @@
 mod conditional;
 mod sole_replica;
 mod validation;
+mod work;
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -596,43 +597,13 @@ fn recompression_keeps_log_append_time() {
 }
 
 #[test]
-fn recompression_yields_to_other_requests() {
-    let mut host = TestBroker::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
-    host.create_topic("slow", 1, &[("compression.type", "gzip")]);
-    host.create_topic("fast", 1, &[]);
-    let ids: Vec<_> = (1..=3).map(|number| host.open(number)).collect();
-    let large = idempotent_batch(Compression::None, 0, 3_000);
-    let iterations = large.len() / limits::REENCODED_BYTES_PER_ITERATION;
-    assert!(iterations >= 4);
-    send(&mut host, ids[0], &Request { topic: "slow", records: Some(&large), ..Default::default() });
-    let small = batch(&["a"]);
-    send(&mut host, ids[1], &Request { topic: "fast", records: Some(&small), ..Default::default() });
-    for _ in 2..iterations {
-        assert!(host.has_more(), "work should be pending");
-        host.round_trip(ids[2], 4, &ApiVersionsRequest::default());
-        assert_eq!((host.try_reply(ids[0]), host.try_reply(ids[1])), (None, None));
-    }
-    host.commit();
-    for (id, topic) in [(ids[0], "slow"), (ids[1], "fast")] {
-        let reply = host.reply(id);
-        assert_eq!(response(12, &reply).error, ErrorCode::NONE, "{topic}");
-    }
-    assert!(stored(&mut host, "slow")[0].len() < large.len() / 4);
-    // Disconnecting during recompression releases the request.
-    send(&mut host, ids[0], &Request { topic: "slow", records: Some(&large), ..Default::default() });
-    host.disconnect(ids[0]);
-    host.commit();
-    assert!(host.server().is_idle());
-}
-
-#[test]
 fn validation_yields_to_other_requests() {
     let mut host = TestBroker::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let other = host.open(2);
     let mut builder = BatchBuilder::new();
-    builder.append(&NewRecord { timestamp: 0, key: None, value: Some(&vec![0; 4 << 20]), headers: &[] });
+    builder.append(&NewRecord { timestamp: 0, key: None, value: Some(&vec![0; 1 << 20]), headers: &[] });
     let good = builder.compression(Compression::Zstd, None).build();
     // Only the record count is wrong, so validation must decompress the whole batch.
     let mut bad = good.clone();

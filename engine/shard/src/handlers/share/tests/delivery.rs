@@ -477,3 +477,18 @@ fn missing_dead_letter_topic_is_created() {
     let topic = f.host.image().topic_by_name("dlq.t").unwrap().id();
     assert_eq!((f.dead_letters(topic, 0).len(), f.describe()), (1, vec![(1, 0)]));
 }
+
+#[test]
+fn dead_letter_is_copied_from_a_heavy_batch_on_the_worker() {
+    let mut f = Fixture::new(&[("errors.deadletterqueue.topic.name", "dlq.t")]);
+    f.configure("errors.deadletterqueue.copy.record.enable", "true");
+    let topic = f.host.create_topic("dlq.t", 1, &[("errors.deadletterqueue.group.enable", "true")]);
+    f.host.produce("t", 1, &crate::server::testing::heavy_batch(0, ["zero", "one", "two"]));
+    let mut a = f.member("a");
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 2, 1)]);
+    assert_eq!(f.acknowledge(&mut a, &[(0, 2, &[ACCEPT, REJECT, ACCEPT])]), ErrorCode::NONE);
+
+    f.host.finish_jobs();
+    assert!(matches!(&f.dead_letters(topic, 0)[..], [letter] if letter.starts_with("one ")));
+    assert_eq!((f.describe(), f.host.jobs_run), (vec![(3, 0)], 2));
+}

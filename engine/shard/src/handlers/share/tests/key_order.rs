@@ -6,7 +6,7 @@ use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::*;
-use crate::server::testing::{SMALL_SEGMENTS, filler};
+use crate::server::testing::{SMALL_SEGMENTS, filler, heavy_batch};
 
 const BY_KEY: (&str, &str) = ("corelog.share.ordered", "key");
 
@@ -299,4 +299,42 @@ fn keys_are_read_from_segments() {
     let mut b = f.member("b");
     assert_eq!(f.drain(&mut b), [3, 5]);
     assert!(f.host.segment_bytes_read() > 0);
+}
+
+#[test]
+fn keys_of_a_heavy_batch_are_read_on_the_worker() {
+    let mut f = Fixture::new(&[BY_KEY]);
+    f.host.produce("t", 1, &heavy_batch(0, ["x", "x", "y"]));
+    let mut a = f.member("a");
+    f.send_fetch(&mut a, &[]);
+    f.host.finish_jobs();
+    assert_eq!(f.receive(&a).ranges, [(0, (0, 0, 1)), (0, (2, 2, 1))]);
+    assert_eq!(f.host.jobs_run, 2);
+}
+
+#[test]
+fn heavy_batch_with_a_deferred_key_is_delivered_in_order() {
+    let mut f = Fixture::new(&[BY_KEY, FEW_LOCKS]);
+    let keys: Vec<_> = (0..600).map(|key| alloc::format!("{key:2500}")).collect();
+    let keys: Vec<_> = keys.iter().flat_map(|key| ["hot", key]).collect();
+    f.append(BatchBuilder::new().compression(Compression::Zstd, None), &keys);
+
+    let mut a = f.member("a");
+    let mut drain = |f: &mut Fixture, mut acks: Vec<Ack<'static>>| {
+        let mut delivered = Vec::new();
+        loop {
+            f.send_fetch(&mut a, &acks);
+            f.host.finish_jobs();
+            let ranges: Vec<_> = f.receive(&a).ranges.into_iter().map(|(_, range)| range).collect();
+            if ranges.is_empty() {
+                return delivered;
+            }
+            delivered.extend(offsets(&ranges));
+            acks = offsets(&ranges).into_iter().filter(|it| *it > 0).map(|it| (it, it, &[ACCEPT][..])).collect();
+        }
+    };
+
+    // The first record stays locked until all other keys are finished.
+    assert_eq!((drain(&mut f, vec![]).len(), f.deferred_keys()), (601, 1));
+    assert_eq!(drain(&mut f, vec![(0, 0, &[ACCEPT])]), (2..1_200).step_by(2).collect::<Vec<_>>());
 }

@@ -32,7 +32,7 @@ fn error_with(configs: &[(&str, &str)], records: &[u8]) -> ErrorCode {
     produce(&mut host, id, &Request { records: Some(records), ..Default::default() }).error
 }
 
-fn offset_for(host: &mut TestBroker, timestamp: i64) -> (ErrorCode, i64) {
+pub(super) fn offset_for(host: &mut TestBroker, timestamp: i64) -> (ErrorCode, i64) {
     let partitions = [ListOffsetsPartition { partition_index: 0, timestamp, current_leader_epoch: -1 }];
     let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
     let id = host.open(7);
