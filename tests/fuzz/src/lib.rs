@@ -16,3 +16,4 @@ pub mod sasl;
 pub mod schemas;
 pub mod targets;
 pub mod tls;
+pub mod work;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use corelog_client::group_member::subscription::{Partitions, Subscription, decode_assignment};
 use corelog_wire::array::Array;
-use corelog_wire::compression::{Compression, CompressionError, compress, decompress};
+use corelog_wire::compression::{Compression, CompressionError, Reader, compress, decompress};
 use corelog_wire::consumer_offsets::{GroupMetadataValue, Key, OffsetCommitValue};
 use corelog_wire::consumer_protocol::assignment::ConsumerProtocolAssignment;
 use corelog_wire::consumer_protocol::subscription::{ConsumerProtocolSubscription, subscribed_topics};
@@ -154,6 +154,11 @@ fn record_batch(batch: &RecordBatch<'_>) {
                 assert_eq!(validated.size, batch.size());
                 assert_eq!(validated_batch.as_bytes(), batch.as_bytes());
                 assert!(validated.record_count > 0);
+                if depth == Depth::AllRecords {
+                    let payload =
+                        batch.decompressed_payload(DECOMPRESSED_BYTES_MAX).expect("a valid batch decompresses");
+                    assert!(batch.records(&payload).all(|record| record.is_ok()), "a valid batch has valid records");
+                }
             }
         }
     }
@@ -169,7 +174,9 @@ fn record_batch(batch: &RecordBatch<'_>) {
 
 /// Decompresses the input, then round-trips it as uncompressed data.
 pub fn codec(compression: Compression, input: &[u8]) {
-    match decompress(compression, input, DECOMPRESSED_BYTES_MAX) {
+    let whole = decompress(compression, input, DECOMPRESSED_BYTES_MAX);
+    assert_eq!(whole.as_ref().ok(), read_in_pieces(compression, input).as_ref(), "the size of the reads matters");
+    match whole {
         Ok(bytes) => assert!(bytes.len() <= DECOMPRESSED_BYTES_MAX),
         Err(CompressionError::TooLarge { bytes_max }) => assert_eq!(bytes_max, DECOMPRESSED_BYTES_MAX),
         Err(CompressionError::Corrupt(codec)) => assert_eq!(codec, compression),
@@ -179,5 +186,17 @@ pub fn codec(compression: Compression, input: &[u8]) {
     assert_eq!(decompress(compression, &compressed, input.len()).as_deref(), Ok(input));
     if let Some(less) = input.len().checked_sub(1) {
         assert!(decompress(compression, &compressed, less).is_err());
+    }
+}
+
+fn read_in_pieces(compression: Compression, input: &[u8]) -> Option<Vec<u8>> {
+    let mut reader = Reader::new(compression, input, DECOMPRESSED_BYTES_MAX);
+    let mut output = Vec::new();
+    let mut piece = [0; 61];
+    loop {
+        match reader.read(&mut piece).ok()? {
+            0 => return Some(output),
+            count => output.extend(&piece[..count]),
+        }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 
 use corelog_shard::shard::Event;
 use corelog_tests::sim::disk::FaultDisk;
-use corelog_wire_testing::{Entry, entries, generate};
+use corelog_wire_testing::{Entry, entries, generate_wide};
 
 use crate::corruption::Files;
-use crate::{disk, node};
+use crate::{disk, node, work};
 
 /// Maximum number of requests per script.
 const REQUESTS_MAX: usize = 100;
@@ -23,6 +23,7 @@ pub fn play(script: &[u8]) {
     let Some((mode, mut script)) = script.split_first() else { return };
     let shards = if mode & 1 == 0 { 1 } else { 2 };
     let mut node = node::start(DISK.clone(), shards, false).expect("the fixture is valid");
+    node.call_wrapper = work::check_iteration;
     let connections = [node.connect(), node.connect()];
     for number in 0..REQUESTS_MAX {
         let Some((&[api, version, mode, len], rest)) = script.split_first_chunk::<4>() else { break };
@@ -30,9 +31,14 @@ pub fn play(script: &[u8]) {
         script = rest;
         let frame = REQUESTS.with(|requests| {
             let entry = &requests[usize::from(api) % requests.len()];
+            let wide_depth = if mode & 8 == 0 { 0 } else { usize::from(version >> 6) };
             let versions = entry.api.versions;
             let version = versions.min + i16::from(version) % (versions.max - versions.min + 1);
-            let body = if mode & 1 == 0 { generate(entry, version, choices, mode & 2 != 0) } else { choices.to_vec() };
+            let body = if mode & 1 == 0 {
+                generate_wide(entry, version, choices, mode & 2 != 0, wide_depth)
+            } else {
+                choices.to_vec()
+            };
             let header = [entry.api.key.to_be_bytes(), version.to_be_bytes()].concat();
             let tags: &[u8] = if entry.api.is_flexible(version) { &[0] } else { &[] };
             [&header[..], &(number as u32).to_be_bytes(), &[0, 1, b'c'], tags, &body].concat()

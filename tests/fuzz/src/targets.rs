@@ -3,7 +3,7 @@
 use corelog_schema::Format;
 use corelog_wire::compression::Compression;
 
-use crate::{client, config, disk_formats, messages, requests, sasl, schemas, tls};
+use crate::{client, config, disk_formats, messages, requests, sasl, schemas, tls, work};
 use corelog_wire_testing::entries;
 
 /// A fuzz target.
@@ -11,7 +11,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 33] = [
+const TARGETS: [(&str, TargetFn); 35] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -29,7 +29,9 @@ const TARGETS: [(&str, TargetFn); 33] = [
     ("metadata_log", disk_formats::metadata_log),
     ("metadata_records", disk_formats::metadata_records),
     ("metadata_snapshot", disk_formats::metadata_snapshot),
+    ("pattern", work::pattern),
     ("principal_rules", tls::principal_rules),
+    ("produce", work::produce),
     ("producer_snapshot", disk_formats::producers),
     ("record_batches", messages::record_batches),
     ("request_frame", messages::request_frame),
@@ -77,6 +79,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         }
     }
     seeds.extend(tls::seeds());
+    seeds.extend(work::seeds());
     let settings =
         "# all\nnode.id=1\nlisteners : PLAINTEXT://:9092\nlog.dirs /tmp/a\\\n  b\nlog.retention.ms=-1\nx=\\u0041\n";
     seeds.push(("server_properties", "all".to_owned(), settings.into()));

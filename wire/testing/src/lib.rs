@@ -208,16 +208,27 @@ pub struct Generator<'a> {
     pub flexible: bool,
     /// Whether to add unknown tags to every tagged field section.
     pub unknown_tags: bool,
+    /// See [`generate_wide`].
+    wide_depth: usize,
+    /// The number of arrays around the current value.
+    depth: usize,
     out: Vec<u8>,
 }
 
 /// Generates an encoded message from `choices`.
 pub fn generate(entry: &Entry, version: i16, choices: &[u8], unknown_tags: bool) -> Vec<u8> {
+    generate_wide(entry, version, choices, unknown_tags, 0)
+}
+
+/// Like [`generate`], but the arrays at nesting level `wide_depth`, counted from 1, repeat their elements 300 times.
+pub fn generate_wide(entry: &Entry, version: i16, choices: &[u8], unknown_tags: bool, wide_depth: usize) -> Vec<u8> {
     let mut generator = Generator {
         choices: Choices(choices),
         version,
         flexible: entry.api.is_flexible(version),
         unknown_tags,
+        wide_depth,
+        depth: 0,
         out: Vec::new(),
     };
     generator.value(entry.ty, false, false);
@@ -274,10 +285,17 @@ impl Generator<'_> {
             }
             FieldType::Array(element) => {
                 let count = usize::from(self.choices.byte() % 4).max(usize::from(tagged));
-                self.length(count, null);
+                self.depth += 1;
+                let copies = if self.depth == self.wide_depth { 300 } else { 1 };
+                self.length(count * copies, null);
+
+                let start = self.out.len();
                 for _ in 0..if null { 0 } else { count } {
                     self.value(*element, false, false);
                 }
+                let elements = self.out.split_off(start);
+                self.out.extend(elements.repeat(copies));
+                self.depth -= 1;
             }
             FieldType::Struct { fields, .. } => {
                 if nullable {
