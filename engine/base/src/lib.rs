@@ -9,6 +9,7 @@ pub mod fair_limit;
 pub mod ids;
 pub mod internal_topics;
 pub mod io;
+pub mod job;
 pub mod limits;
 pub mod metrics;
 pub mod pattern;
