@@ -4,18 +4,21 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::codec::{DecodeError, EncodeError, Field, encoded};
 use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation};
 
-/// The advertised address of one listener of a broker (KIP-103).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerEndpoint {
-    /// The listener name.
-    pub listener: String,
-    /// The advertised host.
-    pub host: String,
-    /// The advertised port.
-    pub port: u16,
+encoded! {
+    /// The advertised address of one listener of a broker (KIP-103).
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct BrokerEndpoint {
+        /// The listener name.
+        pub listener: String,
+        /// The advertised host.
+        pub host: String,
+        /// The advertised port.
+        pub port: u16,
+    }
 }
 
 impl BrokerEndpoint {
@@ -26,35 +29,29 @@ impl BrokerEndpoint {
     pub fn plaintext(host: impl Into<String>, port: u16) -> Self {
         Self { listener: Self::DEFAULT_LISTENER.into(), host: host.into(), port }
     }
-
-    /// Returns the default listener's endpoint if it is the only one. Such a registration is stored without names.
-    pub(crate) fn only_default(endpoints: &[Self]) -> Option<&Self> {
-        match endpoints {
-            [only] if only.listener == Self::DEFAULT_LISTENER => Some(only),
-            _ => None,
-        }
-    }
 }
 
-/// A broker registration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BrokerImage {
-    /// The broker.
-    pub id: BrokerId,
-    /// The latest incarnation.
-    pub incarnation: Incarnation,
-    /// One endpoint per listener.
-    pub endpoints: Vec<BrokerEndpoint>,
-    /// The id of the data directory.
-    pub directory_id: DirectoryId,
-    /// `broker.rack`.
-    pub rack: Option<String>,
-    /// The number of shards. At least 1 in an image.
-    pub shard_count: u32,
-    /// The offset of the entry that registered this incarnation.
-    pub epoch: BrokerEpoch,
-    /// Whether the broker is excluded from leadership, ISRs and Metadata responses.
-    pub is_fenced: bool,
+encoded! {
+    /// A broker registration.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BrokerImage {
+        /// The broker.
+        pub id: BrokerId,
+        /// The latest incarnation.
+        pub incarnation: Incarnation,
+        /// One endpoint per listener.
+        pub endpoints: Vec<BrokerEndpoint>,
+        /// The id of the data directory.
+        pub directory_id: DirectoryId,
+        /// `broker.rack`.
+        pub rack: Option<String>,
+        /// The number of shards. At least 1 in an image.
+        pub shard_count: u32,
+        /// The offset of the entry that registered this incarnation.
+        pub epoch: BrokerEpoch,
+        /// Whether the broker is excluded from leadership, ISRs and Metadata responses.
+        pub is_fenced: bool,
+    }
 }
 
 impl BrokerImage {
@@ -98,23 +95,45 @@ pub enum PreviousShutdown {
     DataLoss,
 }
 
-/// A member of the cluster: a broker, a controller or both.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeImage {
-    /// The node id.
-    pub id: BrokerId,
-    /// The id of the data directory.
-    pub directory_id: DirectoryId,
-    /// The advertised host of the peer listener.
-    pub peer_host: String,
-    /// The advertised port of the peer listener.
-    pub peer_port: u16,
-    /// Whether the node has the controller role.
-    pub is_controller: bool,
-    /// Whether an operator removed the node from the voters, which prevents its automatic promotion.
-    pub is_voter_excluded: bool,
-    /// The highest peer protocol version that the node supports.
-    pub peer_version: u16,
+impl Field for PreviousShutdown {
+    fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        let tag = match self {
+            Self::Clean => 0,
+            Self::Crash { is_default_durable } => 1 + u8::from(*is_default_durable),
+            Self::DataLoss => 3,
+        };
+        tag.write(out)
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        match u8::read(input)? {
+            0 => Ok(Self::Clean),
+            tag @ (1 | 2) => Ok(Self::Crash { is_default_durable: tag == 2 }),
+            3 => Ok(Self::DataLoss),
+            tag => Err(DecodeError::InvalidFlag(tag)),
+        }
+    }
+}
+
+encoded! {
+    /// A member of the cluster: a broker, a controller or both.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct NodeImage {
+        /// The node id.
+        pub id: BrokerId,
+        /// The id of the data directory.
+        pub directory_id: DirectoryId,
+        /// The advertised host of the peer listener.
+        pub peer_host: String,
+        /// The advertised port of the peer listener.
+        pub peer_port: u16,
+        /// Whether the node has the controller role.
+        pub is_controller: bool,
+        /// Whether an operator removed the node from the voters, which prevents its automatic promotion.
+        pub is_voter_excluded: bool,
+        /// The highest peer protocol version that the node supports.
+        pub peer_version: u16,
+    }
 }
 
 impl NodeImage {

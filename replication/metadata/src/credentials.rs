@@ -10,23 +10,27 @@ use alloc::vec::Vec;
 use corelog_wire::sasl::SecretBytes;
 use corelog_wire::sasl::scram::{ScramCredential, ScramHash};
 
-/// A delegation token. Its principals are users, given by name. Times are Unix times in milliseconds.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DelegationToken {
-    /// The random id.
-    pub id: String,
-    /// The user as whom the token logs in.
-    pub owner: String,
-    /// The user who created it.
-    pub requester: String,
-    /// The further users who may renew and expire it.
-    pub renewers: Vec<String>,
-    /// The time of creation.
-    pub issued_ms: i64,
-    /// The time from which it is invalid.
-    pub expiry_ms: i64,
-    /// The upper bound of `expiry_ms`.
-    pub max_ms: i64,
+use crate::codec::encoded;
+
+encoded! {
+    /// A delegation token. Its principals are users, given by name. Times are Unix times in milliseconds.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct DelegationToken {
+        /// The random id.
+        pub id: String,
+        /// The user as whom the token logs in.
+        pub owner: String,
+        /// The user who created it.
+        pub requester: String,
+        /// The further users who may renew and expire it.
+        pub renewers: Vec<String>,
+        /// The time of creation.
+        pub issued_ms: i64,
+        /// The time from which it is invalid.
+        pub expiry_ms: i64,
+        /// The upper bound of `expiry_ms`.
+        pub max_ms: i64,
+    }
 }
 
 impl DelegationToken {
@@ -37,23 +41,25 @@ impl DelegationToken {
     }
 }
 
-/// A change of the [`Credentials`]. None can fail.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CredentialRecord {
-    /// Creates or replaces a user's credential for one mechanism.
-    SetScram(String, ScramCredential),
-    /// Deletes a user's credential for one mechanism, if it exists.
-    RemoveScram(String, ScramHash),
-    /// Creates a user's credentials. Skipped if any user has one.
-    InitialUser(String, Vec<ScramCredential>),
-    /// Sets [`Credentials::decoy_key`]. Skipped if it is set.
-    DecoyKey(SecretBytes),
-    /// Creates a token.
-    CreateToken(DelegationToken),
-    /// Sets the expiry of the token with this id. Skipped if it does not exist.
-    SetTokenExpiry(String, i64),
-    /// Deletes the token with this id, if it exists.
-    RemoveToken(String),
+encoded! {
+    /// A change of the [`Credentials`]. None can fail.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum CredentialRecord: u8, else InvalidFlag {
+        /// Creates or replaces a user's credential for one mechanism.
+        SetScram(user: String, credential: ScramCredential) = 1,
+        /// Deletes a user's credential for one mechanism, if it exists.
+        RemoveScram(user: String, hash: ScramHash) = 2,
+        /// Creates a user's credentials. Skipped if any user has one.
+        InitialUser(user: String, credentials: Vec<ScramCredential>) = 3,
+        /// Sets [`Credentials::decoy_key`]. Skipped if it is set.
+        DecoyKey(key: SecretBytes) = 4,
+        /// Creates a token.
+        CreateToken(token: DelegationToken) = 5,
+        /// Sets the expiry of the token with this id. Skipped if it does not exist.
+        SetTokenExpiry(id: String, expiry_ms: i64) = 6,
+        /// Deletes the token with this id, if it exists.
+        RemoveToken(id: String) = 7,
+    }
 }
 
 /// The credentials in a metadata image.

@@ -10,26 +10,21 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::acl::Acls;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
-use crate::error::{ApplyError, check_key};
-use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::feature::Feature;
+use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
-use crate::record::MetadataRecord;
-use crate::recovery::RecoveryState;
-use crate::remote::{REMOTE_PEER_VERSION, RemoteChange, RemoteLog, RemoteRecord};
+use crate::remote::{REMOTE_PEER_VERSION, RemoteLog};
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
 
 /// The peer version of release 0.4.0.
 const PEER_VERSION_0_4: u16 = 4;
-/// The peer protocol version of release 0.5.0.
-pub const PEER_VERSION_0_5: u16 = 5;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -72,22 +67,6 @@ pub struct MetadataImage {
     pub(crate) acls: Acls,
     pub(crate) credentials: Credentials,
     pub(crate) remote_logs: BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>>,
-}
-
-/// Unvalidated snapshot contents.
-pub(crate) struct SnapshotParts {
-    pub(crate) offset: MetadataOffset,
-    pub(crate) term: u64,
-    pub(crate) topics: Vec<Arc<TopicImage>>,
-    pub(crate) broker_configs: Vec<(String, String)>,
-    pub(crate) per_broker_configs: Vec<(BrokerId, String, String)>,
-    pub(crate) brokers: Vec<BrokerImage>,
-    pub(crate) unregistered: BTreeMap<BrokerId, DirectoryId>,
-    pub(crate) nodes: Vec<NodeImage>,
-    pub(crate) next_producer_id: ProducerId,
-    pub(crate) features: Vec<(String, i16)>,
-    pub(crate) resource_configs: Vec<(ConfigResource, String, String)>,
-    pub(crate) quotas: Vec<(QuotaEntity, String, QuotaLimit)>,
 }
 
 impl MetadataImage {
@@ -166,17 +145,17 @@ impl MetadataImage {
         self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_4)
     }
 
-    /// Returns whether every node has the records, messages and election rules of release 0.5.0.
+    /// Returns whether every registered node has a feature.
     #[must_use]
-    pub fn supports_0_5_extensions(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_5)
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= feature.peer_version())
     }
 
     /// Returns whether partitions have a [`crate::RecoveryState`]. Entries that a node of release 0.4.0 may apply, or may have
     /// applied before any node was registered, follow the rules of that release.
     #[must_use]
     pub fn tracks_recovery(&self) -> bool {
-        !self.nodes.is_empty() && self.supports_0_5_extensions()
+        !self.nodes.is_empty() && self.supports(Feature::LogRecovery)
     }
 
     /// The total partition count across all topics.
@@ -350,79 +329,6 @@ impl MetadataImage {
         &self.credentials
     }
 
-    /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
-    pub(crate) fn replayed_records(&self) -> Vec<MetadataRecord> {
-        let credentials = self.credentials.records().map(MetadataRecord::Credential);
-        let mut records: Vec<_> = self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect();
-        for (&(topic_id, partition), log) in &self.remote_logs {
-            for change in log.parts().map(RemoteChange::Load) {
-                let record = RemoteRecord { topic_id, partition, leader_epoch: LeaderEpoch(0), version: 0, change };
-                records.push(MetadataRecord::Remote(Arc::new(record)));
-            }
-        }
-
-        for topic in self.topics.values() {
-            for moved in topic.partitions().iter().filter(|partition| !partition.shards.is_empty()) {
-                let shards = moved.shards.clone();
-                records.push(MetadataRecord::LoadShards { topic_id: topic.id, partition: moved.index, shards });
-            }
-            for failed in topic.partitions().iter().filter(|partition| partition.recovery != RecoveryState::default()) {
-                let state = failed.recovery.clone();
-                records.push(MetadataRecord::LoadRecovery { topic_id: topic.id, partition: failed.index, state });
-            }
-        }
-        records
-    }
-
-    /// Validates snapshot contents and builds the image.
-    pub(crate) fn from_parts(parts: SnapshotParts) -> Result<Self, ApplyError> {
-        let mut image = Self {
-            offset: parts.offset,
-            term: parts.term,
-            broker_configs: parts.broker_configs.into_iter().collect(),
-            per_broker_configs: (parts.per_broker_configs.into_iter())
-                .map(|(broker, key, value)| ((broker, key), value))
-                .collect(),
-            next_producer_id: parts.next_producer_id,
-            unregistered: parts.unregistered,
-            features: parts.features.into_iter().collect(),
-            ..Self::default()
-        };
-
-        for topic in parts.topics {
-            if image.names.contains_key(&topic.name) {
-                return Err(ApplyError::TopicExists(topic.name.to_string()));
-            }
-            if image.topics.contains_key(&topic.id) {
-                return Err(ApplyError::TopicIdExists(topic.id));
-            }
-            image.insert_topic(topic);
-        }
-
-        for (resource, key, value) in parts.resource_configs {
-            check_key(resource.name())?;
-            image.resource_configs.entry(resource).or_default().insert(key, value);
-        }
-        for (entity, key, limit) in parts.quotas {
-            check_quota(&entity, Some(limit))?;
-            image.quotas.entry(entity).or_default().insert(key, limit);
-        }
-
-        for broker in parts.brokers {
-            broker.check()?;
-            image.brokers.insert(broker.id, broker);
-        }
-        for node in parts.nodes {
-            node.check()?;
-            image.nodes.insert(node.id, node);
-        }
-
-        if image.next_producer_id.0 < 0 || image.features.values().any(|level| *level <= 0) {
-            return Err(ApplyError::Malformed("a producer id or feature level is out of range"));
-        }
-        Ok(image)
-    }
-
     pub(crate) fn insert_topic(&mut self, topic: Arc<TopicImage>) {
         if let Some(key) = topic_name::collision_key(&topic.name) {
             self.names_by_collision_key.entry(key).or_default().insert(Arc::clone(&topic.name));
@@ -453,13 +359,6 @@ impl MetadataImage {
         }
         Some(topic)
     }
-}
-
-pub(crate) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {
-    if !entity.is_valid() || limit.is_some_and(|limit| !limit.is_valid()) {
-        return Err(ApplyError::Malformed("invalid client quota entity or value"));
-    }
-    Ok(())
 }
 
 fn parse_min_isr(configs: &BTreeMap<String, String>) -> Option<usize> {

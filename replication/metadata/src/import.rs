@@ -2,12 +2,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::ids::{MetadataOffset, ProducerId, TopicId};
-use crate::image::SnapshotParts;
-use crate::{ApplyError, BrokerImage, MetadataImage, MetadataRecord, PartitionAssignment, TopicImage, limits};
+use crate::ids::{ProducerId, TopicId};
+use crate::snapshot::record::{PartitionState, SnapshotRecord, load};
+use crate::{ApplyError, BrokerImage, MetadataImage, MetadataRecord, PartitionAssignment};
 
 /// A topic with the state of its replicas, which a `Topic` record would not keep.
 #[derive(Debug)]
@@ -34,35 +33,13 @@ impl MetadataImage {
         next_producer_id: ProducerId,
         records: &[MetadataRecord],
     ) -> Result<Self, ApplyError> {
-        if offset.max(term) > limits::LOG_NUMBER_MAX {
-            return Err(ApplyError::Malformed("the offset or term is out of range"));
+        let mut all: Vec<_> = brokers.into_iter().map(SnapshotRecord::Broker).collect();
+        all.push(SnapshotRecord::NextProducerId(next_producer_id));
+        all.extend(records.iter().cloned().map(SnapshotRecord::Log));
+        for ImportedTopic { name, id, partitions, configs } in topics {
+            let partitions = partitions.into_iter().map(PartitionState).collect();
+            all.push(SnapshotRecord::Topic { name, id, partitions, configs: configs.into_iter().collect() });
         }
-
-        let topic = |it: ImportedTopic| TopicImage::new(&it.name, it.id, it.partitions, it.configs).map(Arc::new);
-        let topics = topics.into_iter().map(topic).collect::<Result<Vec<_>, _>>()?;
-        let mut image = Self::from_parts(SnapshotParts {
-            offset: MetadataOffset(offset),
-            term,
-            topics: Vec::new(),
-            broker_configs: Vec::new(),
-            per_broker_configs: Vec::new(),
-            brokers,
-            unregistered: BTreeMap::new(),
-            nodes: Vec::new(),
-            next_producer_id,
-            features: Vec::new(),
-            resource_configs: Vec::new(),
-            quotas: Vec::new(),
-        })?;
-
-        // The topics come last, so that a default `min.insync.replicas` does not change their partitions.
-        image.restore(records)?;
-        for topic in topics {
-            if image.topic_by_name(topic.name()).is_some() || image.topic_by_id(topic.id()).is_some() {
-                return Err(ApplyError::TopicIdExists(topic.id()));
-            }
-            image.insert_topic(topic);
-        }
-        Ok(image)
+        load(offset, term, all)
     }
 }

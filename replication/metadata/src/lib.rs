@@ -13,12 +13,14 @@ extern crate alloc;
 pub mod acl;
 pub mod balancer;
 pub mod broker;
+mod codec;
 pub mod controller;
 pub mod credentials;
 pub mod delta;
 pub mod demotion;
 pub mod encoding;
 mod error;
+mod feature;
 pub mod ids;
 pub mod image;
 mod import;
@@ -39,12 +41,14 @@ pub mod resource;
 pub mod snapshot;
 pub mod topic;
 pub mod topic_name;
+pub mod v0_4;
 
 pub use acl::{Acls, Cidr};
 pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
+pub use feature::Feature;
 pub use image::{
     ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
     MetadataImage,

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 use crate::broker::BrokerImage;
+use crate::codec::{DecodeError, EncodeError, Field, encoded};
 use crate::error::ApplyError;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId};
 use crate::limits;
@@ -52,15 +53,17 @@ pub struct PartitionAssignment {
     pub recovery: RecoveryState,
 }
 
-/// The shard that a broker has chosen for a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardAssignment {
-    /// The broker.
-    pub broker: BrokerId,
-    /// Has no effect while the broker lacks this shard.
-    pub shard: u16,
-    /// The offset of the entry that chose it.
-    pub since: u64,
+encoded! {
+    /// The shard that a broker has chosen for a partition.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct ShardAssignment {
+        /// The broker.
+        pub broker: BrokerId,
+        /// Has no effect while the broker lacks this shard.
+        pub shard: u16,
+        /// The offset of the entry that chose it.
+        pub since: u64,
+    }
 }
 
 impl PartitionAssignment {
@@ -82,6 +85,12 @@ impl PartitionAssignment {
             shards: Vec::new(),
             recovery: RecoveryState::default(),
         }
+    }
+
+    /// Returns a new partition with the same index, replicas, leader and epochs.
+    pub(crate) fn without_replica_state(&self) -> Self {
+        let Self { index, leader, leader_epoch, partition_epoch, .. } = *self;
+        Self { leader, leader_epoch, partition_epoch, ..Self::new(index, &self.replicas) }
     }
 
     /// Returns the shard that `broker` has chosen, unless it has never moved this partition.
@@ -162,6 +171,22 @@ impl PartitionAssignment {
     }
 }
 
+/// Encodes a new partition: the fields that `without_replica_state` keeps.
+impl Field for PartitionAssignment {
+    fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        (self.index, self.leader.map_or(-1, |id| id.0)).write(out)?;
+        (self.leader_epoch, self.partition_epoch).write(out)?;
+        self.replicas.write(out)
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (index, leader): (_, i32) = Field::read(input)?;
+        let (leader_epoch, partition_epoch) = Field::read(input)?;
+        let leader = (leader != -1).then_some(BrokerId(leader));
+        Ok(Self { leader, leader_epoch, partition_epoch, ..Self::new(index, &BrokerList::read(input)?) })
+    }
+}
+
 pub(crate) fn check_replicas(replicas: &[BrokerId], count_max: usize) -> Result<(), ApplyError> {
     if replicas.is_empty() || replicas.len() > count_max {
         return Err(ApplyError::Malformed("invalid replica count"));
@@ -176,45 +201,51 @@ fn is_distinct(ids: &[BrokerId]) -> bool {
     ids.iter().enumerate().all(|(at, id)| !ids[..at].contains(id))
 }
 
-/// A leader's request to change the ISR of one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IsrChange {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch that the change is based on.
-    pub partition_epoch: PartitionEpoch,
-    /// The replicas to add, each with the broker epoch in which it caught up (KIP-903).
-    pub add: Vec<(BrokerId, BrokerEpoch)>,
-    /// The followers to remove.
-    pub remove: Vec<BrokerId>,
+encoded! {
+    /// A leader's request to change the ISR of one partition.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct IsrChange {
+        /// The topic.
+        pub topic_id: TopicId,
+        /// The partition.
+        pub partition: PartitionIndex,
+        /// The epoch that the change is based on.
+        pub partition_epoch: PartitionEpoch,
+        /// The replicas to add, each with the broker epoch in which it caught up (KIP-903).
+        pub add: Vec<(BrokerId, BrokerEpoch)>,
+        /// The followers to remove.
+        pub remove: Vec<BrokerId>,
+    }
 }
 
-/// A leader's request to hand one partition over to a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderTransfer {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch in which the requesting broker leads.
-    pub leader_epoch: LeaderEpoch,
-    /// The next leader.
-    pub successor: BrokerId,
+encoded! {
+    /// A leader's request to hand one partition over to a follower.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct LeaderTransfer {
+        /// The topic.
+        pub topic_id: TopicId,
+        /// The partition.
+        pub partition: PartitionIndex,
+        /// The epoch in which the requesting broker leads.
+        pub leader_epoch: LeaderEpoch,
+        /// The next leader.
+        pub successor: BrokerId,
+    }
 }
 
-/// A broker's request to move its replica of one partition to another shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardMove {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch that the request is based on.
-    pub leader_epoch: LeaderEpoch,
-    /// The destination.
-    pub shard: u16,
+encoded! {
+    /// A broker's request to move its replica of one partition to another shard.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct ShardMove {
+        /// The topic.
+        pub topic_id: TopicId,
+        /// The partition.
+        pub partition: PartitionIndex,
+        /// The epoch that the request is based on.
+        pub leader_epoch: LeaderEpoch,
+        /// The destination.
+        pub shard: u16,
+    }
 }
 
 /// The records that a replica may have lost in a restart.

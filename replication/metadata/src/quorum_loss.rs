@@ -19,7 +19,7 @@ impl MetadataImage {
     /// The result must be stored as a snapshot. Other nodes receive it as one, which replaces their logs.
     pub fn skip_lost_history(&mut self, term: u64, wall_ms: i64) {
         let point = BranchPoint { offset: self.offset, term: self.term, wall_ms, is_forced: true };
-        self.restore(&[self.branch_record(point)]).expect("the fact has a valid key");
+        self.restore(&self.branch_record(point)).expect("the fact has a valid key");
 
         // A node that has refused other forced quorums has seen their terms. Their ranges are skipped too.
         let refused = (term.saturating_sub(self.term) + TERMS_SKIPPED / 2) / TERMS_SKIPPED;

@@ -6,17 +6,20 @@
 
 use alloc::vec::Vec;
 
+use crate::codec::encoded;
 use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId};
 
-/// The extent of a replica's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogRange {
-    /// The log start offset.
-    pub start: i64,
-    /// The log end offset.
-    pub end: i64,
-    /// The leader epoch of the last record, or -1.
-    pub last_epoch: LeaderEpoch,
+encoded! {
+    /// The extent of a replica's log.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct LogRange {
+        /// The log start offset.
+        pub start: i64,
+        /// The log end offset.
+        pub end: i64,
+        /// The leader epoch of the last record, or -1.
+        pub last_epoch: LeaderEpoch,
+    }
 }
 
 impl LogRange {
@@ -28,34 +31,38 @@ impl LogRange {
     }
 }
 
-/// A replica's report of its log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogReport {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch that the report is based on.
-    pub leader_epoch: LeaderEpoch,
-    /// The log.
-    pub log: LogRange,
-    /// Whether the broker has run for long enough that the election need not wait for absent candidates.
-    pub has_waited: bool,
+encoded! {
+    /// A replica's report of its log.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct LogReport {
+        /// The topic.
+        pub topic_id: TopicId,
+        /// The partition.
+        pub partition: PartitionIndex,
+        /// The epoch that the report is based on.
+        pub leader_epoch: LeaderEpoch,
+        /// The log.
+        pub log: LogRange,
+        /// Whether the broker has run for long enough that the election need not wait for absent candidates.
+        pub has_waited: bool,
+    }
 }
 
-/// The part of a partition's state that only failures change.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecoveryState {
-    /// The leader epoch of the last unclean election, or 0. Committed records of earlier epochs may be truncated.
-    pub unclean_epoch: LeaderEpoch,
-    /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are reset.
-    pub corrupt: Vec<BrokerId>,
-    /// The replicas that may have committed records which the candidates lack. They keep their logs until the operator decides.
-    pub ahead: Vec<BrokerId>,
-    /// While there is no leader, the logs that have been reported.
-    pub logs: Vec<(BrokerId, LogRange)>,
-    /// While there is no leader, the data directories that held candidates and that their brokers have started without.
-    pub missing_directories: Vec<(BrokerId, DirectoryId)>,
+encoded! {
+    /// The part of a partition's state that only failures change.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct RecoveryState {
+        /// The leader epoch of the last unclean election, or 0. Committed records of earlier epochs may be truncated.
+        pub unclean_epoch: LeaderEpoch,
+        /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are reset.
+        pub corrupt: Vec<BrokerId>,
+        /// The replicas that may have committed records which the candidates lack. They keep their logs until the operator decides.
+        pub ahead: Vec<BrokerId>,
+        /// While there is no leader, the logs that have been reported.
+        pub logs: Vec<(BrokerId, LogRange)>,
+        /// While there is no leader, the data directories that held candidates and that their brokers have started without.
+        pub missing_directories: Vec<(BrokerId, DirectoryId)>,
+    }
 }
 
 impl RecoveryState {

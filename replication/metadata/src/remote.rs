@@ -8,6 +8,7 @@
 
 use alloc::vec::Vec;
 
+use crate::codec::encoded;
 use crate::ids::{LeaderEpoch, PartitionIndex, ProducerId, TopicId};
 
 /// The first peer protocol version whose nodes can apply a [`RemoteRecord`].
@@ -19,101 +20,111 @@ pub const ITEMS_PER_RECORD: usize = 512;
 /// Bounds offsets, so that no arithmetic on them overflows.
 const OFFSET_MAX: i64 = i64::MAX >> 1;
 
-/// A range of offsets in the object store. Part of the manifest format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
-pub struct RemoteSegment {
-    /// The first offset.
-    pub base_offset: i64,
-    /// The offset after the last batch.
-    pub end_offset: i64,
-    /// The size of the batches in bytes.
-    pub bytes: u64,
-    /// The largest record timestamp in Unix milliseconds, or -1.
-    pub max_timestamp_ms: i64,
-    /// The time of the upload in Unix milliseconds. Without record timestamps, the time of the last append, for retention.
-    pub uploaded_ms: i64,
-    /// The topic that uploaded it. After a restore, that is a topic of another cluster.
-    pub topic_id: [u8; 16],
-    /// The [`RemoteLog::version`] at which the upload began.
-    pub version: u64,
-    /// A random number that tells apart the uploads of one version.
-    pub attempt: u64,
-    /// The size of its index object in bytes.
-    pub index_bytes: u32,
-    /// The CRC-32C of its index object.
-    pub index_crc: u32,
+encoded! {
+    /// A range of offsets in the object store. Part of the manifest format.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
+    pub struct RemoteSegment {
+        /// The first offset.
+        pub base_offset: i64,
+        /// The offset after the last batch.
+        pub end_offset: i64,
+        /// The size of the batches in bytes.
+        pub bytes: u64,
+        /// The largest record timestamp in Unix milliseconds, or -1.
+        pub max_timestamp_ms: i64,
+        /// The time of the upload in Unix milliseconds. Without record timestamps, the time of the last append, for retention.
+        pub uploaded_ms: i64,
+        /// The topic that uploaded it. After a restore, that is a topic of another cluster.
+        pub topic_id: [u8; 16],
+        /// The [`RemoteLog::version`] at which the upload began.
+        pub version: u64,
+        /// A random number that tells apart the uploads of one version.
+        pub attempt: u64,
+        /// The size of its index object in bytes.
+        pub index_bytes: u32,
+        /// The CRC-32C of its index object.
+        pub index_crc: u32,
+    }
 }
 
-/// The stage of a remote log's life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemoteState {
-    /// It is the beginning of the partition's log.
-    Open,
-    /// It is taking over the segments of another topic. The partition is not served.
-    Restoring,
-    /// Tiering was disabled, and objects may be left to delete.
-    Closed,
+encoded! {
+    /// The stage of a remote log's life.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum RemoteState: u8, else InvalidFlag {
+        /// It is the beginning of the partition's log.
+        Open = 0,
+        /// It is taking over the segments of another topic. The partition is not served.
+        Restoring = 1,
+        /// Tiering was disabled, and objects may be left to delete.
+        Closed = 2,
+    }
 }
 
-/// The part of a partition's log that is in the object store. It outlives its topic until the objects are deleted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemoteLog {
-    /// The stage of its life.
-    pub state: RemoteState,
-    /// The metadata offset of the last change other than [`RemoteChange::Trim`].
-    pub version: u64,
-    /// The log start offset of the partition.
-    pub start: i64,
-    /// The last offset that was ever uploaded, or -1.
-    pub last_uploaded: i64,
-    /// The segments, oldest first.
-    pub segments: Vec<RemoteSegment>,
-    /// The leader epochs of their batches, each with its start offset.
-    pub epochs: Vec<(i32, i64)>,
+encoded! {
+    /// The part of a partition's log that is in the object store. It outlives its topic until the objects are deleted.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RemoteLog {
+        /// The stage of its life.
+        pub state: RemoteState,
+        /// The metadata offset of the last change other than [`RemoteChange::Trim`].
+        pub version: u64,
+        /// The log start offset of the partition.
+        pub start: i64,
+        /// The last offset that was ever uploaded, or -1.
+        pub last_uploaded: i64,
+        /// The segments, oldest first.
+        pub segments: Vec<RemoteSegment>,
+        /// The leader epochs of their batches, each with its start offset.
+        pub epochs: Vec<(i32, i64)>,
+    }
 }
 
-/// A change to the remote log of one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemoteRecord {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The change is skipped unless this is the partition's leader epoch.
-    pub leader_epoch: LeaderEpoch,
-    /// The change is skipped unless this is the version of the remote log, or 0 if there is none.
-    pub version: u64,
-    /// The change.
-    pub change: RemoteChange,
+encoded! {
+    /// A change to the remote log of one partition.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RemoteRecord {
+        /// The topic.
+        pub topic_id: TopicId,
+        /// The partition.
+        pub partition: PartitionIndex,
+        /// The change is skipped unless this is the partition's leader epoch.
+        pub leader_epoch: LeaderEpoch,
+        /// The change is skipped unless this is the version of the remote log, or 0 if there is none.
+        pub version: u64,
+        /// The change.
+        pub change: RemoteChange,
+    }
 }
 
-/// The kinds of [`RemoteRecord`]. One that does not fit the state of the remote log is skipped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RemoteChange {
-    /// Creates an empty remote log.
-    Begin {
-        /// Its start offset.
-        start: i64,
-        /// Whether it is [`RemoteState::Restoring`].
-        is_restore: bool,
-    },
-    /// Extends it. Without segments, this only raises the version, which invalidates the uploads in progress.
-    Append {
-        /// The segments, of which the first must continue the log.
-        segments: Vec<RemoteSegment>,
-        /// Their leader epochs and start offsets. Known ones are skipped.
-        epochs: Vec<(i32, i64)>,
-    },
-    /// Advances its start offset, at any version.
-    Trim(i64),
-    /// Ends a restore. Leader epochs continue above those of the segments, and producer ids at or above this one.
-    FinishRestore(ProducerId),
-    /// Discards all segments.
-    Close,
-    /// Removes a remote log that is closed or whose topic is deleted, in any leader epoch.
-    Forget,
-    /// In a snapshot, replaces the remote log, but appends to its segments and epochs.
-    Load(RemoteLog),
+encoded! {
+    /// The kinds of [`RemoteRecord`]. One that does not fit the state of the remote log is skipped.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum RemoteChange: u8, else InvalidFlag {
+        /// Creates an empty remote log.
+        Begin {
+            /// Its start offset.
+            start: i64,
+            /// Whether it is [`RemoteState::Restoring`].
+            is_restore: bool,
+        } = 1,
+        /// Extends it. Without segments, this only raises the version, which invalidates the uploads in progress.
+        Append {
+            /// The segments, of which the first must continue the log.
+            segments: Vec<RemoteSegment>,
+            /// Their leader epochs and start offsets. Known ones are skipped.
+            epochs: Vec<(i32, i64)>,
+        } = 2,
+        /// Advances its start offset, at any version.
+        Trim(start: i64) = 3,
+        /// Ends a restore. Leader epochs continue above those of the segments, and producer ids at or above this one.
+        FinishRestore(next_producer_id: ProducerId) = 4,
+        /// Discards all segments.
+        Close = 5,
+        /// Removes a remote log that is closed or whose topic is deleted, in any leader epoch.
+        Forget = 6,
+        /// In a snapshot, replaces the remote log, but appends to its segments and epochs.
+        Load(part: RemoteLog) = 7,
+    }
 }
 
 impl RemoteLog {

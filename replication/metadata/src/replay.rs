@@ -18,7 +18,7 @@ use crate::delta::{MetadataChange, MetadataDelta};
 use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::image::ELR_DISABLED;
-use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_quota};
+use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
 use crate::remote::RemoteLog;
@@ -121,32 +121,9 @@ impl MetadataImage {
         MetadataDelta { offset: self.offset, changes: self.changes_since(undo) }
     }
 
-    /// Applies records of a snapshot.
-    pub(crate) fn restore(&mut self, records: &[MetadataRecord]) -> Result<(), ApplyError> {
-        for record in records {
-            if let MetadataRecord::LoadShards { topic_id, partition, shards } = record {
-                self.load_partition(*topic_id, *partition, |it| it.shards.clone_from(shards))?;
-            } else if let MetadataRecord::LoadRecovery { topic_id, partition, state } = record {
-                self.load_partition(*topic_id, *partition, |it| it.recovery.clone_from(state))?;
-            } else {
-                self.apply_record(record, &mut UndoLog::default())?;
-            }
-        }
-        Ok(())
-    }
-
-    fn load_partition(
-        &mut self,
-        id: TopicId,
-        index: PartitionIndex,
-        load: impl FnOnce(&mut PartitionAssignment),
-    ) -> Result<(), ApplyError> {
-        let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopicId(id))?;
-        let mut partition =
-            topic.partition(index).ok_or(ApplyError::Malformed("state of an unknown partition"))?.clone();
-        load(&mut partition);
-        Arc::make_mut(topic).replace_partition(partition);
-        Ok(())
+    /// Applies a record of a snapshot.
+    pub(crate) fn restore(&mut self, record: &MetadataRecord) -> Result<(), ApplyError> {
+        self.apply_record(record, &mut UndoLog::default())
     }
 
     fn apply_record(&mut self, record: &MetadataRecord, undo: &mut UndoLog) -> Result<(), ApplyError> {
@@ -247,9 +224,7 @@ impl MetadataImage {
                 }
                 Ok(())
             }
-            MetadataRecord::LoadShards { .. } | MetadataRecord::LoadRecovery { .. } => {
-                Err(ApplyError::Malformed("a record of a snapshot is in the log"))
-            }
+            MetadataRecord::LoadShards { .. } => Err(ApplyError::Malformed("a record of a snapshot is in the log")),
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }
@@ -286,7 +261,9 @@ impl MetadataImage {
             }
             MetadataRecord::ClientQuota { entity, key, value } => {
                 check_key(key)?;
-                check_quota(entity, *value)?;
+                if !entity.is_valid() || value.is_some_and(|limit| !limit.is_valid()) {
+                    return Err(ApplyError::Malformed("invalid client quota entity or value"));
+                }
                 let old = set_nested(&mut self.quotas, entity, key, *value);
                 undo.quotas.entry(entity.clone()).or_insert(old);
                 Ok(())

@@ -1,15 +1,20 @@
 //! Config resources (groups, client metrics subscriptions) and client quota entities.
 
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::fmt;
 
-/// A config resource other than a topic or broker. It exists while it has at least one config.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConfigResource {
-    /// A group, by its id.
-    Group(String),
-    /// A client metrics subscription (KIP-714), by name.
-    ClientMetrics(String),
+use crate::codec::{DecodeError, EncodeError, Field, encoded, encoded_fields};
+
+encoded! {
+    /// A config resource other than a topic or broker. It exists while it has at least one config.
+    #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum ConfigResource: u8, else InvalidFlag {
+        /// A group, by its id.
+        Group(id: String) = 1,
+        /// A client metrics subscription (KIP-714), by name.
+        ClientMetrics(name: String) = 2,
+    }
 }
 
 impl ConfigResource {
@@ -31,6 +36,25 @@ pub enum QuotaName {
     Named(String),
 }
 
+impl Field for Option<QuotaName> {
+    fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        match self {
+            None => 0_u8.write(out),
+            Some(QuotaName::Default) => 1_u8.write(out),
+            Some(QuotaName::Named(name)) => (2_u8, name.clone()).write(out),
+        }
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        match u8::read(input)? {
+            0 => Ok(None),
+            1 => Ok(Some(QuotaName::Default)),
+            2 => Ok(Some(QuotaName::Named(String::read(input)?))),
+            tag => Err(DecodeError::InvalidFlag(tag)),
+        }
+    }
+}
+
 impl QuotaName {
     /// Converts to the wire representation, where null denotes the default.
     #[must_use]
@@ -48,15 +72,17 @@ impl QuotaName {
     }
 }
 
-/// A client quota entity (KIP-546). At least one component is set, and `ip` excludes the others.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct QuotaEntity {
-    /// The user.
-    pub user: Option<QuotaName>,
-    /// The client id.
-    pub client_id: Option<QuotaName>,
-    /// The client's address.
-    pub ip: Option<QuotaName>,
+encoded! {
+    /// A client quota entity (KIP-546). At least one component is set, and `ip` excludes the others.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct QuotaEntity {
+        /// The user.
+        pub user: Option<QuotaName>,
+        /// The client id.
+        pub client_id: Option<QuotaName>,
+        /// The client's address.
+        pub ip: Option<QuotaName>,
+    }
 }
 
 impl QuotaEntity {
@@ -76,6 +102,8 @@ impl QuotaEntity {
 /// A quota value, stored as `f64` bits so that it can implement `Eq`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct QuotaLimit(u64);
+
+encoded_fields!(QuotaLimit: 0);
 
 impl QuotaLimit {
     /// Wraps `value`.

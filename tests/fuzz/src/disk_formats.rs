@@ -7,7 +7,7 @@ use corelog_base::config::TopicConfig;
 use corelog_base::ids::Ids;
 use corelog_metadata::ids::{BrokerId, MetadataOffset, PartitionIndex, TopicId};
 use corelog_metadata::quorum::{HardState, LogEntry, Quorum, Recovered};
-use corelog_metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
+use corelog_metadata::{Feature, MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
 use corelog_storage::PartitionId;
 use corelog_storage::ab_file::Slot;
 use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
@@ -150,7 +150,16 @@ pub fn checkpoint(input: &[u8]) {
 /// Round-trips a metadata snapshot.
 pub fn metadata_snapshot(input: &[u8]) {
     if let Ok(image) = snapshot::from_bytes(input) {
-        assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Ok(image));
+        assert_round_trip(&image);
+    }
+}
+
+fn assert_round_trip(image: &MetadataImage) {
+    let loaded = snapshot::from_bytes(&snapshot::to_bytes(image));
+
+    // The format of 0.4.0 cannot hold every image, only those that a cluster with such a node reaches.
+    if image.supports(Feature::TypedMetadata) {
+        assert_eq!(loaded.as_ref(), Ok(image));
     }
 }
 
@@ -158,12 +167,12 @@ pub fn metadata_snapshot(input: &[u8]) {
 pub fn metadata_records(input: &[u8]) {
     static IMAGE: LazyLock<MetadataImage> = LazyLock::new(image);
     let Ok(records) = encoding::decode(input) else { return };
-    assert_eq!(encoding::encode(&records).as_deref(), Ok(input), "the encoding is canonical");
+    let encoded = encoding::encode(&records).expect("decoded records are within the limits");
+    assert_eq!(encoding::decode(&encoded).as_ref(), Ok(&records), "the records round-trip");
     let mut image = IMAGE.clone();
     let before = snapshot::to_bytes(&image);
     let applied = image.apply(image.offset().next(), image.term(), &records);
-    let after = snapshot::to_bytes(&image);
-    assert_eq!(snapshot::from_bytes(&after).as_ref(), Ok(&image), "the image round-trips");
+    assert_round_trip(&image);
     if applied.is_err() {
         let mut moved = snapshot::from_bytes(&before).expect("valid snapshot");
         moved.apply(image.offset(), image.term(), &[]).expect("an empty entry applies");

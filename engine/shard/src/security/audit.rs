@@ -240,7 +240,6 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::RegisterBroker { .. }
         | MetadataRecord::ReplicasLost { .. }
         | MetadataRecord::ReportLogs { .. }
-        | MetadataRecord::LoadRecovery { .. }
         | MetadataRecord::FenceBrokers { .. }
         | MetadataRecord::UnfenceBroker { .. }
         | MetadataRecord::RegisterNode(_)

@@ -8,9 +8,8 @@ use alloc::vec::Vec;
 use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::{BrokerId, DirectoryId};
-use corelog_metadata::image::PEER_VERSION_0_5;
 use corelog_metadata::planned_change::PlannedChange;
-use corelog_metadata::{BrokerImage, MetadataRecord, NodeImage, encoding};
+use corelog_metadata::{BrokerImage, Feature, MetadataRecord, NodeImage, encoding};
 
 use super::Context;
 use super::drains::Drains;
@@ -167,7 +166,7 @@ impl Sessions {
         }
 
         // It would derive other leaders from the entries that are already in the log.
-        if image.tracks_recovery() && heartbeat.peer_version < PEER_VERSION_0_5 {
+        if image.tracks_recovery() && heartbeat.peer_version < Feature::LogRecovery.peer_version() {
             return Admission::Refused(format!(
                 "node {id} runs an older release than all members of the cluster; upgrade it"
             ));

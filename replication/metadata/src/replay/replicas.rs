@@ -173,9 +173,7 @@ impl MetadataImage {
     ) -> Result<Vec<PartitionAssignment>, ApplyError> {
         let create = |proposed: &PartitionAssignment| {
             check_replicas(&proposed.replicas, limits::REPLICAS_PER_PARTITION_MAX)?;
-            let PartitionAssignment { index, leader, leader_epoch, partition_epoch, .. } = *proposed;
-            let stored = PartitionAssignment::new(index, &proposed.replicas);
-            let stored = PartitionAssignment { leader, leader_epoch, partition_epoch, ..stored };
+            let stored = proposed.without_replica_state();
             stored.check()?;
             Ok(Transition::new(&stored, &self.brokers, min_isr, self.offset.0).settle())
         };

@@ -51,9 +51,12 @@ fn released_encodings_are_unchanged() {
         assert_eq!(encoding::decode(&bytes), Ok(batch));
         samples.push((label, bytes));
     }
-    let bytes = snapshot::to_bytes(&cluster.image);
-    assert_eq!(snapshot::from_bytes(&bytes), Ok(cluster.image));
-    samples.push(("snapshot", bytes));
+    for (label, bytes) in
+        [("snapshot", v0_4::snapshot::write(&cluster.image)), ("snapshot 7", snapshot::to_bytes(&cluster.image))]
+    {
+        assert_eq!(snapshot::from_bytes(&bytes).as_ref(), Ok(&cluster.image));
+        samples.push((label, bytes));
+    }
 
     // Added after the snapshot, whose sample must stay as it was released.
     let transfer = LeaderTransfer {
@@ -79,22 +82,12 @@ fn released_encodings_are_unchanged() {
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
 }
 
-fn recovery_records() -> [(&'static str, MetadataRecord); 2] {
+fn recovery_records() -> [(&'static str, MetadataRecord); 1] {
     let partition = PartitionIndex(1);
     let broker_id = BrokerId(2);
     let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5) };
     let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log, has_waited: true }];
-    let state = RecoveryState {
-        unclean_epoch: LeaderEpoch(7),
-        corrupt: vec![BrokerId(8)],
-        ahead: vec![BrokerId(12)],
-        logs: vec![(broker_id, log)],
-        missing_directories: vec![(BrokerId(9), DirectoryId([10; 16]))],
-    };
-    [
-        ("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), reports }),
-        ("load recovery", MetadataRecord::LoadRecovery { topic_id: TOPIC, partition, state }),
-    ]
+    [("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), reports })]
 }
 
 fn shard_records() -> [(&'static str, MetadataRecord); 2] {

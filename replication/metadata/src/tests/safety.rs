@@ -197,7 +197,8 @@ impl World {
         let mut follower = Model::of(&before.image);
         follower.apply_delta(&delta);
         assert_eq!(follower, Model::of(image), "the delta must be complete");
-        assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(image)).as_ref(), Ok(image));
+        let write = if image.tracks_recovery() { snapshot::to_bytes } else { crate::v0_4::snapshot::write };
+        assert_eq!(snapshot::from_bytes(&write(image)).as_ref(), Ok(image));
         for (at, old) in before.partitions().iter().enumerate() {
             self.check_partition(at, old, record);
         }

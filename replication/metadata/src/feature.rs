@@ -1,0 +1,22 @@
+//! The features that the previous release lacks, and that a cluster therefore uses only once all nodes are upgraded.
+//!
+//! An entry is deleted, with its checks, in the release after the one that added it.
+
+/// A format or a replay rule that all nodes must share. See [`crate::MetadataImage::supports`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// The `ReportLogs` record, and elections that compare logs.
+    LogRecovery,
+    /// Snapshots that are lists of records.
+    TypedMetadata,
+}
+
+impl Feature {
+    /// Returns the first version of the peer protocol whose nodes have the feature.
+    #[must_use]
+    pub fn peer_version(self) -> u16 {
+        match self {
+            Self::LogRecovery | Self::TypedMetadata => 5,
+        }
+    }
+}
