@@ -34,7 +34,7 @@ pub use discovery::DiscoveryError;
 pub use handshake::FoundingId;
 use handshake::{HandshakeError, Hello, Role};
 use link::Link;
-use login::{Accepted, LOGIN_VERSION, Responder};
+use login::{Accepted, Responder};
 use nix::sys::socket::{setsockopt, sockopt};
 pub use probing::Discovered;
 pub use security::{PeerSecurity, PeerSecurityError};
@@ -408,22 +408,16 @@ impl Shared {
         let local = self.hello()?;
         let key = self.proof_key(loaded.as_ref().map(|loaded| &loaded.server.certificate().der()[..]));
         let mut remote = handshake::authenticate(&mut link, Role::Responder, &local, &key).await?;
-        let version = handshake::negotiate(Role::Responder, &local, &remote)?;
-        let has_login = version >= LOGIN_VERSION;
+        handshake::negotiate(Role::Responder, &local, &remote)?;
 
         let is_inter_broker = port != Port::Main;
         let obstacle = match remote.target {
             Some(PeerTarget::Shard(_)) if !may_replicate => Some(HandshakeError::NotForReplication),
-            Some(PeerTarget::Control) if is_inter_broker && !has_login => Some(HandshakeError::NotForQuorum),
             _ => None,
         };
         let responder = Responder { security: &self.security, protection, session: client, obstacle };
-        if has_login {
-            let accepted = Accepted { founding: local.founding, is_inter_broker, co_founders: local.co_founders };
-            remote.founding = responder.respond(&mut link, version, accepted).await?;
-        } else {
-            responder.admit_without_login()?;
-        }
+        let accepted = Accepted { founding: local.founding, is_inter_broker, co_founders: local.co_founders };
+        remote.founding = responder.respond(&mut link, accepted).await?;
 
         if remote.expected == Some(local.node) && remote.cluster_id.is_some() {
             self.state().member_of = remote.cluster();
@@ -565,19 +559,13 @@ impl Shared {
         let key = self.proof_key(link.session().and_then(Session::peer_certificate));
         let mut remote = handshake::authenticate(&mut link, Role::Initiator, local, &key).await?;
 
-        let mut is_inter_broker = false;
-        let version = handshake::negotiate(Role::Initiator, local, &remote)?;
-        if version >= LOGIN_VERSION {
-            let accepted = login::initiate(&mut link, version, local.founding, protection.login.as_ref()).await?;
-            remote.founding = accepted.founding;
-            remote.co_founders = accepted.co_founders;
-            is_inter_broker = accepted.is_inter_broker;
-        } else if let Some(login) = &protection.login {
-            return Err(HandshakeError::Mechanism(login.mechanism().to_string()));
-        }
+        handshake::negotiate(Role::Initiator, local, &remote)?;
+        let accepted = login::initiate(&mut link, local.founding, protection.login.as_ref()).await?;
+        remote.founding = accepted.founding;
+        remote.co_founders = accepted.co_founders;
 
         let session = link.finish()?;
-        Ok(Initiated { stream, session, remote, is_inter_broker })
+        Ok(Initiated { stream, session, remote, is_inter_broker: accepted.is_inter_broker })
     }
 
     /// Returns the key of the handshake's proofs, given the responder's certificate if there is one.

@@ -24,15 +24,11 @@ use crate::store::{StoreRequest, StoreRequestId, StoreResult};
 pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
 use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 
-/// The oldest version of the inter-node protocol that this build supports.
-pub const PEER_VERSION_MIN: u16 = 1;
+/// The oldest version of the inter-node protocol that this build supports: that of the previous release.
+pub const PEER_VERSION_MIN: u16 = 4;
 /// The newest version of the inter-node protocol that this build supports.
 ///
-/// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
-/// that nodes publish in the metadata, and the metadata record of tiered storage.
-/// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, the
-/// messages for demotion, and the co-founders in the login.
-/// Version 5 adds the elections that compare logs, and the messages that drain a leader.
+/// Version 5 adds the elections that compare logs, typed metadata, and the messages that drain a leader.
 pub const PEER_VERSION_MAX: u16 = 5;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].

@@ -27,7 +27,7 @@ use corelog_base::config::{ClusterConfig, Endpoint};
 use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 
-use super::handshake::{FoundingId, Hello, JOINT_FOUNDING_VERSION};
+use super::handshake::{FoundingId, Hello};
 
 /// Nodes that found a cluster if the configuration does not give their number: a majority of up to five.
 const UNCOUNTED_NODES_MIN: usize = 3;
@@ -319,9 +319,7 @@ impl Discovery {
     /// Returns the static voters if `founder` would start with all of them as voters.
     fn joint_voters(&self, founder: &Hello) -> Option<&[BrokerId]> {
         let Evidence::Voters(voters) = &self.evidence else { return None };
-        let is_joint = (2..=QUORUM_MEMBERS_MAX).contains(&voters.len())
-            && voters.contains(&founder.node)
-            && founder.versions.1 >= JOINT_FOUNDING_VERSION;
+        let is_joint = (2..=QUORUM_MEMBERS_MAX).contains(&voters.len()) && voters.contains(&founder.node);
         is_joint.then_some(voters)
     }
 
@@ -329,9 +327,7 @@ impl Discovery {
     pub(super) fn co_founders(&self, round: &Round<'_>, decision: &Decision) -> Option<[BrokerId; 2]> {
         match decision {
             Decision::Found if !matches!(self.evidence, Evidence::Voters(_)) => {
-                let is_eligible = |hello: &&Hello| {
-                    hello.is_controller && hello.founder == self.nominee && hello.versions.1 >= JOINT_FOUNDING_VERSION
-                };
+                let is_eligible = |hello: &&Hello| hello.is_controller && hello.founder == self.nominee;
                 let mut supporters = self.nodes.values().filter(is_eligible).map(|hello| hello.node);
                 Some([supporters.next()?, supporters.next()?])
             }

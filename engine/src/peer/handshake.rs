@@ -27,9 +27,6 @@ use crate::net::frame_decoder::TLS_HANDSHAKE;
 use crate::net::handoff::PEER_MAGIC as MAGIC;
 use crate::tls::channel::Channel;
 
-/// The first protocol version in which several nodes found a cluster together.
-pub(super) const JOINT_FOUNDING_VERSION: u16 = 4;
-
 const HELLO_BYTES: usize = 81;
 const PROOF_BYTES: usize = 32;
 const TARGET_CONTROL: u16 = u16::MAX;

@@ -1,4 +1,4 @@
-//! The last part of a peer handshake from protocol version 3 on: SASL, the responder's decision, and the founding ids.
+//! The last part of a peer handshake: SASL, the responder's decision, and the founding ids.
 //!
 //! Each message has a 32-bit length prefix:
 //!
@@ -6,7 +6,7 @@
 //! |---|---|
 //! | initiator | its founding id; the length and name of its SASL mechanism, which may be empty; its first SASL message |
 //! | responder | 0 and a SASL challenge, to which the initiator responds with a SASL message |
-//! | responder | or 1, its founding id, whether this is its inter-broker listener, from version 4 the two co-founders or -1, and its last SASL message |
+//! | responder | or 1, its founding id, whether this is its inter-broker listener, the two co-founders or -1, and its last SASL message |
 //! | responder | or 2 and the reason for a refusal |
 
 use std::time::Duration;
@@ -17,13 +17,10 @@ use corelog_client::security::sasl::Sasl;
 use corelog_metadata::ids::BrokerId;
 use corelog_shard::security::peers::PeerStep;
 
-use super::handshake::{FoundingId, HandshakeError, JOINT_FOUNDING_VERSION};
+use super::handshake::{FoundingId, HandshakeError};
 use super::security::{PeerSecurity, Protection};
 use crate::runtime::clock;
 use crate::tls::channel::Channel;
-
-/// The first protocol version with a login.
-pub(super) const LOGIN_VERSION: u16 = 3;
 
 const CHALLENGE: u8 = 0;
 const ACCEPTED: u8 = 1;
@@ -43,7 +40,6 @@ pub(super) struct Accepted {
 /// Runs the initiator's side.
 pub(super) async fn initiate(
     channel: &mut impl Channel,
-    version: u16,
     founding: FoundingId,
     login: Option<&Sasl>,
 ) -> Result<Accepted, HandshakeError> {
@@ -76,11 +72,8 @@ pub(super) async fn initiate(
             (ACCEPTED, exchange) => {
                 let founding = FoundingId(rest.try_get_u128().map_err(malformed)?);
                 let is_inter_broker = rest.try_get_u8().map_err(malformed)? != 0;
-                let mut co_founders = None;
-                if version >= JOINT_FOUNDING_VERSION {
-                    let ids = [rest.try_get_i32().map_err(malformed)?, rest.try_get_i32().map_err(malformed)?];
-                    co_founders = ids.iter().all(|id| *id >= 0).then_some(ids.map(BrokerId));
-                }
+                let ids = [rest.try_get_i32().map_err(malformed)?, rest.try_get_i32().map_err(malformed)?];
+                let co_founders = ids.iter().all(|id| *id >= 0).then_some(ids.map(BrokerId));
 
                 // SCRAM's last message proves that the responder knows the user, so it must not be skipped.
                 if let Some((sasl, expected)) = exchange
@@ -111,7 +104,6 @@ impl Responder<'_> {
     pub(super) async fn respond(
         mut self,
         channel: &mut impl Channel,
-        version: u16,
         accepted: Accepted,
     ) -> Result<FoundingId, HandshakeError> {
         let sasl_bytes_max =
@@ -131,10 +123,8 @@ impl Responder<'_> {
                 let mut response = vec![ACCEPTED];
                 response.put_u128(accepted.founding.0);
                 response.put_u8(accepted.is_inter_broker.into());
-                if version >= JOINT_FOUNDING_VERSION {
-                    for node in accepted.co_founders.unwrap_or([BrokerId(-1); 2]) {
-                        response.put_i32(node.0);
-                    }
+                for node in accepted.co_founders.unwrap_or([BrokerId(-1); 2]) {
+                    response.put_i32(node.0);
                 }
                 response.put_slice(&last);
                 send(channel, &response).await?;
@@ -152,14 +142,6 @@ impl Responder<'_> {
                 Err(error)
             }
         }
-    }
-
-    /// Decides on an initiator whose protocol version has no login.
-    pub(super) fn admit_without_login(self) -> Result<(), HandshakeError> {
-        if self.protection.requires_login {
-            return Err(HandshakeError::Mechanism(String::new()));
-        }
-        self.decide()
     }
 
     /// Runs SASL if the listener requires it, and sets the session's principal. Returns the mechanism's last message.

@@ -53,8 +53,8 @@ pub(super) async fn request(shared: &Shared, endpoint: &Endpoint, request: &[u8]
                 let local = shared.hello()?;
                 let key = shared.proof_key(link.session().and_then(corelog_tls::Session::peer_certificate));
                 let remote = handshake::authenticate(&mut link, Role::Initiator, &local, &key).await?;
-                let version = handshake::negotiate(Role::Initiator, &local, &remote)?;
-                login::initiate(&mut link, version, local.founding, protection.login.as_ref()).await?;
+                handshake::negotiate(Role::Initiator, &local, &remote)?;
+                login::initiate(&mut link, local.founding, protection.login.as_ref()).await?;
 
                 send(&mut link, request).await?;
                 Ok::<_, HandshakeError>(receive(&mut link).await?)

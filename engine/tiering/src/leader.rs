@@ -141,7 +141,7 @@ impl Leader {
 
     fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>) -> Result<(), Miss> {
         let log = cx.logs.partition(self.id);
-        if log.is_truncating() || !cx.image.supports_remote_logs() {
+        if log.is_truncating() {
             return Ok(());
         }
         let Some(remote) = log.remote().cloned() else {

@@ -18,13 +18,10 @@ use crate::credentials::Credentials;
 use crate::feature::Feature;
 use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
-use crate::remote::{REMOTE_PEER_VERSION, RemoteLog};
+use crate::remote::RemoteLog;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
-
-/// The peer version of release 0.4.0.
-const PEER_VERSION_0_4: u16 = 4;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -116,33 +113,6 @@ impl MetadataImage {
     #[must_use]
     pub fn remote_logs(&self) -> &BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>> {
         &self.remote_logs
-    }
-
-    /// Returns whether every node can apply the records of tiered storage.
-    #[must_use]
-    pub fn supports_remote_logs(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
-    }
-
-    /// Returns whether every node has scheduled delivery, conditional produce and queues ordered by key.
-    ///
-    /// A node of release 0.2.0 would ignore their configs, and so break their guarantees whenever it leads.
-    #[must_use]
-    pub fn supports_0_3_extensions(&self) -> bool {
-        // They came with the same peer version as tiered storage.
-        self.supports_remote_logs()
-    }
-
-    /// Returns whether every node enforces `corelog.key.partitioner`, and can apply the record that narrows it.
-    #[must_use]
-    pub fn supports_key_partitioners(&self) -> bool {
-        self.supports_0_4_extensions()
-    }
-
-    /// Returns whether every node can apply moves between shards, and keeps demoted brokers out of its ISRs.
-    #[must_use]
-    pub fn supports_0_4_extensions(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_4)
     }
 
     /// Returns whether every registered node has a feature.

@@ -11,9 +11,6 @@ use alloc::vec::Vec;
 use crate::codec::encoded;
 use crate::ids::{LeaderEpoch, PartitionIndex, ProducerId, TopicId};
 
-/// The first peer protocol version whose nodes can apply a [`RemoteRecord`].
-pub const REMOTE_PEER_VERSION: u16 = 3;
-
 /// The number of segments, and of leader epochs, that one record should carry at most.
 pub const ITEMS_PER_RECORD: usize = 512;
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use corelog_base::io::LogLevel;
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_metadata::{LeaderTransfer, MetadataImage, MetadataRecord};
+use corelog_metadata::{LeaderTransfer, MetadataRecord};
 use corelog_storage::PartitionId;
 
 use crate::context::ReplicaContext;
@@ -24,8 +24,6 @@ const CHECK_INTERVAL: Micros = Micros::from_millis(100);
 /// Time after which a leadership transfer is requested again.
 const TRANSFER_RETRY: Micros = Micros::from_secs(1);
 const TRANSFERS_PER_RECORD_MAX: usize = 2_048;
-/// The first peer protocol version whose nodes can apply [`MetadataRecord::TransferLeaders`].
-const TRANSFER_PEER_VERSION: u16 = 2;
 
 /// Schedules the checks of a shard's partitions.
 #[derive(Debug, Default)]
@@ -53,7 +51,7 @@ impl LowDiskMonitor {
         }
         self.check_at = is_any_low.then_some(now + CHECK_INTERVAL);
 
-        let must_transfer = cx.logs.is_disk_low() && supports_transfers(cx.image);
+        let must_transfer = cx.logs.is_disk_low();
         let mut transfers = Vec::new();
         for id in table.ids() {
             if !cx.logs.exists(id) {
@@ -76,11 +74,6 @@ impl LowDiskMonitor {
         cx.log(LogLevel::Warn, format!("the disk is nearly full: moving the leadership of {count} partitions"));
         Some(MetadataRecord::TransferLeaders { leader: BrokerId(cx.config.node_id), transfers })
     }
-}
-
-/// Returns whether every node can apply a leadership transfer, which is not so during an upgrade.
-fn supports_transfers(image: &MetadataImage) -> bool {
-    image.nodes().values().all(|node| node.peer_version >= TRANSFER_PEER_VERSION)
 }
 
 /// Proposes to remove the followers without disk space from the ISR of a partition, if this replica leads it.

@@ -35,9 +35,9 @@ pub struct PartitionerChanges {
 }
 
 impl PartitionerChanges {
-    /// Proposes a value, unless the topic has an undecided change or some node is not upgraded.
+    /// Proposes a value, unless the topic has an undecided change.
     pub fn propose(&mut self, image: &MetadataImage, topic_id: TopicId, value: String) {
-        if self.changes.contains_key(&topic_id) || !image.supports_key_partitioners() {
+        if self.changes.contains_key(&topic_id) {
             return;
         }
         let Some(topic) = image.topic_by_id(topic_id) else { return };

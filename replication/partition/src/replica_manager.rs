@@ -1111,7 +1111,7 @@ impl Replicas {
             }
         }
 
-        if !moves.is_empty() && cx.image.supports_0_4_extensions() {
+        if !moves.is_empty() {
             records.push(MetadataRecord::MoveToShards { broker_id: BrokerId(cx.config.node_id), moves });
         }
     }

@@ -13,7 +13,6 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_metadata::MetadataImage;
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
@@ -222,24 +221,6 @@ pub struct TopicConfig {
 }
 
 impl TopicConfig {
-    /// Checks that a topic may get this configuration. `before` is `None` for a new topic.
-    ///
-    /// # Errors
-    /// The message of an `INVALID_CONFIG` error.
-    pub fn check_change(&self, before: Option<&Self>, image: &MetadataImage) -> Result<(), String> {
-        let was_conditional = before.is_some_and(|before| before.is_conditional);
-        if self.is_conditional && !was_conditional && !image.supports_0_3_extensions() {
-            return Err("Conditional produce cannot be enabled until all nodes are upgraded.".into());
-        }
-
-        let was_unset = before.is_none_or(|before| before.key_partitioning == KeyPartitioning::Unset);
-        if self.key_partitioning != KeyPartitioning::Unset && was_unset && !image.supports_key_partitioners() {
-            return Err("A key partitioner cannot be enabled until all nodes are upgraded.".into());
-        }
-
-        self.tiering.check_change(before.is_some_and(|before| before.tiering.is_enabled), image)
-    }
-
     /// Kafka's defaults, within the given bounds.
     pub(super) fn defaults(bounds: TopicBounds) -> Self {
         let mut config = Self {

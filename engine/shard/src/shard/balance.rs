@@ -47,7 +47,7 @@ impl Shard {
     pub(super) fn handle_load(&mut self, from: ShardId, load: ShardLoad, actions: &mut Vec<Action>) {
         let image = self.metadata.image();
         let moves = self.balance.balancer.handle_report(image, self.topology.shard_count, from, load);
-        if moves.is_empty() || !image.supports_0_4_extensions() || self.shutdown.has_begun() {
+        if moves.is_empty() || self.shutdown.has_begun() {
             return;
         }
 

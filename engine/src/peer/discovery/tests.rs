@@ -155,7 +155,7 @@ impl SecondVoter {
 }
 
 fn voter(node: i32, founder: Option<i32>) -> Hello {
-    Hello { versions: (3, JOINT_FOUNDING_VERSION), founder: founder.map(BrokerId), ..new_node(node) }
+    Hello { founder: founder.map(BrokerId), ..new_node(node) }
 }
 
 #[test]
@@ -173,11 +173,9 @@ fn only_supporters_of_a_founding_start_as_voters() {
     assert_eq!(after_nominating(founder, None, founded(voter(3, Some(1)))), (join(), 3));
     assert_eq!(after_nominating(founder, None, founded(voter(3, None))), (join(), 3));
 
-    // The cluster is older than the nomination, or has a founder that starts alone.
+    // The cluster is older than the nomination.
     let later = Hello { founding: FoundingId(1), ..founder };
     assert_eq!(after_nominating(later, None, founded(voter(3, Some(1)))), (join(), 0));
-    let old = Hello { versions: (2, 3), ..founder };
-    assert_eq!(after_nominating(old, founded(old), None), (join(), 0));
 
     // A node with a new disk has supported no founding.
     assert_eq!(SecondVoter::new().decide(0, founded(founder), None), (join(), 0));
@@ -205,10 +203,9 @@ fn founder_with_seeds_starts_with_two_supporters_as_voters() {
     let seeded = |id| Discovery::new(&config(id, &["n1", "n2", "n3", "n4"]));
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|node| voter(node, Some(1)));
     let broker = Hello { is_controller: false, ..second };
-    let old = Hello { versions: (2, 3), ..third };
     assert_eq!(seeded_round(&mut seeded(1), 1, &[second, third, fourth]), (Some([2, 3]), vec![1, 2, 3]));
     assert_eq!(seeded_round(&mut seeded(1), 1, &[broker, third, fourth]), (Some([3, 4]), vec![1, 3, 4]));
-    assert_eq!(seeded_round(&mut seeded(1), 1, &[broker, old, fourth]), (None, vec![]));
+    assert_eq!(seeded_round(&mut seeded(1), 1, &[broker, fourth]), (None, vec![]));
 
     // The founder has died, and only node 4 has seen its offer.
     let joined = Hello { cluster_id: Some(CLUSTER), co_founders: Some([2, 3].map(BrokerId)), ..fourth };
@@ -222,13 +219,11 @@ fn founder_with_seeds_starts_with_two_supporters_as_voters() {
 
 #[test]
 fn static_voters_replace_a_silent_founder() {
-    for (version, is_replaced) in [(JOINT_FOUNDING_VERSION, true), (3, false)] {
-        let mut node = SecondVoter::new();
-        node.decide(4, Some(Hello { versions: (3, version), ..voter(1, Some(1)) }), Some(voter(3, Some(1))));
+    let mut node = SecondVoter::new();
+    node.decide(4, Some(voter(1, Some(1))), Some(voter(3, Some(1))));
 
-        assert!(matches!(node.decide(8, None, Some(voter(3, Some(2)))), (Decision::Wait(_), 0)));
-        assert_eq!(node.decide(9, None, Some(voter(3, Some(2)))) == (Decision::Found, 3), is_replaced);
-    }
+    assert!(matches!(node.decide(8, None, Some(voter(3, Some(2)))), (Decision::Wait(_), 0)));
+    assert_eq!(node.decide(9, None, Some(voter(3, Some(2)))), (Decision::Found, 3));
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Balancer {
                 self.observe_brokers(cx.now, image);
             }
         }
-        if mode != BalancerMode::On || !image.supports_0_4_extensions() {
+        if mode != BalancerMode::On {
             self.planned.clear();
             return Vec::new();
         }

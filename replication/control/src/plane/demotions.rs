@@ -305,7 +305,7 @@ impl Demotions {
 
     /// Advances the probation of a demoted broker.
     fn has_passed_probation(&mut self, cx: &Context<'_>, id: BrokerId) -> bool {
-        if !cx.config.replication.is_demotion_enabled || !cx.log.image().supports_0_4_extensions() {
+        if !cx.config.replication.is_demotion_enabled {
             return true;
         }
 
@@ -333,7 +333,7 @@ impl Demotions {
         let brokers = unfenced(image).count();
         let has_room =
             unfenced(image).filter(|id| demoted.contains(id)).count() < (brokers.saturating_sub(1) / 2).max(1);
-        if brokers < 2 || !has_room || !cx.config.replication.is_demotion_enabled || !image.supports_0_4_extensions() {
+        if brokers < 2 || !has_room || !cx.config.replication.is_demotion_enabled {
             return None;
         }
 

@@ -11,7 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::{BufMut, Bytes};
-use corelog_base::io::{PEER_VERSION_MAX, PEER_VERSION_MIN};
+use corelog_base::io::PEER_VERSION_MAX;
 use corelog_metadata::controller::Rejection;
 use corelog_wire::error_code::ErrorCode;
 use rkyv::util::AlignedVec;
@@ -41,7 +41,7 @@ pub(super) enum PeerMessage {
     Request { id: u64, operation: Operation },
     /// Sent on the connection of the request.
     Response { id: u64, outcome: OperationOutcome },
-    /// To the active controller, several times a second. Since version 4, like the following ones.
+    /// To the active controller, several times a second.
     Health(HealthReport),
     /// The response to a demoted broker: it has lost its leaderships in the entries up to this offset.
     Demoted { offset: u64 },
@@ -141,7 +141,6 @@ impl PeerMessage {
     pub(super) fn exists_in(&self, version: u16) -> bool {
         match self {
             Self::BeginDrain { .. } | Self::Drained { .. } | Self::EndDrain { .. } => version >= 5,
-            Self::Health(_) | Self::Demoted { .. } | Self::Usage(_) => version >= 4,
             _ => true,
         }
     }
@@ -160,7 +159,7 @@ impl PeerMessage {
     pub(super) fn decode(frame: &[u8]) -> Result<Self, DecodeError> {
         let (version, body) = frame.split_first_chunk().ok_or(DecodeError::Malformed)?;
         let version = u16::from_le_bytes(*version);
-        if !(PEER_VERSION_MIN..=PEER_VERSION_MAX).contains(&version) {
+        if version > PEER_VERSION_MAX {
             return Err(DecodeError::Version(version));
         }
 

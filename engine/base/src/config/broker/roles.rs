@@ -1,8 +1,7 @@
 //! Settings that Kafka reads on one role, but that Corelog applies on the other.
 //!
 //! Brokers validate new topics, which Kafka's controller does, and the controller adds replicas to the internal topics, which
-//! Kafka's brokers create. So each role publishes its values as [facts](MetadataImage::fact), except for defaults. Nodes of
-//! 0.2.0 publish none. While the cluster has one with the role in question, every node uses its own values.
+//! Kafka's brokers create. So each role publishes its values as [facts](MetadataImage::fact), except for defaults.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,9 +12,6 @@ use corelog_metadata::{ACTIVE_CONTROLLER, INTER_BROKER_LISTENER_FACT, MetadataIm
 
 use super::{BrokerConfig, row};
 use crate::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
-
-/// The first peer protocol version whose nodes publish these facts.
-const FACTS_PEER_VERSION: u16 = 3;
 
 const NUM_PARTITIONS: &str = "#num.partitions";
 const REPLICATION_FACTOR: &str = "#default.replication.factor";
@@ -70,9 +66,7 @@ impl BrokerConfig {
             replication_factor: self.default_replication_factor,
             delete_topics: self.delete_topics,
         };
-        let controllers = || image.nodes().values().filter(|node| node.is_controller);
-        let is_only_controller = controllers().all(|node| node.id.0 == self.node_id);
-        if is_only_controller || controllers().any(|node| node.peer_version < FACTS_PEER_VERSION) {
+        if image.nodes().values().filter(|node| node.is_controller).all(|node| node.id.0 == self.node_id) {
             return own;
         }
 
@@ -88,7 +82,7 @@ impl BrokerConfig {
     /// Returns each internal topic with the lowest replication factor that a registered broker configures for it.
     #[must_use]
     pub fn internal_replication_factors(&self, image: &MetadataImage) -> [(&'static str, usize); 3] {
-        let publishes = |id| image.nodes().get(id).is_some_and(|node| node.peer_version >= FACTS_PEER_VERSION);
+        let publishes = |id| image.nodes().contains_key(id);
         self.internal_factors().map(|(topic, key, own)| {
             let of_broker = |id| if publishes(id) { read(image, *id, key).unwrap_or(own) } else { own };
             (topic, image.brokers().keys().map(of_broker).min().unwrap_or(own))

@@ -3,7 +3,6 @@
 use alloc::format;
 use alloc::string::String;
 
-use corelog_metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
 use super::TopicConfig;
@@ -32,21 +31,18 @@ pub struct TieringConfig {
 }
 
 impl TieringConfig {
-    /// Checks that a topic may get these settings.
+    /// Checks that a topic may change from `before` to these settings.
     ///
     /// # Errors
     /// The message of an `INVALID_CONFIG` error.
-    pub(super) fn check_change(&self, was_enabled: bool, image: &MetadataImage) -> Result<(), String> {
-        if was_enabled && !self.is_enabled && !self.deletes_on_disable {
+    pub fn check_change(&self, before: &Self) -> Result<(), String> {
+        if before.is_enabled && !self.is_enabled && !self.deletes_on_disable {
             return Err(
                 "It is invalid to disable remote storage without deleting remote data. To keep the data and stop \
                         uploading, set remote.log.copy.disable=true. To delete it, also set \
                         remote.log.delete.on.disable=true."
                     .into(),
             );
-        }
-        if self.is_enabled && !image.supports_remote_logs() {
-            return Err("Tiered storage cannot be enabled until all nodes are upgraded.".into());
         }
         Ok(())
     }

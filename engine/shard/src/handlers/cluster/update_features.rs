@@ -23,9 +23,6 @@ use crate::handlers::proposals::{Proposals, error_of, single_outcome};
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// The first peer protocol version whose nodes apply [`ELR_DISABLED`].
-const ELR_SWITCH_PEER_VERSION: u16 = 3;
-
 deny_with!(UpdateFeaturesResponse, error_message);
 
 pub(crate) fn handle(
@@ -128,8 +125,6 @@ fn validation_error(image: &MetadataImage, update: &FeatureUpdateKey<'_>) -> Opt
             .into()
     } else if feature != ELR_FEATURE {
         format!("Unsupported {feature} downgrade from {current} to {level}: it might delete metadata information")
-    } else if let Some(old) = image.nodes().values().find(|node| node.peer_version < ELR_SWITCH_PEER_VERSION) {
-        format!("Node {} must be upgraded first", old.id)
     } else {
         return None;
     };

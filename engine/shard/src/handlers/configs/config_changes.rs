@@ -11,8 +11,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::config::{
-    BrokerConfig, ClientMetricsConfig, GroupConfig, Kind, ScheduleConfig, ShareOrder, TOPIC_KEYS, broker_list_default,
-    check_group, client_metrics_list_default, group_list_default, is_tls_store_key,
+    BrokerConfig, ClientMetricsConfig, Kind, ScheduleConfig, TOPIC_KEYS, broker_list_default, check_group,
+    client_metrics_list_default, group_list_default, is_tls_store_key,
 };
 use corelog_base::limits;
 use corelog_metadata::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
@@ -188,7 +188,7 @@ fn alter_topic(
     let altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
     if let Some((_, before)) = current {
         let config = |configs| cx.config.topic_defaults.with_stored(configs).0;
-        config(&altered.configs).check_change(Some(&config(before)), cx.metadata.image()).map_err(invalid_config)?;
+        config(&altered.configs).tiering.check_change(&config(before).tiering).map_err(invalid_config)?;
 
         let target = ScheduleConfig::target_of(&altered.configs);
         if target != ScheduleConfig::target_of(before) {
@@ -325,10 +325,6 @@ fn alter_group_or_subscription(
 
     let rules = ResourceRules { config: cx.config, resource: &resource };
     let altered = controller::alter_resource_configs(image, staged.added, &resource, before, change, &rules)?;
-    let is_ordered_by_key = |configs| GroupConfig::with_overrides(cx.config, configs).share_order == ShareOrder::Key;
-    if !image.supports_0_3_extensions() && is_ordered_by_key(&altered.configs) && !is_ordered_by_key(before) {
-        return Err(invalid_config("The order by key cannot be enabled until all nodes are upgraded.".to_string()));
-    }
 
     let is_new = before.is_empty() && !altered.configs.is_empty();
     staged.added += usize::from(is_new);

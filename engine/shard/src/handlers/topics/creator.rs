@@ -209,7 +209,7 @@ pub(super) fn topic_defaults(config: &BrokerConfig, image: &MetadataImage) -> To
 fn check_configs(cx: &Context<'_>, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     match cx.config.topic_defaults.with_overrides(&overrides) {
-        Ok(config) => Ok(config.check_change(None, cx.metadata.image())?),
+        Ok(_) => Ok(()),
         Err(error) => Err(error.client_message(&overrides).into()),
     }
 }

@@ -40,8 +40,6 @@ pub(crate) fn check(
         "an internal topic can be neither a schedule nor a target"
     } else if ScheduleConfig::is_in_loop(topic, image, changed) {
         "the targets would form a loop"
-    } else if !image.supports_0_3_extensions() {
-        "scheduled delivery cannot be enabled until all nodes are upgraded"
     } else {
         return Ok(());
     };

@@ -21,7 +21,7 @@ use corelog_wire::api::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest, CreateTopicsResponse,
 };
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
-use corelog_wire::api::describe_configs::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE};
+use corelog_wire::api::describe_configs::BROKER_RESOURCE;
 use corelog_wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use corelog_wire::api::describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 use corelog_wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
@@ -74,7 +74,7 @@ impl Cluster {
             peer_port: 9093,
             is_controller: false,
             is_voter_excluded: false,
-            peer_version: 1,
+            peer_version: 4,
         }));
         cluster.apply(MetadataRecord::DefaultMinIsr(2));
         cluster
@@ -164,10 +164,7 @@ impl Cluster {
 
     /// Replaces the configs of a broker, or the cluster defaults if `name` is empty.
     fn configure(&mut self, resource_name: &str, configs: &[(&str, &str)]) -> i16 {
-        self.replace_configs(BROKER_RESOURCE, resource_name, configs)
-    }
-
-    fn replace_configs(&mut self, resource_type: i8, resource_name: &str, configs: &[(&str, &str)]) -> i16 {
+        let resource_type = BROKER_RESOURCE;
         let configs: Vec<_> =
             configs.iter().map(|(name, value)| AlterableConfig { name, value: Some(value) }).collect();
         let resources = [AlterConfigsResource { resource_type, resource_name, configs: (&configs).into() }];
@@ -193,7 +190,7 @@ impl Cluster {
 }
 
 #[test]
-fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
+fn eligible_leader_replicas_can_be_turned_off() {
     fn set_level(cluster: &mut Cluster, max_version_level: i16, upgrade_type: i8) -> ErrorCode {
         let feature = "eligible.leader.replicas.version";
         let updates = [FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() }];
@@ -205,9 +202,6 @@ fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
     let mut cluster = Cluster::new();
     cluster.create("t", &[[2, 3]]);
     cluster.fence(3);
-    assert_eq!(set_level(&mut cluster, 0, SAFE_DOWNGRADE), ErrorCode::INVALID_UPDATE_VERSION);
-    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
-    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
     assert_eq!(set_level(&mut cluster, 0, UPGRADE), ErrorCode::INVALID_UPDATE_VERSION);
     assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
 
@@ -224,34 +218,6 @@ fn eligible_leader_replicas_can_be_turned_off_once_all_nodes_are_upgraded() {
     cluster.expand_isr(&[3]);
     cluster.fence(3);
     assert_eq!(cluster.partition().elr[..], [BrokerId(3)]);
-}
-
-#[test]
-fn extensions_can_be_enabled_once_all_nodes_are_upgraded() {
-    let extensions = [
-        (TOPIC_RESOURCE, ("corelog.conditional.produce", "true")),
-        (TOPIC_RESOURCE, ("corelog.schedule.target", "target")),
-        (GROUP_RESOURCE, ("corelog.share.ordered", "KEY")),
-    ];
-    let mut cluster = Cluster::new();
-    cluster.create("t", &[[2, 3]]);
-    for (kind, config) in extensions {
-        assert_eq!(cluster.replace_configs(kind, "t", &[config]), ErrorCode::INVALID_CONFIG.0, "{config:?}");
-    }
-    // Release 0.2.0 has the order by partition.
-    assert_eq!(cluster.replace_configs(GROUP_RESOURCE, "t", &[("corelog.share.ordered", "true")]), 0);
-
-    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
-    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 3, ..node }));
-    for (kind, config) in extensions {
-        assert_eq!(cluster.replace_configs(kind, "t", &[config]), 0, "{config:?}");
-    }
-
-    let partitioner = [("corelog.key.partitioner", "crc32")];
-    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), ErrorCode::INVALID_CONFIG.0);
-    let node = cluster.host.image().nodes()[&BrokerId(2)].clone();
-    cluster.apply(MetadataRecord::RegisterNode(NodeImage { peer_version: 4, ..node }));
-    assert_eq!(cluster.replace_configs(TOPIC_RESOURCE, "t", &partitioner), 0);
 }
 
 #[test]

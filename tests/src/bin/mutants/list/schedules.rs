@@ -95,8 +95,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "partitioner-unchecked",
         breaks: "a schedule accepts a cancellation in any partition",
         file: "engine/shard/src/handlers/records/produce/partitioning.rs",
-        original: "if count == 1 ||",
-        mutated: "if MUTANT || count == 1 ||",
+        original: "if count == 1 {",
+        mutated: "if MUTANT || count == 1 {",
     },
 ];
 

@@ -35,7 +35,7 @@ pub(super) fn check(
     let topic_id = replica.topic_id();
     let index = replica.index();
     let count = image.topic_by_id(topic_id).expect("the batch was admitted").partitions().len();
-    if count == 1 || !image.supports_key_partitioners() {
+    if count == 1 {
         return None;
     }
 
