@@ -6,8 +6,7 @@ use std::sync::Arc;
 use corelog_metadata::credentials::CredentialRecord;
 use corelog_metadata::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId};
 use corelog_metadata::{
-    ACTIVE_CONTROLLER, BrokerImage, BrokerList, ImportedTopic, MetadataImage, MetadataRecord, PartitionAssignment,
-    encoding,
+    BrokerImage, BrokerList, Fact, ImportedTopic, MetadataImage, MetadataRecord, PartitionAssignment, encoding,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -16,9 +15,6 @@ use crate::Error;
 /// Names of Kafka's features.
 pub(crate) const METADATA_VERSION: &str = "metadata.version";
 pub(crate) const ELR_VERSION: &str = "eligible.leader.replicas.version";
-
-/// The fact with the feature levels that the cluster had under Kafka, as `name=level` separated by commas.
-const KAFKA_FEATURES_FACT: &str = "#kafka.features";
 
 /// The metadata of a stopped cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -179,8 +175,6 @@ impl Cluster {
             is_tiered: tiered.contains(&topic.id()),
         });
 
-        let features = image.fact(ACTIVE_CONTROLLER, KAFKA_FEATURES_FACT).unwrap_or_default().split(',');
-        let level = |(name, level): (&str, &str)| Some((name.to_owned(), level.parse().ok()?));
         Self {
             position: Position {
                 epoch: u32::try_from(image.term()).unwrap_or(u32::MAX),
@@ -189,7 +183,7 @@ impl Cluster {
             voters: voters.iter().map(|id| Voter { id: id.0, address: address(id) }).collect(),
             topics: topics.collect(),
             next_producer_id: image.next_producer_id().0,
-            kafka_features: features.filter_map(|feature| level(feature.split_once('=')?)).collect(),
+            kafka_features: image.facts().kafka_features.clone().unwrap_or_default(),
             settings: encode_settings(image),
         }
     }
@@ -220,14 +214,9 @@ impl Cluster {
             });
         }
 
-        let features: Vec<String> = self.kafka_features.iter().map(|(name, level)| format!("{name}={level}")).collect();
         let mut records = self.settings()?;
         records.push(MetadataRecord::DefaultMinIsr(min_isr));
-        records.push(MetadataRecord::PerBrokerConfig {
-            broker_id: ACTIVE_CONTROLLER,
-            key: KAFKA_FEATURES_FACT.to_owned(),
-            value: Some(features.join(",")),
-        });
+        records.push(MetadataRecord::Fact(Fact::KafkaFeatures(Some(self.kafka_features.clone()))));
 
         let Position { epoch, end_offset } = self.position;
         let position = (end_offset.saturating_add(1), u64::from(epoch) + 1);

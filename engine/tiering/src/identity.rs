@@ -10,12 +10,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::store::{StoreRequest, StoreResponse};
 use corelog_base::types::{Instant, Micros};
-use corelog_metadata::{ACTIVE_CONTROLLER, MetadataImage, MetadataRecord};
+use corelog_metadata::{Fact, MetadataImage, MetadataRecord};
 use corelog_wire::ids::TopicId;
 
 use crate::context::{Context, RETRY_DELAY};
 use crate::keys;
-use crate::requests::{IDENTITY_FACT, Owner, Requests};
+use crate::requests::{Owner, Requests};
 
 /// The change of a fact causes no event, so the metadata is checked at this interval.
 const CHECK_INTERVAL: Micros = Micros::from_millis(20);
@@ -63,11 +63,7 @@ impl IdentitySetup {
             (Self::Writing(key), _) => key,
             (_, response) => self.find_or_create(cx, response.into_names(), requests)?,
         };
-        Some(MetadataRecord::PerBrokerConfig {
-            broker_id: ACTIVE_CONTROLLER,
-            key: IDENTITY_FACT.into(),
-            value: Some(key),
-        })
+        Some(MetadataRecord::Fact(Fact::StoreIdentity(Some(key))))
     }
 
     fn find_or_create(

@@ -12,13 +12,10 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::metrics::TieringStats;
 use corelog_base::store::{StoreRequest, StoreRequestId, StoreResponse, StoreResult};
 use corelog_base::types::{Instant, Micros};
-use corelog_metadata::{ACTIVE_CONTROLLER, MetadataImage};
+use corelog_metadata::MetadataImage;
 use corelog_storage::PartitionId;
 
 use crate::context::Key;
-
-/// The [fact](MetadataImage::fact) that has the key of the store's [identity](crate::identity).
-pub(crate) const IDENTITY_FACT: &str = "#remote.storage.identity";
 
 /// How often a request other than a read is sent before it fails. Otherwise, rare errors would stop all long tasks.
 const ATTEMPTS: u32 = 3;
@@ -61,7 +58,7 @@ impl Requests {
     pub(crate) fn handle_metadata(&mut self, image: &MetadataImage) {
         if self.metadata_offset != image.offset().0 {
             self.metadata_offset = image.offset().0;
-            self.identity = image.fact(ACTIVE_CONTROLLER, IDENTITY_FACT).map(String::from);
+            self.identity.clone_from(&image.facts().store_identity);
         }
     }
 

@@ -53,9 +53,7 @@ use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, Sh
 use corelog_metadata::ids::{BrokerId, PartitionIndex, TopicId};
 use corelog_metadata::planned_change::PlannedChange;
 use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
-use corelog_metadata::{
-    INTER_BROKER_LISTENER_FACT, MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding,
-};
+use corelog_metadata::{Fact, MetadataChange, MetadataImage, MetadataRecord, NodeImage, encoding};
 use corelog_storage::repair_marker;
 use health::Health;
 use links::{Links, Route, Target};
@@ -407,14 +405,12 @@ fn shrinks_isr(records: &[MetadataRecord]) -> bool {
 }
 
 fn affects_access(record: &MetadataRecord) -> bool {
-    if let MetadataRecord::PerBrokerConfig { key, .. } = record {
-        return key == INTER_BROKER_LISTENER_FACT;
-    }
     matches!(
         record,
         MetadataRecord::Acl(_)
             | MetadataRecord::RemoveAcl(_)
             | MetadataRecord::Credential(_)
+            | MetadataRecord::Fact(Fact::InterBrokerListener(..))
             | MetadataRecord::RegisterBroker { .. }
             | MetadataRecord::UnregisterBroker { .. }
     )

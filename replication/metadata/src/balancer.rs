@@ -13,17 +13,12 @@
 //! - While a broker that is not yet lost is down or demoted, as in a rolling restart, only lost replicas are replaced.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use crate::ids::{BrokerEpoch, BrokerId, PartitionIndex, TopicId};
 use crate::planner::{self, Goal};
-use crate::{ACTIVE_CONTROLLER, MetadataImage, MetadataRecord, PartitionAssignment};
-
-/// The start of the facts that mark manually reassigned partitions. The topic id, a dot and the index follow.
-/// The value lists the brokers that the partition was moved from, as `ID:EPOCH` separated by spaces.
-const PIN_PREFIX: &str = "#pinned.";
+use crate::{Fact, MetadataImage, MetadataRecord, PartitionAssignment};
 
 /// A disk is relieved above this use, in percent, until it is below the next.
 const RELIEF_START_PERCENT: u64 = 80;
@@ -119,16 +114,11 @@ pub struct Move {
     pub reason: Reason,
 }
 
-fn pin_key((topic_id, index): Key) -> String {
-    format!("{PIN_PREFIX}{topic_id}.{}", index.0)
-}
-
 /// Returns the record that keeps the balancer from undoing an operator's reassignment to `target`, or its cancellation.
 #[must_use]
 pub fn pin(image: &MetadataImage, key: Key, target: Option<&[BrokerId]>) -> MetadataRecord {
-    let fact = pin_key(key);
-    let mut sources: BTreeSet<BrokerId> =
-        pin_sources(image, image.fact(ACTIVE_CONTROLLER, &fact).unwrap_or_default()).collect();
+    let earlier = image.facts.pins.get(&key).into_iter().flatten();
+    let mut sources = not_restarted(image, earlier);
 
     if let Some(partition) = image.partition(key.0, key.1) {
         match target {
@@ -141,40 +131,29 @@ pub fn pin(image: &MetadataImage, key: Key, target: Option<&[BrokerId]>) -> Meta
         }
     }
 
-    let entries: Vec<String> = sources.iter().map(|id| format!("{id}:{}", image.brokers()[id].epoch)).collect();
-    MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: fact, value: Some(entries.join(" ")) }
+    let sources = sources.iter().map(|id| (*id, image.brokers()[id].epoch)).collect();
+    MetadataRecord::Fact(Fact::Pin(key, Some(sources)))
 }
 
-/// Returns the brokers in the value of a pin that have not restarted since.
-fn pin_sources(image: &MetadataImage, value: &str) -> impl Iterator<Item = BrokerId> {
-    value.split(' ').filter_map(|entry| {
-        let (id, epoch) = entry.split_once(':')?;
-        let broker = image.brokers().get(&BrokerId(id.parse().ok()?))?;
-        (broker.epoch == BrokerEpoch(epoch.parse().ok()?)).then_some(broker.id)
-    })
-}
-
-/// Returns the key of each pin without its prefix, and the value.
-fn pins(image: &MetadataImage) -> impl Iterator<Item = (&str, &str)> {
-    let facts = image.per_broker_configs.range((ACTIVE_CONTROLLER, String::from(PIN_PREFIX))..);
-    let own = facts.take_while(|((id, _), _)| *id == ACTIVE_CONTROLLER);
-    own.map_while(|((_, key), value)| Some((key.strip_prefix(PIN_PREFIX)?, value.as_str())))
+/// Returns the brokers whose epoch is current.
+fn not_restarted<'a>(
+    image: &MetadataImage,
+    brokers: impl Iterator<Item = &'a (BrokerId, BrokerEpoch)>,
+) -> BTreeSet<BrokerId> {
+    let current = brokers.filter(|(id, epoch)| image.brokers().get(id).is_some_and(|broker| broker.epoch == *epoch));
+    current.map(|(id, _)| *id).collect()
 }
 
 /// Returns the pinned partitions, which may have been deleted.
 #[must_use]
 pub fn pinned(image: &MetadataImage) -> BTreeSet<Key> {
-    let parse = |name: &str| {
-        let (topic_id, index) = name.split_once('.')?;
-        Some((topic_id.parse().ok()?, PartitionIndex(index.parse().ok()?)))
-    };
-    pins(image).filter_map(|(name, _)| parse(name)).collect()
+    image.facts.pins.keys().copied().collect()
 }
 
 /// Returns the brokers from which an operator has moved a replica since their last start.
 #[must_use]
 pub fn vacated(image: &MetadataImage) -> BTreeSet<BrokerId> {
-    pins(image).flat_map(|(_, value)| pin_sources(image, value)).collect()
+    not_restarted(image, image.facts.pins.values().flatten())
 }
 
 /// Returns the number of moves that start together.
@@ -187,7 +166,7 @@ pub fn concurrency(image: &MetadataImage) -> usize {
 #[must_use]
 pub fn remove_pins(image: &MetadataImage, removes_all: bool) -> Vec<MetadataRecord> {
     let obsolete = pinned(image).into_iter().filter(|key| removes_all || image.partition(key.0, key.1).is_none());
-    let remove = |key| MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: pin_key(key), value: None };
+    let remove = |key| MetadataRecord::Fact(Fact::Pin(key, None));
     obsolete.take(crate::limits::PARTITION_CHANGES_PER_ENTRY_MAX).map(remove).collect()
 }
 

@@ -5,11 +5,12 @@
 //! bool           u8 0 or 1
 //! string, bytes  u16 length in bytes, contents
 //! option         bool, and the value if that is true
-//! list           u32 count, items
+//! list, map      u32 count, items
 //! struct, tuple  the fields in the order of their declaration
 //! enum           the tag of the variant, its fields
 //! ```
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -255,6 +256,16 @@ impl<T: Field> Field for Vec<T> {
 impl<A: smallvec::Array<Item: Field>> Field for SmallVec<A> {
     fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         write_list(self, out)
+    }
+
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        read_list(input)
+    }
+}
+
+impl<K: Field + Ord + Clone, V: Field + Clone> Field for BTreeMap<K, V> {
+    fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        Vec::from_iter(self.clone()).write(out)
     }
 
     fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {

@@ -75,6 +75,8 @@ pub enum MetadataChange {
     BrokerUnregistered(BrokerId),
     /// The remote log of a partition changed. Its topic may have been deleted.
     RemoteLogChanged(TopicId, PartitionIndex),
+    /// The demoted brokers changed. Other facts are in no delta: shards look them up in the image.
+    DemotionsChanged,
     /// ACLs were added or removed.
     AclsChanged,
     /// The cluster members changed.

@@ -1,7 +1,7 @@
 //! Demotion: a broker that runs, but is far slower than its peers or cannot reach one of them, leads no partition and is in no ISR
 //! that can do without it.
 //!
-//! A demoted broker stays registered and keeps replicating. The demotion is a [fact](MetadataImage::fact), and takes effect
+//! A demoted broker stays registered and keeps replicating. The demotion is a [`Fact`], and takes effect
 //! through ordinary leader transfers and ISR changes.
 //!
 //! Invariant: a demotion shrinks no ISR below `min.insync.replicas`, and leaves no partition without a leader. Only a follower that
@@ -12,10 +12,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::ids::{BrokerId, PartitionEpoch};
-use crate::{BrokerList, IsrChange, LeaderTransfer, MetadataImage, MetadataRecord, limits};
-
-/// The fact of a demoted broker. Its value is the reason.
-pub const DEMOTED_FACT: &str = "#demoted";
+use crate::{BrokerList, Fact, IsrChange, LeaderTransfer, MetadataImage, MetadataRecord, limits};
 
 /// The smallest ISR that slowness leaves, whatever `min.insync.replicas` allows.
 pub const ISR_MIN: usize = 2;
@@ -23,7 +20,7 @@ pub const ISR_MIN: usize = 2;
 impl MetadataImage {
     /// Iterates over the registered brokers that are demoted, each with the reason.
     pub fn demotions(&self) -> impl Iterator<Item = (BrokerId, &str)> {
-        self.brokers.keys().filter_map(|id| Some((*id, self.fact(*id, DEMOTED_FACT)?)))
+        self.brokers.keys().filter_map(|id| Some((*id, self.facts.demotions.get(id)?.as_str())))
     }
 
     /// Returns the demoted brokers.
@@ -36,7 +33,7 @@ impl MetadataImage {
 /// Returns the record that demotes a broker for `reason`, or that ends its demotion.
 #[must_use]
 pub fn set_demotion(broker_id: BrokerId, reason: Option<String>) -> MetadataRecord {
-    MetadataRecord::PerBrokerConfig { broker_id, key: DEMOTED_FACT.into(), value: reason }
+    MetadataRecord::Fact(Fact::Demotion(broker_id, reason))
 }
 
 /// Returns the records that take leaderships and ISR memberships from the `demoted` brokers, as many as fit into one entry.

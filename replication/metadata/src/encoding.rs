@@ -14,8 +14,10 @@ use alloc::vec::Vec;
 
 use crate::codec::Field;
 pub use crate::codec::{DecodeError, EncodeError};
+use crate::limits;
 use crate::record::MetadataRecord;
-use crate::{limits, v0_4};
+use crate::v0_4::facts::upgrade;
+use crate::v0_4::records::read;
 
 const FORMAT: u8 = 1;
 
@@ -69,7 +71,7 @@ pub fn decode(mut bytes: &[u8]) -> Result<Vec<MetadataRecord>, DecodeError> {
             return Err(DecodeError::TooLarge);
         }
         let length = u32::read(&mut bytes)? as usize;
-        records.push(v0_4::records::read(bytes.split_off(..length).ok_or(DecodeError::Truncated)?)?);
+        records.push(read(bytes.split_off(..length).ok_or(DecodeError::Truncated)?)?);
     }
-    if bytes.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
+    if bytes.is_empty() { Ok(upgrade(records)) } else { Err(DecodeError::TrailingBytes) }
 }

@@ -7,7 +7,7 @@
 pub enum Feature {
     /// The `ReportLogs` record, and elections that compare logs.
     LogRecovery,
-    /// Snapshots that are lists of records.
+    /// The `Fact` record, and snapshots that are lists of records.
     TypedMetadata,
 }
 

@@ -15,6 +15,7 @@ use core::ops::Bound;
 use crate::acl::Acls;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
+use crate::facts::Facts;
 use crate::feature::Feature;
 use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
@@ -28,13 +29,6 @@ pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The per-broker config that excludes a broker from new assignments (KIP-1066).
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
-/// Per-broker entries that a broker writes when it registers, and that are not configs: its static [`CORDONED_LOG_DIRS`],
-/// and its number of log directories unless that is 1.
-pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
-/// The [fact](MetadataImage::fact) that names the listener on which a broker accepts replicas, unless that is a peer listener.
-pub const INTER_BROKER_LISTENER_FACT: &str = "#inter.broker.listener.name";
-/// The id under which the [facts](MetadataImage::fact) of the active controller are stored, whichever node that is.
-pub const ACTIVE_CONTROLLER: BrokerId = BrokerId(-1);
 /// The entry of [`MetadataImage::features`] that is present while `eligible.leader.replicas.version` is 0. An entry
 /// under that name would be absent both at level 0 and in a cluster that has never changed it.
 pub const ELR_DISABLED: &str = "eligible.leader.replicas.disabled";
@@ -61,6 +55,7 @@ pub struct MetadataImage {
     pub(crate) resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     /// Client quotas. Inner maps are never empty.
     pub(crate) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
+    pub(crate) facts: Facts,
     pub(crate) acls: Acls,
     pub(crate) credentials: Credentials,
     pub(crate) remote_logs: BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>>,
@@ -164,24 +159,23 @@ impl MetadataImage {
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
         let mut configs = BTreeMap::new();
         for ((broker, key), value) in &self.per_broker_configs {
-            if *broker == id && !key.starts_with('#') {
+            if *broker == id {
                 configs.insert(key.clone(), value.clone());
             }
         }
         configs
     }
 
-    /// Returns a fact: a static setting that a node has published for the others. Facts are stored among the per-broker
-    /// configs, under keys that start with `#`.
+    /// The state that nodes have published for one another.
     #[must_use]
-    pub fn fact(&self, node: BrokerId, key: &str) -> Option<&str> {
-        self.per_broker_configs.get(&(node, key.to_string())).map(String::as_str)
+    pub fn facts(&self) -> &Facts {
+        &self.facts
     }
 
     /// Returns the endpoint at which a broker accepts replicas, unless it does so on a peer listener.
     #[must_use]
     pub fn inter_broker_endpoint(&self, id: BrokerId) -> Option<&BrokerEndpoint> {
-        self.brokers.get(&id)?.endpoint(self.fact(id, INTER_BROKER_LISTENER_FACT)?)
+        self.brokers.get(&id)?.endpoint(self.facts.inter_broker_listeners.get(&id)?)
     }
 
     /// Returns the endpoint of broker `id` for a broker whose own inter-broker listener is `listener`.
@@ -198,7 +192,7 @@ impl MetadataImage {
     /// Returns the names that the registered brokers have as their inter-broker listener.
     #[must_use]
     pub fn inter_broker_listeners(&self) -> BTreeSet<String> {
-        self.brokers.keys().filter_map(|id| self.fact(*id, INTER_BROKER_LISTENER_FACT)).map(String::from).collect()
+        self.brokers.keys().filter_map(|id| self.facts.inter_broker_listeners.get(id)).cloned().collect()
     }
 
     /// The brokers that have registered.
@@ -216,13 +210,13 @@ impl MetadataImage {
     /// Returns whether a broker must not receive new replicas, because all its log directories are cordoned.
     #[must_use]
     pub fn is_cordoned(&self, id: BrokerId) -> bool {
-        let [static_cordon_key, dir_count_key] = LOG_DIR_FACTS;
-        let get = |key: &str| self.per_broker_configs.get(&(id, key.to_string()));
-        let Some(list) = get(CORDONED_LOG_DIRS).or_else(|| get(static_cordon_key)) else { return false };
+        let dynamic = self.per_broker_configs.get(&(id, CORDONED_LOG_DIRS.to_string()));
+        let Some(list) = dynamic.or(self.facts.cordoned_log_dirs.get(&id)) else { return false };
 
         let dirs = list.split(',').map(str::trim).filter(|dir| !dir.is_empty());
         let cordoned: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
-        cordoned.contains("*") || cordoned.len() >= get(dir_count_key).and_then(|count| count.parse().ok()).unwrap_or(1)
+        cordoned.contains("*")
+            || cordoned.len() >= self.facts.log_dir_counts.get(&id).map_or(1, |count| *count as usize)
     }
 
     /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.

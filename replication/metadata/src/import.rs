@@ -38,7 +38,7 @@ impl MetadataImage {
         all.extend(records.iter().cloned().map(SnapshotRecord::Log));
         for ImportedTopic { name, id, partitions, configs } in topics {
             let partitions = partitions.into_iter().map(PartitionState).collect();
-            all.push(SnapshotRecord::Topic { name, id, partitions, configs: configs.into_iter().collect() });
+            all.push(SnapshotRecord::Topic { name, id, partitions, configs });
         }
         load(offset, term, all)
     }

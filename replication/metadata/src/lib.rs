@@ -20,6 +20,7 @@ pub mod delta;
 pub mod demotion;
 pub mod encoding;
 mod error;
+pub mod facts;
 mod feature;
 pub mod ids;
 pub mod image;
@@ -48,13 +49,10 @@ pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
+pub use facts::{BranchPoint, Fact, Facts};
 pub use feature::Feature;
-pub use image::{
-    ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
-    MetadataImage,
-};
+pub use image::{CORDONED_LOG_DIRS, ELR_DISABLED, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use import::ImportedTopic;
-pub use lineage::BranchPoint;
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 pub use record::MetadataRecord;
 pub use recovery::{LogRange, LogReport, RecoveryState};

@@ -18,6 +18,9 @@ pub const REPLICAS_WHILE_REASSIGNING_MAX: usize = 2 * REPLICAS_PER_PARTITION_MAX
 /// Maximum partitions that one entry of elections or reassignments changes.
 pub const PARTITION_CHANGES_PER_ENTRY_MAX: usize = 1000;
 
+/// Maximum offline replicas that a broker publishes. They fit into the entry of its registration.
+pub const OFFLINE_REPLICAS_MAX: usize = 10_000;
+
 /// Maximum length of a string in a record, the same as in the wire protocol.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 

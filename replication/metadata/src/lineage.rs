@@ -7,56 +7,18 @@
 //! The metadata therefore lists its *branch points*: the positions at which a controller has continued from its disk. A node
 //! that is past a branch point, and does not know it, has applied entries that the leader lacks.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::facts::{BranchPoint, Fact};
 use crate::ids::MetadataOffset;
-use crate::image::{ACTIVE_CONTROLLER, MetadataImage};
+use crate::image::MetadataImage;
 use crate::record::MetadataRecord;
-
-/// The [fact](MetadataImage::fact) that lists the branch points, oldest first.
-const BRANCH_POINTS_FACT: &str = "#branch.points";
 
 /// Older branch points are forgotten.
 const BRANCH_POINTS_MAX: usize = 32;
 
-/// A position from which another history may have continued too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BranchPoint {
-    /// The last entry before the branch.
-    pub offset: MetadataOffset,
-    /// The term of that entry.
-    pub term: u64,
-    /// Unix time in milliseconds. It tells two starts from the same backup apart.
-    pub wall_ms: i64,
-    /// Whether the quorum was forced, so that no later offset or epoch is also used by another history.
-    pub is_forced: bool,
-}
-
-impl BranchPoint {
-    fn encode(&self) -> String {
-        format!("{}:{}:{}:{}", self.offset, self.term, self.wall_ms, self.is_forced)
-    }
-
-    fn decode(text: &str) -> Option<Self> {
-        let mut fields = text.split(':');
-        Some(Self {
-            offset: MetadataOffset(fields.next()?.parse().ok()?),
-            term: fields.next()?.parse().ok()?,
-            wall_ms: fields.next()?.parse().ok()?,
-            is_forced: fields.next()?.parse().ok()?,
-        })
-    }
-}
-
-fn decode_list(list: &str) -> Vec<BranchPoint> {
-    list.split(',').filter_map(BranchPoint::decode).collect()
-}
-
 fn list_record(points: &[BranchPoint]) -> MetadataRecord {
-    let list = points.iter().map(BranchPoint::encode).collect::<Vec<_>>().join(",");
-    MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key: BRANCH_POINTS_FACT.into(), value: Some(list) }
+    MetadataRecord::Fact(Fact::BranchPoints(Some(points.to_vec())))
 }
 
 impl MetadataImage {
@@ -91,10 +53,8 @@ impl MetadataImage {
 
     /// Returns whether a log with this record lacks entries that this image has applied.
     pub(crate) fn conflicts_with_record(&self, record: &MetadataRecord) -> bool {
-        let MetadataRecord::PerBrokerConfig { broker_id: ACTIVE_CONTROLLER, key, value: Some(list) } = record else {
-            return false;
-        };
-        key == BRANCH_POINTS_FACT && self.has_bypassed_recent(decode_list(list))
+        let MetadataRecord::Fact(Fact::BranchPoints(Some(points))) = record else { return false };
+        self.has_bypassed_recent(points.clone())
     }
 
     /// Like [`Self::has_bypassed`], for a list that may be old, and have points that this image has forgotten since.
@@ -114,7 +74,7 @@ impl MetadataImage {
     /// Returns the most recent branch points, oldest first.
     #[must_use]
     pub fn branch_points(&self) -> Vec<BranchPoint> {
-        decode_list(self.fact(ACTIVE_CONTROLLER, BRANCH_POINTS_FACT).unwrap_or_default())
+        self.facts.branch_points.clone().unwrap_or_default()
     }
 
     /// Returns whether this image has gone past one of `points` on another branch.

@@ -5,8 +5,8 @@
 
 use alloc::sync::Arc;
 
+use crate::facts::BranchPoint;
 use crate::image::MetadataImage;
-use crate::lineage::BranchPoint;
 
 const OFFSETS_SKIPPED: u64 = 1 << 20;
 const TERMS_SKIPPED: u64 = 10_000;
@@ -19,7 +19,7 @@ impl MetadataImage {
     /// The result must be stored as a snapshot. Other nodes receive it as one, which replaces their logs.
     pub fn skip_lost_history(&mut self, term: u64, wall_ms: i64) {
         let point = BranchPoint { offset: self.offset, term: self.term, wall_ms, is_forced: true };
-        self.restore(&self.branch_record(point)).expect("the fact has a valid key");
+        self.restore(&self.branch_record(point)).expect("a fact always applies");
 
         // A node that has refused other forced quorums has seen their terms. Their ranges are skipped too.
         let refused = (term.saturating_sub(self.term) + TERMS_SKIPPED / 2) / TERMS_SKIPPED;

@@ -11,6 +11,7 @@ use corelog_wire::acl::AclBinding;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 use crate::codec::encoded;
 use crate::credentials::CredentialRecord;
+use crate::facts::Fact;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionIndex, ProducerId, TopicId};
 use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 use crate::recovery::LogReport;
@@ -251,6 +252,8 @@ encoded! {
         RemoveAcl(acl: Arc<AclBinding>) = (24, 1),
         /// Changes a partition's remote log.
         Remote(record: Arc<RemoteRecord>) = (32, 1),
+        /// Sets or removes a fact.
+        Fact(fact: Fact) = (33, 1),
     }
 }
 

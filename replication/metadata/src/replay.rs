@@ -16,6 +16,7 @@ use crate::broker::{BrokerImage, NodeImage};
 use crate::credentials::CredentialsUndo;
 use crate::delta::{MetadataChange, MetadataDelta};
 use crate::error::{ApplyError, check_key};
+use crate::facts::Fact;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::image::ELR_DISABLED;
 use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage};
@@ -46,6 +47,8 @@ struct UndoLog {
     remote_logs: BTreeMap<(TopicId, PartitionIndex), Option<Arc<RemoteLog>>>,
     /// Not part of the delta: shards look credentials up in the image.
     credentials: CredentialsUndo,
+    /// Undone in reverse order.
+    facts: Vec<Fact>,
 }
 
 impl UndoLog {
@@ -104,6 +107,9 @@ impl MetadataImage {
             brokers: old_values(&old.brokers, &self.brokers).collect(),
             unregistered: BTreeMap::new(),
             credentials: CredentialsUndo::default(),
+            facts: old_values(&old.facts.demotions, &self.facts.demotions)
+                .map(|(id, reason)| Fact::Demotion(id, reason))
+                .collect(),
             nodes: old_values(&old.nodes, &self.nodes).collect(),
             features: old_values(&old.features, &self.features).collect(),
             resource_configs: (old_values(&old.resource_configs, &self.resource_configs))
@@ -252,6 +258,10 @@ impl MetadataImage {
                 check_key(key)?;
                 let old = set_nested(&mut self.resource_configs, resource, key, value.clone());
                 undo.resource_configs.entry(resource.clone()).or_insert(old);
+                Ok(())
+            }
+            MetadataRecord::Fact(fact) => {
+                undo.facts.push(self.facts.replace(fact.clone()));
                 Ok(())
             }
             MetadataRecord::Remote(record) => self.change_remote_log(record, undo),
@@ -415,6 +425,9 @@ impl MetadataImage {
         for (key, old) in undo.remote_logs {
             set_or_remove(&mut self.remote_logs, &key, old);
         }
+        for fact in undo.facts.into_iter().rev() {
+            self.facts.replace(fact);
+        }
         self.credentials.roll_back(undo.credentials);
         if let Some(old) = undo.next_producer_id {
             self.next_producer_id = old;
@@ -459,6 +472,9 @@ impl MetadataImage {
                 Some(new) => changes.push(MetadataChange::BrokerRegistered(new.clone())),
                 None => changes.push(MetadataChange::BrokerUnregistered(id)),
             }
+        }
+        if undo.facts.iter().any(|old| matches!(old, Fact::Demotion(..)) && !self.facts.contains(old)) {
+            changes.push(MetadataChange::DemotionsChanged);
         }
         if undo.nodes.iter().any(|(id, old)| self.nodes.get(id) != old.as_ref()) {
             changes.push(MetadataChange::NodesChanged);

@@ -1,5 +1,6 @@
 //! Model-based tests of replay, and tests of the record and snapshot formats.
 
+mod facts;
 mod released;
 mod replicas;
 mod safety;
@@ -180,7 +181,10 @@ impl Model {
                     self.brokers.insert(broker.id, broker);
                 }
                 MetadataChange::BrokerUnregistered(id) => assert!(self.brokers.remove(&id).is_some()),
-                MetadataChange::NodesChanged | MetadataChange::AclsChanged | MetadataChange::RemoteLogChanged(..) => {}
+                MetadataChange::NodesChanged
+                | MetadataChange::DemotionsChanged
+                | MetadataChange::AclsChanged
+                | MetadataChange::RemoteLogChanged(..) => {}
                 MetadataChange::NextProducerIdRaised(next) => {
                     assert!(next.0 > self.next_producer_id);
                     self.next_producer_id = next.0;

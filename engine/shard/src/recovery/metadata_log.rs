@@ -12,10 +12,7 @@ use corelog_control::metadata::{self, LocalNode, LogOptions, MetadataError, Meta
 use corelog_control::plane::{STALE_MARKER, STALE_MESSAGE};
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
 use corelog_metadata::quorum::Membership;
-use corelog_metadata::{
-    BrokerEndpoint, BrokerImage, CORDONED_LOG_DIRS, LOG_DIR_FACTS, MetadataRecord, PreviousShutdown, controller,
-    encoding,
-};
+use corelog_metadata::{BrokerEndpoint, BrokerImage, MetadataRecord, PreviousShutdown, controller, encoding};
 use corelog_storage::journal::{Files, Journal, RecoveredJournal};
 use corelog_storage::recovery::{
     Recovery, RecoveryEvent, RecoveryPoint, StartError, data_loss, run_chain, start_error,
@@ -81,8 +78,7 @@ impl MetadataRecovery<'_> {
         let broker = self.broker_image(metadata.local(), config);
 
         let mut records = config.initial_user_records.clone();
-        records.extend(changed_facts(metadata, config));
-        records.extend(metadata.image().offline_replica_facts(&broker, &config.offline_replicas));
+        records.extend(changed_facts(metadata, config, &broker));
         if let Some(partitions) = self.storage.lost_replicas()
             && !partitions.is_empty()
             && config.has_peers()
@@ -291,26 +287,14 @@ fn unrecoverable(error: MetadataError) -> StartError {
     data_loss(format!("cannot recover directory {}: {error}", metadata::DIR))
 }
 
-/// Returns the records that bring the broker's facts up to date: [`LOG_DIR_FACTS`] and its settings.
-fn changed_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
-    let broker_id = metadata.local().id;
+/// Returns the records that bring the broker's facts up to date.
+fn changed_facts(metadata: &MetadataLog, config: &BrokerConfig, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let image = metadata.image();
 
     // A cluster may have the entries of a previous disk, which the local image lacks.
     let is_unknown = !metadata.is_sole_member() && metadata.local().last_registration(image).is_none();
-    let count = match config.log_dir_count() {
-        0 | 1 => None,
-        count => Some(format!("{count}")),
-    };
 
-    let mut facts: Vec<_> = LOG_DIR_FACTS.into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]).collect();
-    facts.extend(config.broker_facts());
-
-    let mut records = Vec::new();
-    for (key, value) in facts {
-        if is_unknown || image.fact(broker_id, key) != value.as_deref() {
-            records.push(MetadataRecord::PerBrokerConfig { broker_id, key: key.into(), value });
-        }
-    }
-    records
+    let mut facts = config.broker_facts();
+    facts.push(broker.offline_replicas_fact(&config.offline_replicas));
+    facts.into_iter().filter(|fact| is_unknown || !image.facts().contains(fact)).map(MetadataRecord::Fact).collect()
 }

@@ -250,6 +250,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::LoadShards { .. }
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::Remote(_)
+        | MetadataRecord::Fact(_)
         | MetadataRecord::ReplaceTopicConfig { .. }
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,

@@ -12,7 +12,6 @@ use corelog_base::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::Now;
 use corelog_metadata::controller::CONNECTION_CREATION_RATE;
-use corelog_metadata::demotion::DEMOTED_FACT;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
@@ -97,8 +96,7 @@ impl Shard {
 
     fn apply_delta(&mut self, now: Now, delta: &MetadataDelta, actions: &mut Vec<Action>) {
         self.record_owner_changes(now, delta, actions);
-        let is_demotion = |change: &MetadataChange| matches!(change, MetadataChange::PerBrokerConfigChanged { key, .. } if key == DEMOTED_FACT);
-        let has_demotion = delta.changes.iter().any(is_demotion);
+        let has_demotion = delta.changes.contains(&MetadataChange::DemotionsChanged);
         if has_demotion || delta.changes.iter().any(|change| matches!(change, MetadataChange::BrokerRegistered(_))) {
             self.replicas.update_demotions(self.metadata.image());
         }
@@ -106,7 +104,7 @@ impl Shard {
         // Every shard applies each change, so only one of them warns about it.
         let should_warn = self.topology.is_metadata_shard();
         let mut broker_changed = false;
-        let mut affects_all_replicas = has_demotion;
+        let mut affects_all_replicas = false;
         for change in &delta.changes {
             match change {
                 MetadataChange::TopicDeleted(topic) => self.remove_topic(now, topic, actions),
@@ -148,9 +146,9 @@ impl Shard {
                         warn_if_ignored(key, actions);
                     }
                 }
-                MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
-                    affects_all_replicas = true
-                }
+                MetadataChange::BrokerRegistered(_)
+                | MetadataChange::BrokerUnregistered(_)
+                | MetadataChange::DemotionsChanged => affects_all_replicas = true,
                 MetadataChange::RemoteLogChanged(topic_id, index) => {
                     self.replicas.tiering().handle_remote_change(*topic_id, *index);
                     if let Some(topic) = self.metadata.image().topic_by_id(*topic_id).cloned() {
@@ -289,8 +287,7 @@ fn warn_if_message_bytes_capped(topic: &TopicImage, config: &TopicConfig, action
 
 /// Warns about a dynamic broker config that is accepted but ignored.
 fn warn_if_ignored(key: &str, actions: &mut Vec<Action>) {
-    // Nodes publish their facts under keys that start with `#`.
-    if is_ignored(key) && !key.starts_with('#') {
+    if is_ignored(key) {
         let message = format!("broker config {key} is unknown, or has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }

@@ -23,7 +23,9 @@ use corelog_metadata::quorum::{
     Committed, HardState, LogEntry, Membership, MembershipChange, MembershipError, MessageError, ProposalId,
     ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered, Snapshot, SnapshotMeta,
 };
-use corelog_metadata::{ApplyError, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot};
+use corelog_metadata::{
+    ApplyError, Feature, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot, v0_4,
+};
 use corelog_storage::ab_file::Slot;
 use corelog_storage::journal::{Durability, EntryKind, Journal, NewEntry};
 
@@ -159,6 +161,8 @@ pub struct MetadataLog {
     /// The first journal file that the newest snapshot needs. Initially the last file of the previous incarnation.
     first_ordinal: u64,
     is_snapshot_requested: bool,
+    /// Whether the stored log may be in the formats of [`v0_4`]. A snapshot replaces it once all nodes are upgraded.
+    has_old_formats: bool,
     snapshot: Option<SnapshotInFlight>,
     /// Closes the file of a snapshot that failed.
     closing: Option<OpId>,
@@ -210,6 +214,7 @@ impl MetadataLog {
             snapshot_offset: image.offset(),
             first_ordinal: journal.next_ordinal().saturating_sub(1),
             is_snapshot_requested: false,
+            has_old_formats: false,
             snapshot: None,
             closing: None,
             updates: VecDeque::new(),
@@ -331,6 +336,7 @@ impl MetadataLog {
 
     /// Proposes records if this node is the leader and the journal has room.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
+        let records = if self.image.supports(Feature::TypedMetadata) { records } else { &v0_4::downgrade(records) };
         let len = encoding::encode(records).map_err(ProposeError::Unencodable)?.len() + ENTRY_OVERHEAD;
         if len > self.journal.geometry().payload_max() {
             return Err(ProposeError::Unencodable(EncodeError::TooLarge));
@@ -440,6 +446,7 @@ impl MetadataLog {
         }
 
         for entry in self.quorum.take_committed() {
+            self.has_old_formats |= !self.image.supports(Feature::TypedMetadata);
             let mut delta = self.image.apply(entry.offset, entry.term, &entry.records);
             let mut partitions = PartitionChanges::default();
             // The control plane needs no topics, and holding them would make the next change copy them.
@@ -548,7 +555,10 @@ impl MetadataLog {
         let can_release = self.journal.newest_ordinal() > Some(self.first_ordinal) && used >= 2;
         let needs_files =
             can_release && (used * 2 > max || self.is_snapshot_requested || self.journal.is_low_on_files());
-        let needs_compaction = self.quorum.snapshot_due() && self.image.offset() > self.snapshot_offset;
+        let needs_upgrade =
+            self.has_old_formats && self.unapplied.is_empty() && self.image.supports(Feature::TypedMetadata);
+        let needs_compaction =
+            (self.quorum.snapshot_due() || needs_upgrade) && self.image.offset() > self.snapshot_offset;
         (needs_files || needs_compaction) && self.hard_state.is_some() && self.image.offset() >= self.snapshot_offset
     }
 
@@ -563,6 +573,7 @@ impl MetadataLog {
 
         self.generation += 1;
         self.is_snapshot_requested = false;
+        self.has_old_formats = false;
         self.snapshot_offset = meta.offset;
         self.first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
 

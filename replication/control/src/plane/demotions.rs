@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::balance_leaders;
-use corelog_metadata::demotion::{DEMOTED_FACT, evacuate, set_demotion};
+use corelog_metadata::demotion::{evacuate, set_demotion};
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::{MetadataImage, MetadataRecord};
 
@@ -131,7 +131,7 @@ impl Demotions {
 
     /// Returns the offset that a demoted broker must apply to know its successors.
     pub(super) fn evacuated_at(&self, image: &MetadataImage, broker: BrokerId) -> Option<MetadataOffset> {
-        image.fact(broker, DEMOTED_FACT).and(self.evacuated_at)
+        image.facts().demotions.get(&broker).and(self.evacuated_at)
     }
 
     /// Returns the latency that a node has last reported.

@@ -235,10 +235,7 @@ impl Links {
             return false;
         };
 
-        if !message.exists_in(link.peer.version) {
-            return false;
-        }
-
+        let Some(message) = message.for_version(link.peer.version) else { return false };
         let frame = message.encode(link.peer.version);
         link.unsent_bytes += frame.len();
         link.last_sent = now;

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use corelog_base::io::PEER_VERSION_MAX;
 use corelog_metadata::controller::Rejection;
+use corelog_metadata::v0_4;
 use corelog_wire::error_code::ErrorCode;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -137,12 +138,18 @@ pub(super) enum DecodeError {
 }
 
 impl PeerMessage {
-    /// Returns whether a node with this version of the peer protocol can decode the message.
-    pub(super) fn exists_in(&self, version: u16) -> bool {
-        match self {
-            Self::BeginDrain { .. } | Self::Drained { .. } | Self::EndDrain { .. } => version >= 5,
-            _ => true,
+    /// Returns the message as a node with this version of the peer protocol understands it, or `None` if it has no such message.
+    pub(super) fn for_version(mut self, version: u16) -> Option<Self> {
+        if version == PEER_VERSION_MAX {
+            return Some(self);
         }
+        match &mut self {
+            Self::BeginDrain { .. } | Self::Drained { .. } | Self::EndDrain { .. } => return None,
+            Self::Heartbeat(Heartbeat { registration: Some(batch), .. })
+            | Self::Request { operation: Operation::Propose(batch), .. } => v0_4::downgrade_batch(batch),
+            _ => {}
+        }
+        Some(self)
     }
 
     /// Encodes a frame, including its length prefix.

@@ -1,5 +1,6 @@
 //! The records that rebuild an image.
 
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,7 +28,7 @@ encoded! {
             name: String,
             id: TopicId,
             partitions: Vec<PartitionState>,
-            configs: Vec<(String, String)>,
+            configs: BTreeMap<String, String>,
         } = 5,
     }
 }
@@ -84,7 +85,7 @@ pub(crate) fn records_of(image: &MetadataImage) -> Vec<SnapshotRecord> {
             name: topic.name.to_string(),
             id: topic.id,
             partitions: topic.partitions.iter().cloned().map(PartitionState).collect(),
-            configs: topic.configs.clone().into_iter().collect(),
+            configs: topic.configs.clone(),
         });
     }
     records
@@ -114,6 +115,7 @@ pub(crate) fn log_records(image: &MetadataImage) -> Vec<MetadataRecord> {
         }
     }
 
+    records.extend(image.facts.clone().into_list().into_iter().map(MetadataRecord::Fact));
     records.extend(image.acls.iter().cloned().map(MetadataRecord::Acl));
     records.extend(image.credentials.records().map(MetadataRecord::Credential));
     for (&(topic_id, partition), log) in &image.remote_logs {
@@ -172,7 +174,7 @@ fn load_record(image: &mut MetadataImage, record: SnapshotRecord) -> Result<(), 
                 return Err(ApplyError::TopicIdExists(id));
             }
             let partitions = partitions.into_iter().map(|state| state.0).collect();
-            image.insert_topic(Arc::new(TopicImage::new(&name, id, partitions, configs.into_iter().collect())?));
+            image.insert_topic(Arc::new(TopicImage::new(&name, id, partitions, configs)?));
         }
     }
     Ok(())

@@ -79,6 +79,7 @@ fn released_encodings_are_unchanged() {
         assert_eq!(encoding::decode(&bytes), Ok(batch));
         samples.push((label, bytes));
     }
+    samples.push(("facts", encoding::encode(&super::facts::every_fact()).unwrap()));
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
 }
 

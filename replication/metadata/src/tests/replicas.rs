@@ -414,9 +414,8 @@ fn replica_in_an_offline_directory_is_not_elected() {
     let restart = |cluster: &mut Cluster, id, offline: &[((TopicId, i32), u64)]| {
         let known = cluster.broker(id);
         let broker = BrokerImage { incarnation: Incarnation(known.incarnation.0 + 1), ..known };
-        let mut records = cluster.image.offline_replica_facts(&broker, &offline.iter().copied().collect());
-        records.push(broker.registration(DURABLE_CRASH));
-        cluster.apply(&records);
+        let fact = broker.offline_replicas_fact(&offline.iter().copied().collect());
+        cluster.apply(&[MetadataRecord::Fact(fact), broker.registration(DURABLE_CRASH)]);
     };
     let mut cluster = cluster(&[1, 2], 1);
     cluster.fence(&[1, 2]);

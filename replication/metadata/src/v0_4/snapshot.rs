@@ -10,6 +10,7 @@ use rkyv::rancor::Error;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::facts::{downgrade, upgrade};
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::encoding;
 use crate::ids::{
@@ -127,7 +128,8 @@ pub(crate) fn write(image: &MetadataImage) -> Vec<u8> {
         next_producer_id: image.next_producer_id().0,
         ..Snapshot::default()
     };
-    let mut records: Vec<_> = log_records(image).into_iter().filter_map(|record| snapshot.store(record)).collect();
+    let mut records: Vec<_> =
+        downgrade(&log_records(image)).into_iter().filter_map(|record| snapshot.store(record)).collect();
     for topic in image.topics.values() {
         for moved in topic.partitions().iter().filter(|partition| !partition.shards.is_empty()) {
             let shards = moved.shards.clone();
@@ -158,7 +160,7 @@ pub(crate) fn read(format: u32, bytes: &[u8]) -> Option<((u64, u64), Vec<Snapsho
         (snapshot, cluster, Vec::new())
     };
 
-    let mut log = snapshot.take_records();
+    let mut log = upgrade(snapshot.take_records());
     log.extend(cluster.nodes.into_iter().map(|node| MetadataRecord::RegisterNode(node.into_image())));
     let mut moved = BTreeMap::new();
     for batch in batches {
@@ -187,7 +189,12 @@ pub(crate) fn read(format: u32, bytes: &[u8]) -> Option<((u64, u64), Vec<Snapsho
             partition.shards = moved.remove(&(id, index)).unwrap_or_default();
             partitions.push(PartitionState(partition));
         }
-        records.push(SnapshotRecord::Topic { name, id: TopicId(id), partitions, configs });
+        records.push(SnapshotRecord::Topic {
+            name,
+            id: TopicId(id),
+            partitions,
+            configs: configs.into_iter().collect(),
+        });
     }
     Some(((snapshot.offset, snapshot.term), records))
 }
