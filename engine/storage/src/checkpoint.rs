@@ -28,10 +28,8 @@ use crate::log::producer_state::{AppendedBatch, BATCHES_KEPT, LastWrite, Produce
 use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 
 /// Magic number and format version of the checkpoint file.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 5, oldest: 3, name: "checkpoint" };
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 5, oldest: 4, name: "checkpoint" };
 
-/// The last format version without [`TransactionsCheckpoint`].
-const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 /// The last format version without a backlog. Truncate, reset, create and drop entries have none, so they keep it.
 const VERSION_WITHOUT_BACKLOG: u16 = 4;
 
@@ -271,17 +269,8 @@ impl PartitionCheckpoint {
     /// # Errors
     /// The archive is malformed or inconsistent.
     pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
-        // Version 3 has no version byte. The length of an archive is always even.
-        let decoded = match payload.split_last() {
-            Some((&version, body)) if !payload.len().is_multiple_of(2) => {
-                if u16::from(version) != VERSION_WITHOUT_BACKLOG {
-                    return Err(CheckpointError::Malformed);
-                }
-                rkyv::from_bytes(&aligned(body))
-            }
-            _ => rkyv::from_bytes::<Self, rancor::Error>(&aligned(payload)).map(|state| Extended(state, Vec::new())),
-        };
-
+        let body = payload.strip_suffix(&[VERSION_WITHOUT_BACKLOG as u8]).ok_or(CheckpointError::Malformed)?;
+        let decoded = rkyv::from_bytes::<Extended<Self>, rancor::Error>(&aligned(body));
         let Extended(mut state, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
         complete(core::slice::from_mut(&mut state), transactions)?;
         Ok(state)
@@ -588,7 +577,6 @@ impl Checkpoint {
         let body = aligned(&slot.content);
         let without_backlog = |extended| (extended, BacklogCheckpoint::default());
         let decoded: Result<(Extended<Self>, BacklogCheckpoint), rancor::Error> = match slot.version {
-            VERSION_WITHOUT_TRANSACTIONS => rkyv::from_bytes(&body).map(|it| without_backlog(Extended(it, Vec::new()))),
             VERSION_WITHOUT_BACKLOG => rkyv::from_bytes(&body).map(without_backlog),
             _ => rkyv::from_bytes(&body),
         };
@@ -720,12 +708,9 @@ mod tests {
     }
 
     #[test]
-    fn journal_payloads_of_both_versions_decode() {
+    fn journal_payload_round_trips() {
         let state = sample().partitions.remove(0);
         assert_eq!(PartitionCheckpoint::decode(&state.encode()).as_ref(), Ok(&state));
-        let old = rkyv::to_bytes::<rancor::Error>(&state).unwrap();
-        let transactions = TransactionsCheckpoint::default();
-        assert_eq!(PartitionCheckpoint::decode(&old), Ok(PartitionCheckpoint { transactions, ..state }));
     }
 
     #[test]

@@ -24,7 +24,6 @@ pub mod format;
 pub mod fragments;
 pub mod inspect;
 mod reader;
-pub mod reference;
 mod ring;
 pub mod scan;
 pub(crate) mod search;

@@ -45,7 +45,7 @@ use crate::scrub::Integrity;
 use crate::submit::Io;
 use crate::tail_cache::{TailAccounts, TailCache};
 use crate::truncation::{Change, TruncationContext, Truncations};
-use crate::writeback::{StoreStatus, WriteBack, WriteBackContext, carry_batch};
+use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
     AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
     Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, Reserve, Slices, StorageError,
@@ -1287,22 +1287,6 @@ impl LogStore {
     pub(crate) fn write_log_start(&mut self, id: PartitionId) {
         let partition = &self.partitions[id];
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
-    }
-
-    /// Journals the replayed batches that release 0.3.0 wrote only to their segment, given their base offsets. Returns false
-    /// if the journal is full.
-    #[must_use]
-    pub(crate) fn journal_referenced(&mut self, id: PartitionId, base_offsets: &[Offset]) -> bool {
-        let log = &mut self.partitions[id];
-        let batches: Vec<_> =
-            log.unflushed().filter(|batch| base_offsets.contains(&batch.base_offset)).copied().collect();
-        for batch in batches {
-            if !self.journal.has_reserve(batch.size as usize) {
-                return false;
-            }
-            carry_batch(log, &batch, &mut self.journal);
-        }
-        true
     }
 
     /// Starts a write-back pass, which ends in a checkpoint.

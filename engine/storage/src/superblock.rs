@@ -23,10 +23,8 @@ use crate::paths::TOPICS;
 /// Raise it with every incompatible change to any file. The superblock is read first, so an incompatible directory is
 /// rejected before anything in it is modified.
 pub const VERSION: u16 = 6;
-/// The version of release 0.3.0, whose journals may have references.
-const VERSION_WITH_REFERENCES: u16 = 4;
-/// The oldest version that is read. The first start upgrades it.
-const VERSION_OLDEST: u16 = 3;
+/// The version of the previous release, which is the oldest that is read. The first start upgrades it.
+const VERSION_OLDEST: u16 = 5;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
 /// Minimum block size in bytes.
@@ -106,6 +104,11 @@ pub enum SuperblockError {
     Io(#[from] IoError),
     #[error("{path}: {}; use the Corelog version that wrote it, or a new data directory", DecodeError::Version(*.found))]
     Version { path: &'static str, found: u16 },
+    #[error(
+        "the data directory has formats of a release before 0.4.0; nothing was changed: start Corelog 0.4.0 on it, stop that \
+         with SIGTERM, and then upgrade"
+    )]
+    Outdated,
     #[error("neither {} nor {} is valid; restore one from a backup or use another data directory", PATHS[0], PATHS[1])]
     Corrupt,
     #[error("found '{beside}' but no superblock; restore {} or use another data directory", PATHS[0])]
@@ -124,7 +127,7 @@ pub struct Superblock {
     contents: Contents,
     /// Index of the invalid or older copy, which is written first.
     first: usize,
-    /// Whether release 0.3.0 wrote the copy that was read.
+    /// Whether release 0.4.0 wrote the copy that was read.
     may_have_references: bool,
     /// Warning to log if one copy was invalid.
     pub repaired: Option<String>,
@@ -142,11 +145,12 @@ impl Superblock {
                 // Left by an interrupted creation.
                 Some(_) if bytes.as_deref().is_some_and(is_blank) => CopyState::Absent,
                 Some(Ok(contents)) => CopyState::Good(contents),
+                Some(Err(DecodeError::Version(..VERSION_OLDEST))) => return Err(SuperblockError::Outdated),
                 Some(Err(DecodeError::Version(found))) => return Err(SuperblockError::Version { path, found }),
                 Some(Err(DecodeError::Corrupt)) => CopyState::Bad,
             };
             if let (CopyState::Good(_), Some(bytes)) = (&copy, &bytes) {
-                may_have_references &= u16::from_le_bytes(at(bytes, 8)) == VERSION_WITH_REFERENCES;
+                may_have_references &= u16::from_le_bytes(at(bytes, 8)) == VERSION_OLDEST;
             }
             copies.push(copy);
         }
@@ -206,7 +210,7 @@ impl Superblock {
         &self.contents
     }
 
-    /// Returns whether release 0.3.0 was the last to run on the directory, and did not shut down cleanly.
+    /// Returns whether release 0.4.0 was the last to run on the directory, and did not shut down cleanly.
     pub(crate) fn may_have_incomplete_references(&self) -> bool {
         self.may_have_references && !self.contents.clean
     }
@@ -506,7 +510,7 @@ mod tests {
 
     #[test]
     fn rejects_older_and_newer_versions() {
-        for version in [1, 2, VERSION + 1] {
+        for version in [1, VERSION_OLDEST - 1, VERSION + 1] {
             let mut bytes = contents().encode();
             put(&mut bytes, 8, version.to_le_bytes());
             let crc = crc32c::crc32c(&bytes[8..]);

@@ -1248,7 +1248,7 @@ fn pass_bytes(tail_bytes: usize, checkpoint_len: usize) -> u64 {
 }
 
 /// Appends an unflushed batch to the journal again, which must have room for it.
-pub(crate) fn carry_batch(log: &mut PartitionLog, batch: &Batch, journal: &mut Journal) -> EntryLocation {
+fn carry_batch(log: &mut PartitionLog, batch: &Batch, journal: &mut Journal) -> EntryLocation {
     // Replay accepts an offset gap only before a sparse entry.
     let has_gaps = log.segments[log.segment_of(batch.segment)].has_gaps;
     let entry = NewEntry {

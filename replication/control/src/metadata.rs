@@ -26,7 +26,7 @@ pub use operation::{MemberStatus, Operation, QuorumStatus};
 pub use stored::{RecoveredLog, write_first_snapshot};
 
 /// The snapshot file's magic and format version.
-pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 2, oldest: 1, name: "snapshot" };
+pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 2, oldest: 2, name: "snapshot" };
 
 /// Bytes preallocated for each snapshot slot.
 pub const SNAPSHOT_RESERVED_BYTES: u64 = 1 << 20;

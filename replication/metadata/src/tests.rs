@@ -742,6 +742,13 @@ fn offset_gap_panics() {
 }
 
 #[test]
+fn rejects_snapshot_with_a_term_and_no_entries() {
+    let mut image = MetadataImage::default();
+    image.term = 1;
+    assert!(matches!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Err(SnapshotError::Inconsistent(_))));
+}
+
+#[test]
 fn rejects_inconsistent_snapshot() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("aaaaaaaaaaaaaaaa", 1, 1), topic("bbbbbbbbbbbbbbbb", 2, 1)]).expect("topics are created");

@@ -50,6 +50,11 @@ impl Files {
         let mut files = Vec::new();
         read_recursively(&formats.join(name), "", &mut files);
         files.sort();
+
+        // The preallocated rest of a metadata snapshot would be copied for every input.
+        for (_, content) in files.iter_mut().filter(|(path, _)| path.starts_with("metadata/snapshot-")) {
+            content.truncate(BLOCK);
+        }
         Self::new(files)
     }
 

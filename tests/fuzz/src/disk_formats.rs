@@ -11,10 +11,8 @@ use corelog_metadata::{Feature, MetadataImage, MetadataRecord, PartitionAssignme
 use corelog_storage::PartitionId;
 use corelog_storage::ab_file::Slot;
 use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
-use corelog_storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_storage::journal::inspect::{Part, inspect};
-use corelog_storage::journal::reference::Reference;
-use corelog_storage::journal::{EntryHeader, EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
+use corelog_storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
 use corelog_storage::log::index::SegmentIndex;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::log::producer_snapshot;
@@ -28,7 +26,7 @@ use crate::node;
 /// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
     static DIRS: LazyLock<Vec<Files>> =
-        LazyLock::new(|| ["v3-killed", "v3-stopped", "v4-placed"].map(Files::from_fixture).into());
+        LazyLock::new(|| ["v5-killed", "v5-stopped", "v5-backlog"].map(Files::from_fixture).into());
     let Some((mode, edits)) = input.split_first() else { return };
     let mut files = DIRS[usize::from(mode % 4).min(2)].clone();
     files.edit(edits);
@@ -105,22 +103,6 @@ pub fn journal_file(input: &[u8]) {
     inspect(input, 512).iter().for_each(|part| drop(part.to_string()));
     seal(&mut files);
     inspect(&files[0].1, 512).iter().for_each(|part| drop(part.to_string()));
-}
-
-/// Decodes a reference entry, whose header gets a valid checksum. Its batches must be adjacent and cover the written range.
-pub fn journal_reference(input: &[u8]) {
-    let Some((header, payload)) = input.split_at_checked(ENTRY_HEADER_LEN) else { return };
-    let sealed = [&crc32c::crc32c(&header[4..]).to_le_bytes(), &header[4..]].concat();
-    let Ok(header) = EntryHeader::decode(&sealed) else { return };
-    let Some(reference) = Reference::decode(&header, Bytes::copy_from_slice(payload), BLOCK) else { return };
-
-    let mut end = reference.batches[0].position;
-    assert!(reference.written.contains(&end));
-    for batch in &reference.batches {
-        assert_eq!(batch.position, end);
-        end = batch.end();
-    }
-    assert!(end - reference.written.end < BLOCK as u64);
 }
 
 /// Decodes a checkpoint, restores each partition from it and checks that it round-trips.
@@ -256,8 +238,12 @@ pub fn segment_index(input: &[u8]) {
 
 /// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
-    let mut seeds = Vec::new();
-    for dir in ["v2-journal", "v5-journal", "v3-killed", "v3-stopped", "v4-placed"] {
+    let previous = include_bytes!("../../../replication/metadata/fixtures/snapshot-5").to_vec();
+    let mut seeds = vec![
+        ("metadata_snapshot", "previous".to_owned(), previous),
+        ("metadata_snapshot", "current".to_owned(), snapshot::to_bytes(&image())),
+    ];
+    for dir in ["v2-journal", "v5-journal", "v5-killed", "v5-stopped", "v5-backlog"] {
         for (path, content) in Files::from_fixture(dir).files {
             let name = format!("{dir}-{}", path.replace('/', "-"));
             // The payload of an A/B file.
@@ -268,12 +254,10 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
                 "checkpoint-a" | "checkpoint-b" if content.starts_with(b"CLCP") => {
                     seeds.push(("checkpoint", name, body()));
                 }
-                "snapshot-a" | "snapshot-b" => seeds.push(("metadata_snapshot", name, body())),
                 "snapshot" => seeds.push(("producer_snapshot", name, content[6..].to_vec())),
                 "index" | "timeindex" => seeds.push(("segment_index", name, [&[255], &content[..]].concat())),
                 file if file.starts_with("journal-") => {
                     seeds.extend(metadata_seeds(&name, &content));
-                    seeds.extend(reference_seeds(&name, &content));
                     // Two commits are enough to exercise chaining.
                     seeds.push(("journal_file", name, content[..12_288].to_vec()));
                 }
@@ -286,20 +270,6 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         seeds.push(("data_directory", format!("{mode}"), [&[mode], &edits[..]].concat()));
         seeds.push(("kafka_directory", format!("{mode}"), [&[mode], &edits[..]].concat()));
         seeds.push(("journal", format!("{mode}"), [&[mode], &edits[..]].concat()));
-    }
-    seeds
-}
-
-/// Extracts the reference entries of a journal file.
-fn reference_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<u8>)> {
-    let mut seeds = Vec::new();
-    for part in inspect(content, BLOCK) {
-        if let Part::Entry(at, header) = part
-            && header.kind == EntryKind::Reference
-        {
-            let entry = &content[at as usize - ENTRY_HEADER_LEN..at as usize + header.payload_len as usize];
-            seeds.push(("journal_reference", format!("{name}-{at}"), entry.to_vec()));
-        }
     }
     seeds
 }

@@ -15,7 +15,7 @@ const REQUESTS_MAX: usize = 100;
 
 /// Runs a script.
 pub fn play(script: &[u8]) {
-    static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v3-stopped").files));
+    static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v5-stopped").files));
     thread_local! {
         static REQUESTS: Vec<Entry> =
             entries().into_iter().filter(|entry| entry.is_request).collect();

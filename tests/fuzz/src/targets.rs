@@ -11,7 +11,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 33] = [
+const TARGETS: [(&str, TargetFn); 32] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -23,7 +23,6 @@ const TARGETS: [(&str, TargetFn); 33] = [
     ("jaas", sasl::jaas),
     ("journal", disk_formats::journal),
     ("journal_file", disk_formats::journal_file),
-    ("journal_reference", disk_formats::journal_reference),
     ("kafka_directory", disk_formats::kafka_directory),
     ("key_store", tls::key_store),
     ("metadata_log", disk_formats::metadata_log),

@@ -30,8 +30,6 @@ const PLAIN: (TopicId, &str) = (TopicId([1; 16]), "plain");
 const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
-/// The fixtures of earlier formats, oldest first.
-const OLD_FIXTURES: [&str; 2] = ["v3-stopped", "v3-killed"];
 const CURRENT_FIXTURES: [&str; 2] = ["v5-stopped", "v5-killed"];
 
 fn config() -> BrokerConfig {
@@ -261,7 +259,7 @@ fn current_format_round_trips() {
 
 #[test]
 fn fixtures_open() {
-    for name in OLD_FIXTURES.into_iter().chain(CURRENT_FIXTURES) {
+    for name in CURRENT_FIXTURES {
         verify(load_fixture(name));
     }
 }

@@ -1,11 +1,11 @@
-//! Compatibility with the data directories of every release, and refusal of those of a later one.
+//! Compatibility with the data directories of the previous release, and refusal of earlier and later ones.
 //!
 //! A fixture holds three nodes that ran [`write`] twice. The first round ended with a clean shutdown, so it is in segments,
 //! checkpoints and metadata snapshots. The second ended with SIGKILL, so it is only in the journals and metadata logs.
 
 use super::cluster::{Cluster, WAIT_MAX, rows};
 use super::transactions::Producer;
-use corelog_harness::broker::{ANY_PORT, Options, new_work_dir};
+use corelog_harness::broker::{ANY_PORT, Options, new_work_dir, previous_binary};
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::{formats, poll};
 use std::collections::BTreeMap;
@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const ARCHIVE: &str = "cluster.tar.gz";
+/// The number of recorded releases before the previous one.
+const OUTDATED: usize = 2;
 const ROUNDS: [&str; 2] = ["stopped", "killed"];
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
@@ -27,7 +29,11 @@ fn options() -> Options {
 }
 
 fn start(dir: &Path) -> (Nodes, Cluster) {
-    let mut nodes = Nodes::new(3, options());
+    start_with(dir, options())
+}
+
+fn start_with(dir: &Path, options: Options) -> (Nodes, Cluster) {
+    let mut nodes = Nodes::new(3, options);
     (1..=3).for_each(|id| nodes.spawn(id, nodes.options(id).data_dir(&dir.join(format!("node-{id}")))));
     nodes.wait_ready();
     let cli = Cluster { bootstrap: nodes.bootstrap(), broker: None };
@@ -156,21 +162,50 @@ fn released_clusters_start_with_their_data() {
     if let Some(release) = formats::recording() {
         record(&release.join(ARCHIVE));
     }
-    for archive in formats::released(ARCHIVE) {
-        let dir = unpack(&archive);
-        let (nodes, cli) = start(dir.path());
-        verify(&cli);
-        run(&cli, "produce orders -p 1", "new\n");
-        assert_eq!(run(&cli, "consume orders -p 1 --from 40 --count 1", ""), "new\n");
-        let mut producer = Producer::new(&cli, "payments");
-        producer.write("new");
-        producer.end(true);
-        await_output(&cli, "consume payments --exit", |out| out.ends_with("killed committed\nnew\n"));
-        // A node that cannot read its data refetches it from the others, which would hide the incompatibility.
-        for id in nodes.ids() {
-            let log = nodes.node(id).stderr();
-            assert!(!["corrupt", "repair", "ERROR"].iter().any(|word| log.contains(word)), "node {id}: {log}");
+    for archive in &formats::released(ARCHIVE)[OUTDATED..] {
+        start_and_verify(unpack(archive).path());
+    }
+}
+
+#[test]
+fn outdated_directories_are_refused_untouched() {
+    for archive in &formats::released(ARCHIVE)[..OUTDATED] {
+        let dir = unpack(archive);
+        let node = dir.path().join("node-1");
+        let before = files(&node);
+        for options in [options(), options().argument("--peer-listen=127.0.0.1:0").argument("--accept-loss")] {
+            let failure = options.data_dir(&node).try_start(new_work_dir(), ANY_PORT).err().expect("the start fails");
+            assert!(failure.stderr.contains("start Corelog 0.4.0 on it"), "{failure:?}");
+            assert!(files(&node) == before, "{:?}", files(&node).keys());
         }
+    }
+}
+
+/// The previous release leaves some older formats in place.
+#[test]
+#[ignore = "long tier"]
+fn outdated_directories_are_upgraded_through_the_previous_release() {
+    for archive in &formats::released(ARCHIVE)[..OUTDATED] {
+        let dir = unpack(archive);
+        let (mut nodes, _) = start_with(dir.path(), options().binary(&previous_binary()));
+        (1..=3).for_each(|id| assert!(nodes.node_mut(id).stop().success()));
+        start_and_verify(dir.path());
+    }
+}
+
+fn start_and_verify(dir: &Path) {
+    let (nodes, cli) = start(dir);
+    verify(&cli);
+    run(&cli, "produce orders -p 1", "new\n");
+    assert_eq!(run(&cli, "consume orders -p 1 --from 40 --count 1", ""), "new\n");
+    let mut producer = Producer::new(&cli, "payments");
+    producer.write("new");
+    producer.end(true);
+    await_output(&cli, "consume payments --exit", |out| out.ends_with("killed committed\nnew\n"));
+    // A node that cannot read its data refetches it from the others, which would hide the incompatibility.
+    for id in nodes.ids() {
+        let log = nodes.node(id).stderr();
+        assert!(!["corrupt", "repair", "ERROR"].iter().any(|word| log.contains(word)), "node {id}: {log}");
     }
 }
 

@@ -107,7 +107,7 @@ pub enum EntryKind {
     FirstSparseFragment,
     /// The next bytes of a split batch. The batch's length field tells which fragment is the last.
     NextFragment,
-    /// Only from release 0.3.0: record batches that the commit wrote to their segment. See [`super::reference`].
+    /// Only from release 0.3.0: record batches that the commit wrote to their segment.
     Reference,
     /// Only from release 0.3.0: the partition's earlier entries are void from the base offset on. No payload.
     LogEnd,

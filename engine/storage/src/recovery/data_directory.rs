@@ -99,7 +99,7 @@ impl DataDirectory {
     /// `ids` has the allocator of each shard.
     ///
     /// # Errors
-    /// Another process uses the directory, only a part of it was restored from a backup, release 0.3.0 must recover it first,
+    /// Another process uses the directory, only a part of it was restored from a backup, release 0.4.0 must recover it first,
     /// or an I/O error.
     pub fn lock(
         &mut self,

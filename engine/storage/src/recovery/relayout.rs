@@ -272,13 +272,10 @@ impl Flusher<'_> {
         journal: &RecoveredJournal,
         mut p: PartitionLog,
     ) -> Result<(), StartError> {
-        let referenced = replay.restore(&mut p, recovery)?;
+        replay.restore(&mut p, recovery)?;
         self.unclaimed.claim(recovery, &mut p)?;
 
-        // Batches that release 0.3.0 has referenced are only in the segment, beyond the written point.
-        if referenced.is_empty() {
-            self.rollback.extend(rollback(&p, &mut recovery.ids));
-        }
+        self.rollback.extend(rollback(&p, &mut recovery.ids));
 
         let is_intact = flush(recovery.disk, &mut p, journal, self.block, &mut recovery.ids)
             .map_err(|error| self.change.abort(recovery, &error, self.rollback))?;

@@ -6,7 +6,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -17,12 +16,10 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
 use super::repair::Scope;
-use super::upgrade::{self, ReferencedBatch};
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::compaction::Replacement;
 use crate::journal::fragments::{Reassembly, WholeBatch};
-use crate::journal::reference::Reference;
 use crate::journal::{EntryHeader, EntryKind, Extent, ScannedEntry};
 use crate::log::backlog::Span;
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
@@ -58,8 +55,6 @@ enum Source {
     /// This position of the journal file.
     Position(u32),
     Fragments(Vec<Extent>),
-    /// Its segment, from which the payload has yet to be read.
-    Reference(ReferencedBatch),
 }
 
 /// Checkpoint state and journal entries, grouped by partition.
@@ -81,15 +76,16 @@ pub(super) struct Replay {
     /// The partitions that it owns, and that a shard in an offline log directory may hold.
     pub(super) undecided: BTreeSet<(TopicId, i32)>,
     fragments: Reassembly,
-    block: usize,
+    /// The end of the batches that release 0.3.0 wrote only to their segment, and that 0.4.0 must have journaled again.
+    referenced_ends: BTreeMap<(TopicId, i32), Offset>,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
 
 impl Replay {
-    pub(super) fn new(checkpoint: Checkpoint, block: usize) -> Self {
+    pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let checkpointed = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
-        Self { checkpointed, journal_end: checkpoint.journal_end, block, ..Self::default() }
+        Self { checkpointed, journal_end: checkpoint.journal_end, ..Self::default() }
     }
 
     /// Returns the checkpoint of the entry's partition.
@@ -114,18 +110,14 @@ impl Replay {
                 }
             }
             EntryKind::Reference => {
-                // The batches of an inconsistent reference are missing, like those of a corrupt entry.
-                let Some(reference) = Reference::decode(header, payload, self.block).map(Arc::new) else { return };
-                for (index, batch) in reference.batches.iter().enumerate() {
-                    let source = Source::Reference((Arc::clone(&reference), index));
-                    self.add_batch(ReplayEntry { header: batch.entry, payload: Bytes::new(), ordinal, source });
-                }
+                self.referenced_ends.insert(key, Offset(header.last_offset.0.saturating_add(1)));
             }
             EntryKind::LogEnd => {
                 if let Some(records) = self.records.get_mut(&key) {
                     records.split_off(&header.base_offset);
                 }
                 self.shortened.insert(key);
+                self.referenced_ends.entry(key).and_modify(|end| *end = header.base_offset.min(*end));
             }
             EntryKind::LogStart => {
                 let log_start = self.log_starts.entry(key).or_insert(Offset(0));
@@ -137,6 +129,7 @@ impl Replay {
             }
             EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
                 self.records.remove(&key);
+                self.referenced_ends.remove(&key);
                 self.log_starts.remove(&key);
                 self.replacements.remove(&key);
 
@@ -198,6 +191,7 @@ impl Replay {
     pub(super) fn forget(&mut self, key: (TopicId, i32)) {
         self.checkpointed.remove(&key);
         self.records.remove(&key);
+        self.referenced_ends.remove(&key);
         self.shortened.remove(&key);
         self.log_starts.remove(&key);
         self.replacements.remove(&key);
@@ -223,8 +217,7 @@ impl Replay {
                 || state.backlog.iter().any(Span::has_written_files)
                 || !state.transactions.indexes.is_empty()
         };
-        let mut batches = self.records.get(&key).into_iter().flat_map(BTreeMap::values);
-        self.checkpointed.get(&key).is_some_and(is_written) || batches.any(ReplayEntry::is_referenced)
+        self.checkpointed.get(&key).is_some_and(is_written)
     }
 
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
@@ -232,26 +225,23 @@ impl Replay {
         !self.records.is_empty()
     }
 
-    /// Restores a newly constructed partition. Returns the base offsets of the batches for which the journal has only a
-    /// reference. The caller must journal them, or write them back.
+    /// Restores a newly constructed partition.
     pub(super) fn restore(
         &mut self,
         partition: &mut PartitionLog,
         recovery: &mut Recovery<'_>,
-    ) -> Result<Vec<Offset>, StartError> {
+    ) -> Result<(), StartError> {
         let key = (partition.topic_id(), partition.index());
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
 
-        let mut records = self.records.remove(&key).unwrap_or_default();
-        let referenced: Vec<Offset> =
-            records.iter().filter(|(_, entry)| entry.is_referenced()).map(|(offset, _)| *offset).collect();
+        let records = self.records.remove(&key).unwrap_or_default();
 
         if let Some(decoded) = self.truncated.remove(&key) {
             decoded.map_err(|error| start_error(format!("{}: invalid journal entry: {error}", partition.dir())))?;
-            // A later compaction or reference proves that the truncation was completed.
-            if !self.replacements.contains_key(&key) && referenced.is_empty() {
+            // A later compaction proves that the truncation was completed.
+            if !self.replacements.contains_key(&key) {
                 finish_truncation(partition, recovery)?;
             }
         }
@@ -268,14 +258,6 @@ impl Replay {
             recovery.report.events.insert(RecoveryEvent::LogStart);
         }
 
-        for offset in &referenced {
-            let entry = records.get_mut(offset).expect("the offsets are those of the records");
-            let Source::Reference(batch) = &entry.source else { continue };
-            match upgrade::read_batch(recovery, partition, batch, log_start, self.block)? {
-                Some(payload) => entry.payload = payload,
-                None => drop(records.remove(offset)),
-            }
-        }
         replay_records(partition, records, log_start, recovery)?;
 
         // Release 0.3.0 synced a log start offset without the records before it. It must not regress if they were lost.
@@ -283,14 +265,15 @@ impl Replay {
             partition.restart_at(log_start, recovery.now_ms);
         }
 
-        finish_replay(partition, log_start);
-        Ok(referenced)
-    }
-}
+        // The journal of a log directory that was offline under 0.4.0 is not upgraded.
+        if let Some(end) = self.referenced_ends.remove(&key)
+            && end > partition.log_end()
+        {
+            handle_gap(partition, end, recovery)?;
+        }
 
-impl ReplayEntry {
-    fn is_referenced(&self) -> bool {
-        matches!(self.source, Source::Reference(_))
+        finish_replay(partition, log_start);
+        Ok(())
     }
 }
 

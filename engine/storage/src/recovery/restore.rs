@@ -81,10 +81,7 @@ impl StoreBuilder<'_> {
         let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
         for id in &all {
             unclaimed.locate(recovery, logs.partition_mut(*id))?;
-            let referenced = shard.replay.restore(logs.partition_mut(*id), recovery)?;
-            if !logs.journal_referenced(*id, &referenced) {
-                return Err(start_error("the journal has no space for the upgrade from 0.3.0; free disk space"));
-            }
+            shard.replay.restore(logs.partition_mut(*id), recovery)?;
         }
 
         unclaimed.count_missing(logs.iter());

@@ -252,7 +252,7 @@ impl ShardFiles {
         }
 
         let checkpoint_offset = checkpoint.metadata_offset;
-        let mut replay = Replay::new(checkpoint, superblock.contents().block as usize);
+        let mut replay = Replay::new(checkpoint);
         let journal =
             self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |entry| replay.add_entry(entry))?;
 

@@ -1,7 +1,7 @@
 //! The stored form of the metadata log: a snapshot, and the journal entries written after it.
 //!
 //! A snapshot holds the complete Raft state, so one atomic write replaces everything in the journal. Integers are
-//! little-endian. Version 1 holds only the image.
+//! little-endian.
 //!
 //! ```text
 //! snapshot = u64 last journal sequence included, blob hard state, blob membership, u64 count, entry blobs, image
@@ -103,13 +103,11 @@ impl RecoveredLog {
         let Some(slot) = slot else { return Ok(log) };
 
         let bytes = &mut &slot.content[..];
-        if slot.version > 1 {
-            log.covered = (slot.incarnation, take_u64(bytes)?);
-            log.hard_state = Some(HardState::from_bytes(take_blob(bytes)?)?);
-            log.membership = Membership::from_bytes(take_blob(bytes)?)?;
-            for _ in 0..take_u64(bytes)? {
-                log.entries.push(LogEntry::from_bytes(take_blob(bytes)?)?);
-            }
+        log.covered = (slot.incarnation, take_u64(bytes)?);
+        log.hard_state = Some(HardState::from_bytes(take_blob(bytes)?)?);
+        log.membership = Membership::from_bytes(take_blob(bytes)?)?;
+        for _ in 0..take_u64(bytes)? {
+            log.entries.push(LogEntry::from_bytes(take_blob(bytes)?)?);
         }
         log.image = snapshot::from_bytes(bytes)?;
         log.generation = slot.generation;

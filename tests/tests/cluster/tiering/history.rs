@@ -181,6 +181,16 @@ fn released_bucket_of_0_3_0_is_protected_restored_and_continued() {
     let store = Store::new();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/formats/v1-bucket.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(store.0.path()).status().unwrap().success());
+
+    // A start of 0.4.0 without its store raises the version of the superblock, and leaves the objects as they are.
+    for name in ["node/superblock-a", "node/superblock-b", "backup/superblock-a", "backup/superblock-b"] {
+        let path = store.0.path().join(name);
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[8] = 5;
+        let crc = crc32c::crc32c(&bytes[8..256]);
+        bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+        fs::write(path, bytes).unwrap();
+    }
     let start = |name| start_copy(store.options().set("log.retention.ms", "-1"), &store.0.path().join(name));
 
     // The store has no identity yet, so only its segments tell it from an empty mount point.

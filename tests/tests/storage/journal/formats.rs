@@ -21,8 +21,7 @@ const FILES: [&str; 5] =
 const CURRENT: &str = "v5-journal";
 const CURRENT_SUPERBLOCK: &str = "v6-superblock";
 /// The fixtures with a superblock, each with the one that has its journal.
-const FIXTURES: [(&str, &str); 4] =
-    [("v2-journal", "v2-journal"), ("v4-superblock", "v2-journal"), (CURRENT, CURRENT), (CURRENT_SUPERBLOCK, CURRENT)];
+const FIXTURES: [(&str, &str); 3] = [(CURRENT, "v2-journal"), (CURRENT, CURRENT), (CURRENT_SUPERBLOCK, CURRENT)];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)

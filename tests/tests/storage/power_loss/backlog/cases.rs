@@ -647,32 +647,37 @@ fn fixture_with_a_backlog_opens() {
     }
 }
 
-#[test]
-fn unclean_directory_of_version_4_is_refused_untouched() {
-    let store = fixture_store();
-    let contents = |disk: &FaultDisk| Vec::from_iter(disk.paths().into_iter().map(|path| (disk.bytes(&path), path)));
-    let mut disk = formats::load_fixture("v4-placed");
-    let before = contents(&disk);
-
-    let error = recover(&mut disk, store.config.clone(), &Store::options(store.now, 1)).err().expect("the start fails");
-    assert!(error.message.contains("0.3.0"), "{}", error.message);
-    assert!(contents(&disk) == before);
-}
-
-#[test]
-fn references_of_version_4_are_upgraded() {
-    // Sets the clean flag, and corrects the checksum.
+/// Returns a data directory with references of release 0.3.0, and with these fields in its superblock.
+fn directory_with_references(version: u8, is_clean: bool) -> FaultDisk {
     let mut disk = formats::load_fixture("v4-placed");
     for path in ["superblock-a", "superblock-b"] {
         disk.corrupt(path, |bytes| {
-            bytes[96] = 1;
+            bytes[8] = version;
+            bytes[96] = is_clean.into();
             let crc = crc32c::crc32c(&bytes[8..256]);
             bytes[4..8].copy_from_slice(&crc.to_le_bytes());
         });
     }
+    disk
+}
 
-    let mut store = fixture_store().reopen(disk).unwrap();
-    assert_eq!(store.offsets(2), [0, 1, 2, 3, 4]);
-    store.commit(2, 1);
-    assert_eq!(store.restart().offsets(2), [0, 1, 2, 3, 4, 5]);
+#[test]
+fn references_that_0_4_has_not_upgraded_are_refused() {
+    let store = fixture_store();
+    let contents = |disk: &FaultDisk| Vec::from_iter(disk.paths().into_iter().map(|path| (disk.bytes(&path), path)));
+    let refusal = |disk: &mut FaultDisk| {
+        recover(disk, store.config.clone(), &Store::options(store.now, 1)).err().expect("the start fails").message
+    };
+
+    // In the last case, 0.4.0 has crashed during its first start.
+    for (version, is_clean) in [(4, true), (4, false), (5, false)] {
+        let mut disk = directory_with_references(version, is_clean);
+        let before = contents(&disk);
+        let message = refusal(&mut disk);
+        assert!(message.contains("start Corelog 0.4.0"), "{message}");
+        assert!(contents(&disk) == before);
+    }
+
+    let message = refusal(&mut directory_with_references(5, true));
+    assert!(message.contains("missing from the journal"), "{message}");
 }
