@@ -452,6 +452,12 @@ fn serve(
         }
     }
 
+    let offline_log_dirs = report.offline_log_dirs;
+    let mut watch = None;
+    if config.log_dir_count() > 1 {
+        watch = Some(LogDirWatch::start(config.clone(), &report, stop.handle()).map_err(unusable)?);
+    }
+
     let mut shards = shard_specs(machines, files, allowed_cpus).map_err(unusable)?;
     let control = ControlSpec { reactor: shards.pop().expect("the control plane comes last"), peers: peers.as_ref() };
     let reactors = ReactorConfig {
@@ -461,14 +467,9 @@ fn serve(
         tls,
         sasl,
         remote: config.remote.clone(),
+        log_dir_watch: watch.as_ref().map(|watch| watch.sender.clone()),
         ..reactor_config(config, cores)
     };
-
-    let offline_log_dirs = report.offline_log_dirs;
-    let mut watch = None;
-    if config.log_dir_count() > 1 {
-        watch = Some(LogDirWatch::start(config.clone(), offline_log_dirs, stop.handle()).map_err(unusable)?);
-    }
 
     let peer_address = peers.as_ref().and_then(PeerTransport::address);
     let summary = Ready {
@@ -518,7 +519,7 @@ fn restart_cause(
 ) -> Option<BrokerError> {
     match exit {
         Exit::Fatal { message } => {
-            let path = log_dirs::find_new_failure(config, offline_log_dirs)?;
+            let path = log_dirs::find_new_failure(config, offline_log_dirs, |_| {})?;
             Some(BrokerError::LogDirFailed { path: path.to_owned(), message: message.clone() })
         }
         Exit::Stopped(_) => watch?.change(),

@@ -22,7 +22,9 @@ use crate::metrics::{MetricsCollector, Phase};
 use crate::net::distributor::{ConnectionDistributor, ControlCommand, ReactorInbox};
 use crate::net::listener::Listener;
 use crate::peer::{Connector, PeerTransport, WAITING_LOG_INTERVAL};
-use crate::reactor::{self, Envelope, Exit, NodeLink, ReactorConfig, ReactorError, ReactorStats, StateMachine};
+use crate::reactor::{
+    self, Envelope, Exit, NodeLink, ReactorConfig, ReactorError, ReactorStats, StateMachine, WatchMessage,
+};
 use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
@@ -151,6 +153,9 @@ impl Node {
         let (sender, status) = mpsc::channel();
         let count = shards.len();
         let connector = peers.map(|peers| peers.attach(&inboxes));
+        if let (Some(watch), Some(control)) = (&config.log_dir_watch, inboxes.get(shard_count)) {
+            watch.send(WatchMessage::Started(Arc::clone(control)));
+        }
         let distributor = ConnectionDistributor::new(&inboxes[..shard_count], reactor::limiter(&config));
         let log_at_us = clock::monotonic_us() + WAITING_LOG_INTERVAL.as_micros() as u64;
         let mut node = Self {
@@ -178,7 +183,13 @@ impl Node {
                 StatusSender { shard: topology.shard_id, status: sender.clone(), wakeup: Arc::clone(&node.wakeup) };
             let ready_reporter = reporter.clone();
             let on_ready = Box::new(move || ready_reporter.send(ThreadStatus::Ready));
-            let link = NodeLink { inbox, mesh, connector: connector.clone(), on_ready };
+            let link = NodeLink {
+                inbox,
+                mesh,
+                connector: connector.clone(),
+                log_dir_watch: config.log_dir_watch.clone(),
+                on_ready,
+            };
             let name = match topology.shard_id == topology.control_id() {
                 true => "control".to_owned(),
                 false => format!("shard-{}", topology.shard_id.0),

@@ -19,7 +19,8 @@ use corelog_base::store::StoreRequestId;
 use corelog_base::types::{ConnectionId, Now, ShardId, ShardTopology};
 
 use self::batching::Batching;
-pub use self::config::ReactorConfig;
+pub(crate) use self::config::WatchMessage;
+pub use self::config::{ReactorConfig, WatchSender};
 pub use self::machine::StateMachine;
 use crate::log::LimitedLog;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
@@ -144,6 +145,7 @@ pub(crate) struct NodeLink<M> {
     pub(crate) mesh: MeshEndpoint<Envelope<M>>,
     /// `None` if the node has no peer thread.
     pub(crate) connector: Option<Connector>,
+    pub(crate) log_dir_watch: Option<WatchSender>,
     /// Reports [`Action::Ready`] to the supervisor.
     pub(crate) on_ready: Box<dyn Fn() + Send>,
 }
@@ -395,6 +397,9 @@ impl<D: StateMachine> Reactor<D> {
                 PeerEvent::Failed(attempt, error) => self.deliver(Event::ConnectFailed { attempt, error }),
             }
         }
+        if let Some(number) = self.node.inbox.take_log_dir_test() {
+            self.deliver(Event::LogDirTest(number));
+        }
         match command {
             ControlCommand::Stop if matches!(self.state, State::Running) => {
                 self.state = State::Stopping;
@@ -632,6 +637,11 @@ impl<D: StateMachine> Reactor<D> {
                     self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);
                 }
                 Action::Log { level, message } => self.log.write(self.now.monotonic.0, level, &message),
+                Action::ReleaseOfflineDirs => {
+                    if let Some(watch) = &self.node.log_dir_watch {
+                        watch.send(WatchMessage::ReleaseOfflineDirs);
+                    }
+                }
                 Action::Mark(_) => {}
                 Action::Fatal { message } => {
                     self.state = State::Fatal(message);

@@ -390,6 +390,8 @@ pub enum Event<M> {
     },
     /// The free and total bytes of each log directory, by number. Follows [`Event::FreeSpace`] if there are several.
     LogDirSpace(Vec<(u64, u64)>),
+    /// For the control plane: a test of the log directory with this number has begun, or the last one has ended.
+    LogDirTest(Option<u8>),
     /// Time has passed, possibly up to the shard's next deadline.
     Tick,
     /// Requests a graceful shutdown, which ends with [`Action::Stopped`].
@@ -419,6 +421,7 @@ impl<M> Event<M> {
             Self::FreeSpace { bytes, total_bytes } => Event::FreeSpace { bytes, total_bytes },
             Self::TlsChecked { check, result } => Event::TlsChecked { check, result },
             Self::LogDirSpace(space) => Event::LogDirSpace(space),
+            Self::LogDirTest(number) => Event::LogDirTest(number),
             Self::Tick => Event::Tick,
             Self::Stop => Event::Stop,
         }
@@ -525,6 +528,8 @@ pub enum Action {
     LimitConnections(ConnectionBounds),
     /// Reads key stores and trust stores for new connections. Emitted only by a node with TLS listeners.
     LoadTls(Box<TlsUpdate>),
+    /// Allows the offline log directories to be replaced, because the metadata has none of their replicas. May be repeated.
+    ReleaseOfflineDirs,
     /// Writes a line to the broker log.
     Log {
         /// The severity.

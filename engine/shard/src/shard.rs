@@ -220,6 +220,7 @@ impl Shard {
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Stored { id, result } => self.replicas.tiering().handle_stored(id, *result),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
+            Event::LogDirTest(_) => {}
             Event::LogDirSpace(space) => {
                 let volume = |(free_bytes, total_bytes)| Volume { total_bytes, free_bytes };
                 self.logs.log_dirs.volumes = space.into_iter().map(volume).collect();

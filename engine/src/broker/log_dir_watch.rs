@@ -3,16 +3,18 @@
 //! A shard stops the node only if a write fails, and a directory whose partitions are only read gets none.
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
+use corelog_storage::recovery::StartReport;
 
 use super::BrokerError;
 use super::log_dirs::find_new_failure;
 use super::replacement::is_replacement;
+use crate::net::distributor::ReactorInbox;
+use crate::reactor::{WatchMessage, WatchSender};
 use crate::runtime::stop::StopHandle;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -24,23 +26,30 @@ pub(super) struct LogDirWatch {
     /// Ends the thread when it is dropped.
     _cancel: Sender<()>,
     change: Receiver<BrokerError>,
+    pub(super) sender: WatchSender,
 }
 
 impl LogDirWatch {
-    /// Watches the `offline` directories for a replacement, and the others for a failure.
-    pub(super) fn start(config: BrokerConfig, offline: LogDirSet, stop: StopHandle) -> io::Result<Self> {
+    /// Watches the offline directories for a replacement, and the others for a failure.
+    pub(super) fn start(config: BrokerConfig, start: &StartReport, stop: StopHandle) -> io::Result<Self> {
+        let offline = start.offline_log_dirs;
+        let mut is_released = !start.has_offline_replicas;
+
+        let (sender, messages) = mpsc::sync_channel(2);
         let (cancel, cancelled) = mpsc::channel();
         let (report, change) = mpsc::channel();
         thread::Builder::new().name("log-dir-watch".to_owned()).spawn(move || {
+            let Ok(WatchMessage::Started(control)) = messages.recv() else { return };
             let interval = if config.cluster.is_some() { CLUSTER_INTERVAL } else { INTERVAL };
             while cancelled.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                if let Some(change) = find_change(&config, offline) {
+                is_released |= matches!(messages.try_recv(), Ok(WatchMessage::ReleaseOfflineDirs));
+                if let Some(change) = find_change(&config, offline, is_released, &control) {
                     let _ = report.send(change);
                     return stop.stop();
                 }
             }
         })?;
-        Ok(Self { _cancel: cancel, change })
+        Ok(Self { _cancel: cancel, change, sender: WatchSender(sender) })
     }
 
     /// Returns the reason for which the thread has stopped the node, if it has.
@@ -49,13 +58,18 @@ impl LogDirWatch {
     }
 }
 
-fn find_change(config: &BrokerConfig, offline: LogDirSet) -> Option<BrokerError> {
-    if let Some(path) = find_new_failure(config, offline) {
+fn find_change(
+    config: &BrokerConfig,
+    offline: LogDirSet,
+    is_released: bool,
+    control: &ReactorInbox,
+) -> Option<BrokerError> {
+    if let Some(path) = find_new_failure(config, offline, |number| control.put_log_dir_test(number)) {
         let message = "it is gone or cannot be written".to_owned();
         return Some(BrokerError::LogDirFailed { path: path.to_owned(), message });
     }
 
-    if !config.are_offline_replicas_gone.load(Ordering::Relaxed) {
+    if !is_released {
         return None;
     }
     let number = offline.iter().find(|number| is_replacement(config, *number))?;

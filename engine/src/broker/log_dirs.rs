@@ -5,7 +5,6 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::io::{IoError, is_transient};
@@ -52,23 +51,20 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
 }
 
 /// Returns a log directory that has failed and is not among the `offline` ones, if the node can run without it.
-pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet) -> Option<&str> {
+/// Calls `report` with the number of a directory before its test, and with `None` after the last.
+pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet, report: impl Fn(Option<u8>)) -> Option<&str> {
     // This opens no file to test the identity, because a lack of descriptors is no failure.
     let has_identity = |dir: &Path| [MARKER].iter().chain(&superblock::PATHS).any(|name| dir.join(name).exists());
     let has_failed = |dir: &str| !has_identity(Path::new(dir)) || probe(Path::new(dir)).is_err();
     let mut others = config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
-    let (dir, _) = others.find(|(dir, number)| publish_test(config, *number, || has_failed(dir)))?;
+    let failed = others.find(|(dir, number)| {
+        report(Some(*number));
+        has_failed(dir)
+    });
+    report(None);
+
+    let (dir, _) = failed?;
     (!has_failed(&config.data_dir)).then_some(dir)
-}
-
-/// Runs the `test` of a log directory so that the control plane sees how long it takes.
-fn publish_test(config: &BrokerConfig, number: u8, test: impl FnOnce() -> bool) -> bool {
-    static TESTS: AtomicU64 = AtomicU64::new(1);
-
-    config.log_dir_test.store(TESTS.fetch_add(1, Ordering::Relaxed) << 8 | u64::from(number), Ordering::Relaxed);
-    let result = test();
-    config.log_dir_test.store(0, Ordering::Relaxed);
-    result
 }
 
 /// Tests whether a directory can store data. A full one passes.

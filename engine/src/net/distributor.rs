@@ -22,6 +22,7 @@ use super::limiter::ConnectionLimiter;
 use super::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::mesh::Mailbox;
 use crate::runtime::notifier::Notifier;
+use crate::runtime::slot::Slot;
 
 /// Accepts per listener and call, so that shutdown requests are not starved.
 const ACCEPT_BATCH: usize = 64;
@@ -44,6 +45,7 @@ pub(crate) struct ReactorInbox {
     notifier: Arc<Notifier>,
     connections: Mailbox<AcceptedConnection>,
     peer_events: Mailbox<PeerEvent>,
+    log_dir_test: Slot<Option<u8>>,
     command: AtomicU8,
     /// Totals reported by the reactor: connections received, and the wrapping difference to those it has. Moves count too.
     taken: AtomicU64,
@@ -56,6 +58,7 @@ impl ReactorInbox {
             notifier,
             connections: Mailbox::new(),
             peer_events: Mailbox::new(),
+            log_dir_test: Slot::default(),
             command: AtomicU8::new(ControlCommand::None as u8),
             taken: AtomicU64::new(0),
             closed: AtomicU64::new(0),
@@ -97,6 +100,17 @@ impl ReactorInbox {
     /// Takes the peer thread's events. Called by the reactor.
     pub(crate) fn take_peer_events(&self) -> VecDeque<PeerEvent> {
         self.peer_events.take().map(|batch| batch.0).unwrap_or_default()
+    }
+
+    /// Reports the log directory that is being tested, in place of an unread report, and wakes the reactor.
+    pub(crate) fn put_log_dir_test(&self, number: Option<u8>) {
+        drop(self.log_dir_test.replace(Some(Box::new(number))));
+        self.notifier.notify();
+    }
+
+    /// Takes that report. Called by the reactor.
+    pub(crate) fn take_log_dir_test(&self) -> Option<Option<u8>> {
+        self.log_dir_test.take().map(|number| *number)
     }
 
     /// Publishes the totals of received and closed connections. Called by the reactor.

@@ -1,10 +1,14 @@
 //! Reactor settings.
 
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+
 use corelog_base::config::RemoteConfig;
 use corelog_base::types::ListenerId;
 
 use super::{ConnectionLimits, ConnectionQuota};
 use crate::metrics::MetricsCollector;
+use crate::net::distributor::ReactorInbox;
 use crate::runtime::backend::BackendChoice;
 use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::Features;
@@ -44,6 +48,27 @@ pub struct ReactorConfig {
     pub remote: RemoteConfig,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
+    /// The thread that tests the log directories, if there are several.
+    pub log_dir_watch: Option<WatchSender>,
+}
+
+/// A message to the thread that tests the log directories.
+pub(crate) enum WatchMessage {
+    /// The first message: the inbox of the control plane, for `Event::LogDirTest`.
+    Started(Arc<ReactorInbox>),
+    /// See `Action::ReleaseOfflineDirs`.
+    ReleaseOfflineDirs,
+}
+
+/// The channel to that thread. It has room for one message of each kind.
+#[derive(Clone, Debug)]
+pub struct WatchSender(pub(crate) SyncSender<WatchMessage>);
+
+impl WatchSender {
+    pub(crate) fn send(&self, message: WatchMessage) {
+        // This fails only for a repeated message, or if the thread has ended.
+        let _ = self.0.try_send(message);
+    }
 }
 
 impl Default for ReactorConfig {
@@ -63,6 +88,7 @@ impl Default for ReactorConfig {
             tls: TlsService::default(),
             sasl: Sasl::default(),
             remote: RemoteConfig::default(),
+            log_dir_watch: None,
             metrics: None,
         }
     }

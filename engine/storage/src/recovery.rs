@@ -70,6 +70,8 @@ pub struct StartReport {
     pub needs_repair: bool,
     /// The log directories that the node does not use, because they have failed or are empty.
     pub offline_log_dirs: LogDirSet,
+    /// Whether a replica needs one of them.
+    pub has_offline_replicas: bool,
     /// Whether the data directory was created.
     pub is_new: bool,
     /// Cluster id, as shown to clients.

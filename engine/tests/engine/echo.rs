@@ -184,7 +184,7 @@ impl StateMachine for Echo {
             Event::ConnectionMoved { .. } => panic!("no move was requested"),
             Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
-            Event::LogDirSpace(_) | Event::Stored { .. } => {}
+            Event::LogDirSpace(_) | Event::LogDirTest(_) | Event::Stored { .. } => {}
             Event::Tick => {
                 let due: Vec<_> =
                     self.paused.iter().filter(|(_, at)| **at <= now.monotonic.0).map(|(id, _)| *id).collect();

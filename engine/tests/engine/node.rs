@@ -212,7 +212,7 @@ impl StateMachine for Relay {
             | Event::PeerFrame { .. }
             | Event::PeerClosed { .. } => panic!("peer event without a peer thread"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
-            Event::LogDirSpace(_) | Event::Stored { .. } => {}
+            Event::LogDirSpace(_) | Event::LogDirTest(_) | Event::Stored { .. } => {}
             Event::Stop => self.stopping = true,
             Event::Drained { .. } | Event::Tick => {}
         }

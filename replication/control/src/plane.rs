@@ -459,6 +459,7 @@ impl Node {
                 cx.links.handle_closed(connection);
                 self.has_changed = true;
             }
+            (_, Event::LogDirTest(number)) => self.health.log_dir_test = number.map(|number| (number, cx.now)),
             (Phase::Running, Event::Stop) => {
                 let until = cx.now + cx.config.replication.controller_wait();
                 self.phase.advance(Phase::Fencing { until });

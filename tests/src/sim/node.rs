@@ -242,7 +242,10 @@ impl Node {
                 Action::Ready => self.is_ready = true,
                 Action::Store { id, request } => self.store_requests.push((id, *request)),
                 Action::Move { .. } => panic!("moves are disabled"),
-                Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}
+                Action::LimitConnections(_)
+                | Action::LoadTls(_)
+                | Action::AdmitPeers(_)
+                | Action::ReleaseOfflineDirs => {}
                 Action::Mark(mark) => self.marks.push(mark),
                 Action::Verify { connection, .. } => refused.push(connection),
                 Action::Authenticated(connection) => self.authenticated.push(connection),

@@ -32,7 +32,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
-use core::sync::atomic::{AtomicBool, AtomicU64};
 
 use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
@@ -312,11 +311,6 @@ pub struct BrokerConfig {
     pub offline_log_dirs: LogDirSet,
     /// The log directories that are empty, and not because their file system is unmounted.
     pub replacement_log_dirs: LogDirSet,
-    /// Set by the metadata shard once the metadata has none of `offline_replicas`. Clones of the configuration share it.
-    pub are_offline_replicas_gone: Arc<AtomicBool>,
-    /// The test of a log directory that the runtime is waiting for, or 0: a sequence number times 256, plus the number of the
-    /// directory. Clones of the configuration share it.
-    pub log_dir_test: Arc<AtomicU64>,
     /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
     /// since a later replica of the same partition is not offline.
     pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
@@ -422,8 +416,6 @@ impl Default for BrokerConfig {
             other_log_dirs: Vec::new(),
             offline_log_dirs: LogDirSet::default(),
             replacement_log_dirs: LogDirSet::default(),
-            are_offline_replicas_gone: Arc::default(),
-            log_dir_test: Arc::default(),
             offline_replicas: BTreeMap::new(),
             move_throttle: None,
             loggers: Arc::default(),

@@ -387,7 +387,7 @@ impl TestBroker {
                 }
                 // Other brokers exist only in the metadata.
                 Action::Connect { .. } => {}
-                Action::Ready | Action::AdmitPeers(_) => {}
+                Action::Ready | Action::AdmitPeers(_) | Action::ReleaseOfflineDirs => {}
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,

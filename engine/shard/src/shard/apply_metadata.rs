@@ -6,7 +6,6 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use core::sync::atomic::Ordering;
 
 use corelog_base::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
 use corelog_base::io::{Action, LogLevel};
@@ -40,7 +39,7 @@ impl Shard {
         }
         self.logs.set_metadata_offset(self.metadata.image().offset().0);
         if self.topology.is_metadata_shard() && !self.config.offline_replicas.is_empty() {
-            self.review_offline_replicas();
+            self.review_offline_replicas(actions);
         }
 
         let (server, _, mut env) = self.split(now, actions);
@@ -48,11 +47,11 @@ impl Shard {
     }
 
     /// Tells the node when nothing in its offline log directories is needed any more, so that they can be replaced.
-    fn review_offline_replicas(&self) {
+    fn review_offline_replicas(&self, actions: &mut Vec<Action>) {
         let image = self.metadata.image();
         let mut offline = self.config.offline_replicas.iter();
         if !offline.any(|(key, identity)| image.has_replica(self.node, *key, *identity)) {
-            self.config.are_offline_replicas_gone.store(true, Ordering::Relaxed);
+            actions.push(Action::ReleaseOfflineDirs);
         }
     }
 

@@ -306,7 +306,7 @@ impl TestCluster {
             Action::Connect { attempt, address } => self.connect(at, attempt, &address),
             Action::Close(connection) => self.close(connection),
             Action::Ready => process.is_ready = true,
-            Action::Mark(_) | Action::AdmitPeers(_) => {}
+            Action::Mark(_) | Action::AdmitPeers(_) | Action::ReleaseOfflineDirs => {}
             Action::Log { message, .. } => {
                 self.log.push(format!("{} ms, host {host}: {message}", self.now.as_millis()))
             }

@@ -4,7 +4,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::sync::atomic::Ordering;
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::ids::Ids;
@@ -284,7 +283,7 @@ impl DataDirectory {
     fn publish_offline_dirs(&self, recovery: &mut Recovery<'_>, config: &mut BrokerConfig) {
         config.offline_log_dirs = self.dirs.offline;
         config.offline_replicas = self.offline.current.clone();
-        config.are_offline_replicas_gone.store(self.offline.current.is_empty(), Ordering::Relaxed);
+        recovery.report.has_offline_replicas = !self.offline.current.is_empty();
         recovery.report.offline_log_dirs = self.dirs.offline;
 
         for path in self.dirs.drained.iter().filter_map(|number| config.log_dirs().nth(number.into())) {

@@ -8,7 +8,6 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
-use core::sync::atomic::Ordering;
 
 use corelog_base::config::BalancerMode;
 use corelog_base::types::{Instant, Micros};
@@ -39,7 +38,8 @@ enum Source {
 #[derive(Default)]
 pub(super) struct Health {
     pub(super) latency: Micros,
-    log_dir_test: Progress,
+    /// The number of the log directory that is being tested, and the start of that test.
+    pub(super) log_dir_test: Option<(u8, Instant)>,
     next_report: Instant,
     /// The times and latencies of the reports within [`MEAN_TIME`].
     reported: VecDeque<(Instant, Micros)>,
@@ -88,22 +88,21 @@ impl Health {
         }
     }
 
-    fn measure(&mut self, cx: &Context<'_>, shards: &Shards, log: Progress) -> (Micros, Source) {
+    fn measure(&self, cx: &Context<'_>, shards: &Shards, log: Progress) -> (Micros, Source) {
         let mut highest = (log.stalled_for(cx.now), Source::MetadataLog);
         for (index, shard) in shards.states().iter().enumerate().filter(|(_, shard)| shard.has_responded) {
             let silence = shard.probed_at.map_or(Micros::ZERO, |at| cx.now.saturating_duration_since(at));
             highest = highest.max((silence, Source::Shard(index))).max((shard.latency, Source::Journal(index)));
         }
 
-        let test = cx.config.log_dir_test.load(Ordering::Relaxed);
-        self.log_dir_test.record(cx.now, (test != 0).then_some(test));
-        let waited = self.log_dir_test.stalled_for(cx.now);
+        let Some((number, since)) = self.log_dir_test else { return highest };
+        let waited = cx.now.saturating_duration_since(since);
         if waited <= LOG_DIR_TEST_ALLOWANCE {
             return highest;
         }
 
         // A hung directory is the likely reason for whatever else is waiting.
-        (highest.0.max(waited), Source::LogDir(test as u8))
+        (highest.0.max(waited), Source::LogDir(number))
     }
 
     /// Adds the usage of one of `shard_count` shards, and sends the sum once all have responded.

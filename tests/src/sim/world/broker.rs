@@ -413,7 +413,10 @@ impl World {
                     trace::record(self.now_us, || format!("node {node} is ready"));
                     self.process(node, incarnation).into_iter().for_each(|process| process.is_ready = true);
                 }
-                Action::LimitConnections(_) | Action::LoadTls(_) | Action::AdmitPeers(_) => {}
+                Action::LimitConnections(_)
+                | Action::LoadTls(_)
+                | Action::AdmitPeers(_)
+                | Action::ReleaseOfflineDirs => {}
                 Action::Verify { connection, verification } => self.verify(connection, *verification),
                 Action::Store { id, request } => self.send_to_store(node, core, id, *request),
                 Action::Authenticated(_) => {}
