@@ -1,5 +1,7 @@
 //! Rolling upgrades of Kafka-style configurations, with security protocols between the nodes.
 
+mod facts;
+
 use corelog_tests::harness::broker::{Options, binary, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
