@@ -25,15 +25,11 @@ use crate::store::{StoreRequest, StoreRequestId, StoreResult};
 pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
 use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 
-/// The oldest version of the inter-node protocol that this build supports.
-pub const PEER_VERSION_MIN: u16 = 1;
+/// The oldest version of the inter-node protocol that this build supports: that of the previous release.
+pub const PEER_VERSION_MIN: u16 = 4;
 /// The newest version of the inter-node protocol that this build supports.
 ///
-/// Version 2 adds the metadata record that transfers leaderships. Version 3 adds the login to the handshake, and the settings
-/// that nodes publish in the metadata, and the metadata record of tiered storage.
-/// Version 4 adds the metadata records that replace a topic config conditionally and move replicas between shards, the
-/// messages for demotion, and the co-founders in the login.
-/// Version 5 adds the elections that compare logs, and the messages that drain a leader.
+/// Version 5 adds the elections that compare logs, typed metadata, and the messages that drain a leader.
 pub const PEER_VERSION_MAX: u16 = 5;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
@@ -395,6 +391,8 @@ pub enum Event<M> {
     },
     /// The free and total bytes of each log directory, by number. Follows [`Event::FreeSpace`] if there are several.
     LogDirSpace(Vec<(u64, u64)>),
+    /// For the control plane: a test of the log directory with this number has begun, or the last one has ended.
+    LogDirTest(Option<u8>),
     /// Time has passed, possibly up to the shard's next deadline.
     Tick,
     /// Requests a graceful shutdown, which ends with [`Action::Stopped`].
@@ -424,6 +422,7 @@ impl<M> Event<M> {
             Self::FreeSpace { bytes, total_bytes } => Event::FreeSpace { bytes, total_bytes },
             Self::TlsChecked { check, result } => Event::TlsChecked { check, result },
             Self::LogDirSpace(space) => Event::LogDirSpace(space),
+            Self::LogDirTest(number) => Event::LogDirTest(number),
             Self::Tick => Event::Tick,
             Self::Stop => Event::Stop,
         }
@@ -532,6 +531,8 @@ pub enum Action {
     LimitConnections(ConnectionBounds),
     /// Reads key stores and trust stores for new connections. Emitted only by a node with TLS listeners.
     LoadTls(Box<TlsUpdate>),
+    /// Allows the offline log directories to be replaced, because the metadata has none of their replicas. May be repeated.
+    ReleaseOfflineDirs,
     /// Writes a line to the broker log.
     Log {
         /// The severity.

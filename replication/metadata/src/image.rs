@@ -10,39 +10,25 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::acl::Acls;
 use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
-use crate::error::{ApplyError, check_key};
-use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::facts::Facts;
+use crate::feature::Feature;
+use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
-use crate::record::MetadataRecord;
-use crate::recovery::RecoveryState;
-use crate::remote::{REMOTE_PEER_VERSION, RemoteChange, RemoteLog, RemoteRecord};
+use crate::remote::RemoteLog;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
-
-/// The peer version of release 0.4.0.
-const PEER_VERSION_0_4: u16 = 4;
-/// The peer protocol version of release 0.5.0.
-pub const PEER_VERSION_0_5: u16 = 5;
 
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The per-broker config that excludes a broker from new assignments (KIP-1066).
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
-/// Per-broker entries that a broker writes when it registers, and that are not configs: its static [`CORDONED_LOG_DIRS`],
-/// and its number of log directories unless that is 1.
-pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
-/// The [fact](MetadataImage::fact) that names the listener on which a broker accepts replicas, unless that is a peer listener.
-pub const INTER_BROKER_LISTENER_FACT: &str = "#inter.broker.listener.name";
-/// The id under which the [facts](MetadataImage::fact) of the active controller are stored, whichever node that is.
-pub const ACTIVE_CONTROLLER: BrokerId = BrokerId(-1);
 /// The entry of [`MetadataImage::features`] that is present while `eligible.leader.replicas.version` is 0. An entry
 /// under that name would be absent both at level 0 and in a cluster that has never changed it.
 pub const ELR_DISABLED: &str = "eligible.leader.replicas.disabled";
@@ -69,25 +55,10 @@ pub struct MetadataImage {
     pub(crate) resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     /// Client quotas. Inner maps are never empty.
     pub(crate) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
+    pub(crate) facts: Facts,
     pub(crate) acls: Acls,
     pub(crate) credentials: Credentials,
     pub(crate) remote_logs: BTreeMap<(TopicId, PartitionIndex), Arc<RemoteLog>>,
-}
-
-/// Unvalidated snapshot contents.
-pub(crate) struct SnapshotParts {
-    pub(crate) offset: MetadataOffset,
-    pub(crate) term: u64,
-    pub(crate) topics: Vec<Arc<TopicImage>>,
-    pub(crate) broker_configs: Vec<(String, String)>,
-    pub(crate) per_broker_configs: Vec<(BrokerId, String, String)>,
-    pub(crate) brokers: Vec<BrokerImage>,
-    pub(crate) unregistered: BTreeMap<BrokerId, DirectoryId>,
-    pub(crate) nodes: Vec<NodeImage>,
-    pub(crate) next_producer_id: ProducerId,
-    pub(crate) features: Vec<(String, i16)>,
-    pub(crate) resource_configs: Vec<(ConfigResource, String, String)>,
-    pub(crate) quotas: Vec<(QuotaEntity, String, QuotaLimit)>,
 }
 
 impl MetadataImage {
@@ -139,44 +110,17 @@ impl MetadataImage {
         &self.remote_logs
     }
 
-    /// Returns whether every node can apply the records of tiered storage.
+    /// Returns whether every registered node has a feature.
     #[must_use]
-    pub fn supports_remote_logs(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= REMOTE_PEER_VERSION)
-    }
-
-    /// Returns whether every node has scheduled delivery, conditional produce and queues ordered by key.
-    ///
-    /// A node of release 0.2.0 would ignore their configs, and so break their guarantees whenever it leads.
-    #[must_use]
-    pub fn supports_0_3_extensions(&self) -> bool {
-        // They came with the same peer version as tiered storage.
-        self.supports_remote_logs()
-    }
-
-    /// Returns whether every node enforces `corelog.key.partitioner`, and can apply the record that narrows it.
-    #[must_use]
-    pub fn supports_key_partitioners(&self) -> bool {
-        self.supports_0_4_extensions()
-    }
-
-    /// Returns whether every node can apply moves between shards, and keeps demoted brokers out of its ISRs.
-    #[must_use]
-    pub fn supports_0_4_extensions(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_4)
-    }
-
-    /// Returns whether every node has the records, messages and election rules of release 0.5.0.
-    #[must_use]
-    pub fn supports_0_5_extensions(&self) -> bool {
-        self.nodes.values().all(|node| node.peer_version >= PEER_VERSION_0_5)
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.nodes.values().all(|node| node.peer_version >= feature.peer_version())
     }
 
     /// Returns whether partitions have a [`crate::RecoveryState`]. Entries that a node of release 0.4.0 may apply, or may have
     /// applied before any node was registered, follow the rules of that release.
     #[must_use]
     pub fn tracks_recovery(&self) -> bool {
-        !self.nodes.is_empty() && self.supports_0_5_extensions()
+        !self.nodes.is_empty() && self.supports(Feature::LogRecovery)
     }
 
     /// The total partition count across all topics.
@@ -215,24 +159,23 @@ impl MetadataImage {
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
         let mut configs = BTreeMap::new();
         for ((broker, key), value) in &self.per_broker_configs {
-            if *broker == id && !key.starts_with('#') {
+            if *broker == id {
                 configs.insert(key.clone(), value.clone());
             }
         }
         configs
     }
 
-    /// Returns a fact: a static setting that a node has published for the others. Facts are stored among the per-broker
-    /// configs, under keys that start with `#`.
+    /// The state that nodes have published for one another.
     #[must_use]
-    pub fn fact(&self, node: BrokerId, key: &str) -> Option<&str> {
-        self.per_broker_configs.get(&(node, key.to_string())).map(String::as_str)
+    pub fn facts(&self) -> &Facts {
+        &self.facts
     }
 
     /// Returns the endpoint at which a broker accepts replicas, unless it does so on a peer listener.
     #[must_use]
     pub fn inter_broker_endpoint(&self, id: BrokerId) -> Option<&BrokerEndpoint> {
-        self.brokers.get(&id)?.endpoint(self.fact(id, INTER_BROKER_LISTENER_FACT)?)
+        self.brokers.get(&id)?.endpoint(self.facts.inter_broker_listeners.get(&id)?)
     }
 
     /// Returns the endpoint of broker `id` for a broker whose own inter-broker listener is `listener`.
@@ -249,7 +192,7 @@ impl MetadataImage {
     /// Returns the names that the registered brokers have as their inter-broker listener.
     #[must_use]
     pub fn inter_broker_listeners(&self) -> BTreeSet<String> {
-        self.brokers.keys().filter_map(|id| self.fact(*id, INTER_BROKER_LISTENER_FACT)).map(String::from).collect()
+        self.brokers.keys().filter_map(|id| self.facts.inter_broker_listeners.get(id)).cloned().collect()
     }
 
     /// The brokers that have registered.
@@ -267,13 +210,13 @@ impl MetadataImage {
     /// Returns whether a broker must not receive new replicas, because all its log directories are cordoned.
     #[must_use]
     pub fn is_cordoned(&self, id: BrokerId) -> bool {
-        let [static_cordon_key, dir_count_key] = LOG_DIR_FACTS;
-        let get = |key: &str| self.per_broker_configs.get(&(id, key.to_string()));
-        let Some(list) = get(CORDONED_LOG_DIRS).or_else(|| get(static_cordon_key)) else { return false };
+        let dynamic = self.per_broker_configs.get(&(id, CORDONED_LOG_DIRS.to_string()));
+        let Some(list) = dynamic.or(self.facts.cordoned_log_dirs.get(&id)) else { return false };
 
         let dirs = list.split(',').map(str::trim).filter(|dir| !dir.is_empty());
         let cordoned: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
-        cordoned.contains("*") || cordoned.len() >= get(dir_count_key).and_then(|count| count.parse().ok()).unwrap_or(1)
+        cordoned.contains("*")
+            || cordoned.len() >= self.facts.log_dir_counts.get(&id).map_or(1, |count| *count as usize)
     }
 
     /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.
@@ -350,79 +293,6 @@ impl MetadataImage {
         &self.credentials
     }
 
-    /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
-    pub(crate) fn replayed_records(&self) -> Vec<MetadataRecord> {
-        let credentials = self.credentials.records().map(MetadataRecord::Credential);
-        let mut records: Vec<_> = self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect();
-        for (&(topic_id, partition), log) in &self.remote_logs {
-            for change in log.parts().map(RemoteChange::Load) {
-                let record = RemoteRecord { topic_id, partition, leader_epoch: LeaderEpoch(0), version: 0, change };
-                records.push(MetadataRecord::Remote(Arc::new(record)));
-            }
-        }
-
-        for topic in self.topics.values() {
-            for moved in topic.partitions().iter().filter(|partition| !partition.shards.is_empty()) {
-                let shards = moved.shards.clone();
-                records.push(MetadataRecord::LoadShards { topic_id: topic.id, partition: moved.index, shards });
-            }
-            for failed in topic.partitions().iter().filter(|partition| partition.recovery != RecoveryState::default()) {
-                let state = failed.recovery.clone();
-                records.push(MetadataRecord::LoadRecovery { topic_id: topic.id, partition: failed.index, state });
-            }
-        }
-        records
-    }
-
-    /// Validates snapshot contents and builds the image.
-    pub(crate) fn from_parts(parts: SnapshotParts) -> Result<Self, ApplyError> {
-        let mut image = Self {
-            offset: parts.offset,
-            term: parts.term,
-            broker_configs: parts.broker_configs.into_iter().collect(),
-            per_broker_configs: (parts.per_broker_configs.into_iter())
-                .map(|(broker, key, value)| ((broker, key), value))
-                .collect(),
-            next_producer_id: parts.next_producer_id,
-            unregistered: parts.unregistered,
-            features: parts.features.into_iter().collect(),
-            ..Self::default()
-        };
-
-        for topic in parts.topics {
-            if image.names.contains_key(&topic.name) {
-                return Err(ApplyError::TopicExists(topic.name.to_string()));
-            }
-            if image.topics.contains_key(&topic.id) {
-                return Err(ApplyError::TopicIdExists(topic.id));
-            }
-            image.insert_topic(topic);
-        }
-
-        for (resource, key, value) in parts.resource_configs {
-            check_key(resource.name())?;
-            image.resource_configs.entry(resource).or_default().insert(key, value);
-        }
-        for (entity, key, limit) in parts.quotas {
-            check_quota(&entity, Some(limit))?;
-            image.quotas.entry(entity).or_default().insert(key, limit);
-        }
-
-        for broker in parts.brokers {
-            broker.check()?;
-            image.brokers.insert(broker.id, broker);
-        }
-        for node in parts.nodes {
-            node.check()?;
-            image.nodes.insert(node.id, node);
-        }
-
-        if image.next_producer_id.0 < 0 || image.features.values().any(|level| *level <= 0) {
-            return Err(ApplyError::Malformed("a producer id or feature level is out of range"));
-        }
-        Ok(image)
-    }
-
     pub(crate) fn insert_topic(&mut self, topic: Arc<TopicImage>) {
         if let Some(key) = topic_name::collision_key(&topic.name) {
             self.names_by_collision_key.entry(key).or_default().insert(Arc::clone(&topic.name));
@@ -453,13 +323,6 @@ impl MetadataImage {
         }
         Some(topic)
     }
-}
-
-pub(crate) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {
-    if !entity.is_valid() || limit.is_some_and(|limit| !limit.is_valid()) {
-        return Err(ApplyError::Malformed("invalid client quota entity or value"));
-    }
-    Ok(())
 }
 
 fn parse_min_isr(configs: &BTreeMap<String, String>) -> Option<usize> {

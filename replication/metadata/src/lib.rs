@@ -13,12 +13,15 @@ extern crate alloc;
 pub mod acl;
 pub mod balancer;
 pub mod broker;
+mod codec;
 pub mod controller;
 pub mod credentials;
 pub mod delta;
 pub mod demotion;
 pub mod encoding;
 mod error;
+pub mod facts;
+mod feature;
 pub mod ids;
 pub mod image;
 mod import;
@@ -39,18 +42,17 @@ pub mod resource;
 pub mod snapshot;
 pub mod topic;
 pub mod topic_name;
+pub mod v0_4;
 
 pub use acl::{Acls, Cidr};
 pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
-pub use image::{
-    ACTIVE_CONTROLLER, CORDONED_LOG_DIRS, ELR_DISABLED, INTER_BROKER_LISTENER_FACT, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS,
-    MetadataImage,
-};
+pub use facts::{BranchPoint, Fact, Facts};
+pub use feature::Feature;
+pub use image::{CORDONED_LOG_DIRS, ELR_DISABLED, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use import::ImportedTopic;
-pub use lineage::BranchPoint;
 pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment, ShardAssignment, ShardMove};
 pub use record::MetadataRecord;
 pub use recovery::{LogRange, LogReport, RecoveryState};

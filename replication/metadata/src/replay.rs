@@ -16,9 +16,10 @@ use crate::broker::{BrokerImage, NodeImage};
 use crate::credentials::CredentialsUndo;
 use crate::delta::{MetadataChange, MetadataDelta};
 use crate::error::{ApplyError, check_key};
+use crate::facts::Fact;
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::image::ELR_DISABLED;
-use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_quota};
+use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
 use crate::remote::RemoteLog;
@@ -46,6 +47,8 @@ struct UndoLog {
     remote_logs: BTreeMap<(TopicId, PartitionIndex), Option<Arc<RemoteLog>>>,
     /// Not part of the delta: shards look credentials up in the image.
     credentials: CredentialsUndo,
+    /// Undone in reverse order.
+    facts: Vec<Fact>,
 }
 
 impl UndoLog {
@@ -104,6 +107,9 @@ impl MetadataImage {
             brokers: old_values(&old.brokers, &self.brokers).collect(),
             unregistered: BTreeMap::new(),
             credentials: CredentialsUndo::default(),
+            facts: old_values(&old.facts.demotions, &self.facts.demotions)
+                .map(|(id, reason)| Fact::Demotion(id, reason))
+                .collect(),
             nodes: old_values(&old.nodes, &self.nodes).collect(),
             features: old_values(&old.features, &self.features).collect(),
             resource_configs: (old_values(&old.resource_configs, &self.resource_configs))
@@ -121,32 +127,9 @@ impl MetadataImage {
         MetadataDelta { offset: self.offset, changes: self.changes_since(undo) }
     }
 
-    /// Applies records of a snapshot.
-    pub(crate) fn restore(&mut self, records: &[MetadataRecord]) -> Result<(), ApplyError> {
-        for record in records {
-            if let MetadataRecord::LoadShards { topic_id, partition, shards } = record {
-                self.load_partition(*topic_id, *partition, |it| it.shards.clone_from(shards))?;
-            } else if let MetadataRecord::LoadRecovery { topic_id, partition, state } = record {
-                self.load_partition(*topic_id, *partition, |it| it.recovery.clone_from(state))?;
-            } else {
-                self.apply_record(record, &mut UndoLog::default())?;
-            }
-        }
-        Ok(())
-    }
-
-    fn load_partition(
-        &mut self,
-        id: TopicId,
-        index: PartitionIndex,
-        load: impl FnOnce(&mut PartitionAssignment),
-    ) -> Result<(), ApplyError> {
-        let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopicId(id))?;
-        let mut partition =
-            topic.partition(index).ok_or(ApplyError::Malformed("state of an unknown partition"))?.clone();
-        load(&mut partition);
-        Arc::make_mut(topic).replace_partition(partition);
-        Ok(())
+    /// Applies a record of a snapshot.
+    pub(crate) fn restore(&mut self, record: &MetadataRecord) -> Result<(), ApplyError> {
+        self.apply_record(record, &mut UndoLog::default())
     }
 
     fn apply_record(&mut self, record: &MetadataRecord, undo: &mut UndoLog) -> Result<(), ApplyError> {
@@ -247,9 +230,7 @@ impl MetadataImage {
                 }
                 Ok(())
             }
-            MetadataRecord::LoadShards { .. } | MetadataRecord::LoadRecovery { .. } => {
-                Err(ApplyError::Malformed("a record of a snapshot is in the log"))
-            }
+            MetadataRecord::LoadShards { .. } => Err(ApplyError::Malformed("a record of a snapshot is in the log")),
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }
@@ -279,6 +260,10 @@ impl MetadataImage {
                 undo.resource_configs.entry(resource.clone()).or_insert(old);
                 Ok(())
             }
+            MetadataRecord::Fact(fact) => {
+                undo.facts.push(self.facts.replace(fact.clone()));
+                Ok(())
+            }
             MetadataRecord::Remote(record) => self.change_remote_log(record, undo),
             MetadataRecord::Credential(record) => {
                 self.credentials.apply(record, &mut undo.credentials);
@@ -286,7 +271,9 @@ impl MetadataImage {
             }
             MetadataRecord::ClientQuota { entity, key, value } => {
                 check_key(key)?;
-                check_quota(entity, *value)?;
+                if !entity.is_valid() || value.is_some_and(|limit| !limit.is_valid()) {
+                    return Err(ApplyError::Malformed("invalid client quota entity or value"));
+                }
                 let old = set_nested(&mut self.quotas, entity, key, *value);
                 undo.quotas.entry(entity.clone()).or_insert(old);
                 Ok(())
@@ -438,6 +425,9 @@ impl MetadataImage {
         for (key, old) in undo.remote_logs {
             set_or_remove(&mut self.remote_logs, &key, old);
         }
+        for fact in undo.facts.into_iter().rev() {
+            self.facts.replace(fact);
+        }
         self.credentials.roll_back(undo.credentials);
         if let Some(old) = undo.next_producer_id {
             self.next_producer_id = old;
@@ -482,6 +472,9 @@ impl MetadataImage {
                 Some(new) => changes.push(MetadataChange::BrokerRegistered(new.clone())),
                 None => changes.push(MetadataChange::BrokerUnregistered(id)),
             }
+        }
+        if undo.facts.iter().any(|old| matches!(old, Fact::Demotion(..)) && !self.facts.contains(old)) {
+            changes.push(MetadataChange::DemotionsChanged);
         }
         if undo.nodes.iter().any(|(id, old)| self.nodes.get(id) != old.as_ref()) {
             changes.push(MetadataChange::NodesChanged);

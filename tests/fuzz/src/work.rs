@@ -69,7 +69,7 @@ pub fn pattern(input: &[u8]) {
 ///
 /// The input selects the config, the codec and the logarithms of the batch's dimensions. Its rest overwrites the payload.
 pub fn produce(input: &[u8]) {
-    static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v3-stopped").files));
+    static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v5-stopped").files));
     let Some((&[feature, codec, records, headers, value, copies], patch)) = input.split_first_chunk() else { return };
     let mut config = node::config();
     config.memory = MemoryBudget::from_total(64 << 20);

@@ -324,7 +324,6 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::RegisterBroker { .. }
         | MetadataRecord::ReplicasLost { .. }
         | MetadataRecord::ReportLogs { .. }
-        | MetadataRecord::LoadRecovery { .. }
         | MetadataRecord::FenceBrokers { .. }
         | MetadataRecord::UnfenceBroker { .. }
         | MetadataRecord::RegisterNode(_)
@@ -335,6 +334,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::LoadShards { .. }
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::Remote(_)
+        | MetadataRecord::Fact(_)
         | MetadataRecord::ReplaceTopicConfig { .. }
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,

@@ -4,7 +4,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::sync::atomic::Ordering;
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::ids::Ids;
@@ -101,7 +100,7 @@ impl DataDirectory {
     /// `ids` has the allocator of each shard.
     ///
     /// # Errors
-    /// Another process uses the directory, only a part of it was restored from a backup, release 0.3.0 must recover it first,
+    /// Another process uses the directory, only a part of it was restored from a backup, release 0.4.0 must recover it first,
     /// or an I/O error.
     pub fn lock(
         &mut self,
@@ -288,7 +287,7 @@ impl DataDirectory {
     fn publish_offline_dirs(&self, recovery: &mut Recovery<'_>, config: &mut BrokerConfig) {
         config.offline_log_dirs = self.dirs.offline;
         config.offline_replicas = self.offline.current.clone();
-        config.are_offline_replicas_gone.store(self.offline.current.is_empty(), Ordering::Relaxed);
+        recovery.report.has_offline_replicas = !self.offline.current.is_empty();
         recovery.report.offline_log_dirs = self.dirs.offline;
 
         for path in self.dirs.drained.iter().filter_map(|number| config.log_dirs().nth(number.into())) {

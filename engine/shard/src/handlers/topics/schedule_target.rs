@@ -37,8 +37,6 @@ pub(crate) fn check(
         "an internal topic can be neither a schedule nor a target"
     } else if chain.nth(CHAIN_MAX).is_some() {
         "the targets would form a loop, or a chain of more than 32"
-    } else if !image.supports_0_3_extensions() {
-        "scheduled delivery cannot be enabled until all nodes are upgraded"
     } else {
         return Ok(());
     };

@@ -137,7 +137,7 @@ fn append_batch(
     expectation: Option<&Expectation>,
 ) -> PartitionResult {
     // A forged epoch would make the partition ignore the deliveries of a schedule.
-    if validated.producer_id >= schedule::target::PRODUCER_ID_BIT {
+    if validated.producer_id >= corelog_coordinator::schedule::target::PRODUCER_ID_BIT {
         return result.with_error_message(ErrorCode::INVALID_RECORD, "The producer id is reserved for brokers");
     }
 

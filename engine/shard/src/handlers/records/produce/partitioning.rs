@@ -60,7 +60,7 @@ impl Placement {
         let replica = cx.partitions.replica(target.id);
         let allowed = replica.config().allowed_partitioners()?;
         let count = image.topic_by_id(replica.topic_id()).expect("the batch was admitted").partitions().len();
-        if count == 1 || !image.supports_key_partitioners() {
+        if count == 1 {
             return None;
         }
         Some(Self { allowed, index: replica.index(), count })
