@@ -229,9 +229,8 @@ topics --delete --topic "$topic"
 assert_fails "topics --delete, unknown topic" "does not exist"
 topics --list
 assert_equal "topics --list after the deletion" "placed-$run records-$run" "$(grep -- "-$run$" "$scratch/out" | tr '\n' ' ' | sed 's/ $//')"
-echo "$ran tools ran"
 
-within 120 java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" java/AdminCalls.java "$broker" "j$run" \
-    2>"$scratch/stderr" || failures=$((failures + 1))
-grep -v SLF4J "$scratch/stderr" | head -20 || true
+seconds=120 tool AdminCalls "$broker" "j$run"
+cat "$scratch/out" "$scratch/stderr"
+assert_equal "the Java admin client" 0 "$status"
 finish

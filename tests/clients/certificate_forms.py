@@ -1,4 +1,4 @@
-"""Forms of certificates, with Kafka's verdict on each. See credentials.sh.
+"""Forms of certificates, with Kafka's verdict on each. See suites/credentials.rs.
 
 usage: certificate_forms.py write                            write the certificates and trusted.pem to the working directory
        certificate_forms.py check SET PORT corelog|kafka     present each client certificate of a set, with TLS 1.2 and 1.3

@@ -18,23 +18,16 @@ assert_output "topics --create with compaction" "Created topic compacted."
 # Write 100 values for each of ten keys, then one tombstone.
 seq 0 999 | sed 's/.*\(.\)$/key-\1:&/' | within 120 kcat -b "$broker" -P -t "$topic" -K: -z lz4
 printf 'key-3:\n' | within 120 kcat -b "$broker" -P -t "$topic" -K: -Z
-seq 990 999 | grep -v '3$' | sed 's/.*\(.\)$/key-\1 & Offset:&/' >"$scratch/expected"
+seq 990 999 | grep -v '3$' | sed 's/.*\(.\)$/key-\1 & Offset:&/' >"$scratch/latest"
 
 # The active segment is never compacted, so keep producing to roll it.
 read_keys() {
+    echo "other:$(date +%N)" | within 120 kcat -b "$broker" -P -t "$topic" -K:
     tool org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server "$broker" --topic "$topic" --partition 0 \
         --offset earliest --timeout-ms 2000 --formatter-property print.key=true --formatter-property print.offset=true
     sed -n 's/^\(Offset:[0-9]*\)\tkey-\([0-9]\)\t\(.*\)$/key-\2 \3 \1/p' "$scratch/out" | sort
 }
-until_cleaned() {
-    for _ in $(seq 60); do
-        echo "other:$(date +%N)" | within 120 kcat -b "$broker" -P -t "$topic" -K:
-        read_keys >"$scratch/read"
-        ! cmp -s "$scratch/expected" "$scratch/read" || return 0
-    done
-}
-until_cleaned
-assert_same_file "console consumer on a compacted topic" "$scratch/expected" "$scratch/read"
+assert_eventually "console consumer on a compacted topic" "$(<"$scratch/latest")" read_keys
 tool org.apache.kafka.tools.GetOffsetShell --bootstrap-server "$broker" --topic "$topic" --time -2
 assert_output "get-offsets of a compacted topic" "compacted:0:0"
 finish

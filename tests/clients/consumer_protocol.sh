@@ -8,9 +8,7 @@ cd "$(dirname "$0")"
 . ./dependencies.sh
 
 system=${1:-corelog}
-install_jars
+install_java
 install_venv
 install_go
-[ "$cache/member/Member.class" -nt java/Member.java ] ||
-    javac -J-XX:TieredStopAtLevel=1 -proc:none -nowarn -cp "$jars/*" -d "$cache/member" java/Member.java
 CORELOG_BIN=$corelog CLIENTS_CACHE=$cache exec "$venv/bin/python" -B -u pipelines/consumer_protocol.py "${system#--}"

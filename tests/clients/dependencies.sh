@@ -4,7 +4,7 @@
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${CARGO_TARGET_DIR:-$clients/../../target}/clients
 mkdir -p "$cache"
-cache=$(cd "$cache" && pwd)
+cache=$(cd "$cache" && pwd -P)
 jars=$cache/jars
 venv=$cache/venv
 go_client=$cache/go-client
@@ -12,10 +12,15 @@ go_toolchain=go1.26.8
 # shellcheck disable=SC2034 # The sourcing scripts use it.
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
+java_options=$cache/java/options
 
-# download_jars POM DIRECTORY: downloads the jars unless the pom is unchanged. Tests call this concurrently, and Maven's
-# local repository is not safe for that either, so one lock covers all directories.
-download_jars() { (flock 9 && download_jars_locked "$@") 9>"$cache/maven.lock"; }
+# locked NAME COMMAND...: runs a command under a lock. Tests install concurrently, while others use the result, so each
+# installer also leaves an up-to-date installation untouched.
+locked() { (flock 9 && "${@:2}") 9>"$cache/$1.lock"; }
+
+# download_jars POM DIRECTORY: downloads the jars unless the pom is unchanged. Maven's local repository is not safe for
+# concurrent use, so one lock covers all directories.
+download_jars() { cmp -s "$1" "$2/pom.xml" || locked maven download_jars_locked "$@"; }
 
 download_jars_locked() {
     cmp -s "$1" "$2/pom.xml" && return
@@ -29,8 +34,32 @@ download_jars_locked() {
 
 install_jars() { download_jars "$clients/java/pom.xml" "$jars"; }
 
+# Compiles java/*.java, and writes the argument file for `java @$java_options CLASS`. Its class path has Kafka, those
+# classes and the working directory. A class-data archive halves the CPU time of a start.
+install_java() {
+    install_jars
+    locked java install_java_locked
+}
+
+install_java_locked() {
+    local inputs class_path directory=$cache/java
+    # An archive is valid only for the same JVM, and for jars with the same paths and modification times.
+    inputs=$(stat -L -c '%n %Y' "$(command -v java)" "$jars"/*.jar | cat - "$clients"/{dependencies.sh,java/*.java} | cksum)
+    cmp -s - "$directory/inputs" <<<"$inputs" && return
+
+    rm -rf "$directory"
+    class_path=$(printf '%s\n' "$jars"/*.jar | paste -sd:)
+    local flags=(-Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData -Xlog:disable)
+    javac "${flags[@]/#/-J}" -proc:none -nowarn -cp "$class_path" -d "$directory/classes" "$clients"/java/*.java
+    java "${flags[@]}" "-XX:ArchiveClassesAtExit=$directory/archive" -cp "$class_path" "$clients/java/Preload.java"
+    printf '"%s"\n' "${flags[@]}" "-XX:SharedArchiveFile=$directory/archive" -cp "$class_path:$directory/classes:." >"$java_options"
+    echo "$inputs" >"$directory/inputs"
+}
+
 # install_pipeline NAME: downloads the jars of pipelines/NAME and compiles its changed sources.
-install_pipeline() {
+install_pipeline() { locked "pipeline-$1" install_pipeline_locked "$@"; }
+
+install_pipeline_locked() {
     local source directory=$cache/pipelines/$1
     download_jars "$clients/pipelines/$1/pom.xml" "$directory"
     for source in "$clients/pipelines/$1"/*.java; do
@@ -41,7 +70,9 @@ install_pipeline() {
 }
 
 # install_venv [SOURCE TARGET]: creates the Python environment unless requirements.txt is unchanged.
-install_venv() {
+install_venv() { locked venv install_venv_locked "$@"; }
+
+install_venv_locked() {
     local source=${1:-$clients} venv=${2:-$venv}
     cmp -s "$source/requirements.txt" "$venv/requirements.txt" && return
     rm -rf "$venv"
@@ -76,18 +107,28 @@ install_seaweedfs() {
     fi
 }
 
-# install_go [SOURCE TARGET]
-install_go() {
-    local go source=${1:-$clients/go} go_client=${2:-$go_client}
+# install_go [SOURCE TARGET]: builds the Go client unless its sources are unchanged.
+install_go() { locked go install_go_locked "$@"; }
+
+install_go_locked() {
+    local go inputs source=${1:-$clients/go} go_client=${2:-$go_client}
+    inputs=$(cat "$source"/{*.go,go.mod,go.sum} | cksum)
+    [ -x "$go_client" ] && cmp -s - "$go_client.inputs" <<<"$inputs" && return
     find_go
-    (cd "$source" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -o "$go_client" .)
+    rm -f "$go_client" "$go_client.inputs"
+    (cd "$source" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -buildvcs=false -o "$go_client" .)
+    echo "$inputs" >"$go_client.inputs"
 }
 
 # install_node [SOURCE TARGET]: copies the JavaScript client, and installs its packages unless the lock file is unchanged.
-install_node() {
-    local source=${1:-$clients/node} node_client=${2:-$node_client}
+install_node() { locked node install_node_locked "$@"; }
+
+install_node_locked() {
+    local script source=${1:-$clients/node} node_client=${2:-$node_client}
     mkdir -p "$node_client"
-    cp "$source"/*.js "$node_client/"
+    for script in "$source"/*.js; do
+        cmp -s "$script" "$node_client/${script##*/}" || cp --remove-destination "$script" "$node_client/"
+    done
     cmp -s "$source/package-lock.json" "$node_client/package-lock.json" && return
     cp "$source/package.json" "$node_client/"
     cp "$source/package-lock.json" "$node_client/"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs Kafka's consumer group tools, its console and verifiable consumers, and the Java consumer against a broker. kcat
-# provides the background group members.
+# Runs Kafka's consumer group tools and its console and verifiable consumers against a broker. suites/groups.rs covers
+# groups with running members.
 #
 # usage: groups.sh HOST:PORT
 set -euo pipefail
@@ -12,40 +12,15 @@ broker=$1
 run=$(date +%s)-$$
 topic=topic-$run
 group=group-$run
-members=members-$run
 
 groups() { tool org.apache.kafka.tools.consumer.group.ConsumerGroupCommand --bootstrap-server "$broker" "$@"; }
 reset() { groups --reset-offsets --group "$group" "$@"; }
 console() { tool org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server "$broker" "$@"; }
 # lines FIRST LAST PARTITION: produces the numbers FIRST to LAST.
 lines() { seq "$1" "$2" | within 120 kcat -b "$broker" -P -t "$topic" -p "$3"; }
-# wait_for_line FILE PATTERN
-wait_for_line() {
-    for _ in $(seq 300); do
-        grep -Eq "$2" "$1" && return
-        sleep 0.1
-    done
-    echo "timed out waiting for \"$2\":"
-    cat "$1"
-    return 1
-}
-# wait_for_state STATE MEMBER_COUNT: waits for the kcat group to reach a state.
-wait_for_state() {
-    for _ in $(seq 60); do
-        groups --describe --group "$members" --state
-        ! grep -Eq " $1 $2\$" <(plain) || return 0
-    done
-    plain
-    return 1
-}
 offsets_head="GROUP TOPIC PARTITION CURRENT-OFFSET LOG-END-OFFSET LAG CONSUMER-ID HOST CLIENT-ID"
 reset_head="GROUP TOPIC PARTITION NEW-OFFSET"
 rows() { printf '\ngroup topic 0 %s\ngroup topic 1 %s' "$1" "$2"; }
-
-# Mostly waits for rebalances, so run it in the background.
-within 200 java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" java/GroupCalls.java "$broker" "j$run" \
-    >"$scratch/calls" 2>"$scratch/calls-stderr" &
-calls=$!
 
 tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" --create --topic "$topic" --partitions 2
 assert_output "topics --create" "Created topic topic."
@@ -130,58 +105,14 @@ groups --describe --group "$group" --offsets
 assert_output "consumer-groups --describe after the deletion" "$offsets_head
 group topic 0 33 40 7 - - -"
 
-# Two members, one of them static. `member` uses exec so that signals reach kcat; call it only in the background.
-member() { exec timeout --kill-after=5 120 kcat -b "$broker" -G "$members" -X auto.offset.reset=earliest -X session.timeout.ms=6000 "$@" "$topic"; }
-member -X client.id=dynamic >"$scratch/first" 2>"$scratch/first-stderr" &
-first=$!
-wait_for_line "$scratch/first-stderr" 'assigned: .*\[0\].*\[1\]'
-member -X client.id=other -X group.instance.id=static >"$scratch/second" 2>"$scratch/second-stderr" &
-second=$!
-trap 'kill $first $second $calls 2>/dev/null || true; rm -rf "$scratch"' EXIT
-wait_for_line "$scratch/second-stderr" 'assigned: .*\[[01]\]$'
-wait_for_state Stable 2
-assert_output "consumer-groups --describe --state with members" "GROUP COORDINATOR (ID) ASSIGNMENT-STRATEGY STATE #MEMBERS
-members $broker (1) range Stable 2"
-groups --list --state Stable --type
-assert_matches "consumer-groups --list --state Stable" "^members Classic Stable$"
-groups --describe --group "$members" --members
-assert_equal "consumer-groups --describe --members with members" "members dynamic-* /127.0.0.1 dynamic 1
-members static-* static /127.0.0.1 other 1" "$(plain | grep ^members | sort)"
-groups --describe --group "$members" --members --verbose
-assert_equal "consumer-groups --describe --members --verbose" "topic:0 topic:1" \
-    "$(plain | grep -o 'topic:[01]' | sort | tr '\n' ' ' | sed 's/ $//')"
-groups --describe --group "$members" --offsets
-assert_equal "consumer-groups --describe --offsets with members" "members topic 0 /127.0.0.1 members topic 1 /127.0.0.1" \
-    "$(plain | awk '/^members/ { print $1, $2, $3, $8 }' | sort | tr '\n' ' ' | sed 's/ $//')"
-groups --delete --group "$members"
-assert_matches "consumer-groups --delete with members" "GroupNotEmptyException: The group is not empty"
-groups --delete-offsets --group "$members" --topic "$topic"
-assert_matches "consumer-groups --delete-offsets of a topic that is read" "^topic 0 Error: .*GroupSubscribedToTopicException"
-groups --reset-offsets --group "$members" --topic "$topic" --to-earliest --execute
-assert_matches "reset-offsets with members" "can only be reset if the group 'members' is inactive, but the current state is Stable"
-kill -TERM $first
-wait $first || true
-wait_for_line "$scratch/second-stderr" 'assigned: .*\[0\].*\[1\]'
-wait_for_state Stable 1
-assert_matches "a member that leaves is gone" "^members .* range Stable 1$"
-kill -TERM $second
-wait $second || true
-wait_for_state Empty 0
-assert_matches "a static member that stops is gone after its session timeout" "^members .* Empty 0$"
-seq 1 40 | sort >"$scratch/expected"
-assert_equal "the members have read everything once" "$( (seq 1 40; seq 1 10) | sort)" "$(sort "$scratch/first" "$scratch/second")"
-groups --describe --group "$members" --offsets
-assert_equal "the members have committed everything" "members topic 0 40 40 0 members topic 1 10 10 0" \
-    "$(plain | awk '/^members/ { print $1, $2, $3, $4, $5, $6 }' | sort | tr '\n' ' ' | sed 's/ $//')"
-
 tool org.apache.kafka.tools.GroupsCommand --bootstrap-server "$broker" --list
 assert_matches "groups --list" "^group Classic consumer$"
-groups --delete --group "$members" --group "$group"
-assert_matches "consumer-groups --delete" "^Deletion of requested consumer groups .'(group|members)', '(group|members)'. was successful.$"
+groups --delete --group "$group"
+assert_matches "consumer-groups --delete" "^Deletion of requested consumer groups .'group'. was successful.$"
 groups --delete --group "$group"
 assert_matches "consumer-groups --delete, unknown group" "GroupIdNotFoundException: The group id does not exist"
 groups --list
-assert_equal "consumer-groups --list after the deletion" "" "$(plain | grep -Ex 'group|members' || true)"
+assert_equal "consumer-groups --list after the deletion" "" "$(plain | grep -x group || true)"
 
 console --topic "$topic" --group "console-$run" --from-beginning --max-messages 50 --timeout-ms 30000
 assert_equal "console consumer in a group" "$( (seq 1 40; seq 1 10) | sort)" "$(grep -Ex '[0-9]+' "$scratch/out" | sort)"
@@ -245,8 +176,4 @@ assert_matches "end-to-end latency" "^Percentiles: 50th = [0-9]+, 99th = [0-9]+,
 tool org.apache.kafka.tools.ConsumerPerformance --bootstrap-server "$broker" --topic "$topic" --num-records 250 \
     --group "perf-$run" --timeout 30000
 assert_equal "consumer-perf-test" "0 250" "$status $(tail -1 "$scratch/out" | awk -F', ' '{ print $5 }')"
-echo "$ran tools ran"
-
-wait $calls || { failures=$((failures + 1)); grep -v SLF4J "$scratch/calls-stderr" | head -20 || true; }
-cat "$scratch/calls"
 finish

@@ -2,7 +2,7 @@
 # Runs a single Apache Kafka node on loopback, as the reference for the tests' expectations:
 #
 #     tests/clients/kafka.sh 19092 /tmp/kafka &      # prints `ready 127.0.0.1:19092`
-#     tests/clients/run --against 127.0.0.1:19092
+#     CORELOG_TEST_BOOTSTRAP=127.0.0.1:19092 tests/run full tests
 #
 # usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (the controller uses PORT + 1)
 # KAFKA_SEGMENT_BYTES and KAFKA_HEAP override the small default segment and heap sizes. KAFKA_PROPERTIES names a file

@@ -33,10 +33,9 @@ for acks in 0 1 all; do
     topic=kcat-acks-$acks-$run
     within 120 kcat -b "$broker" -L -m 60 -t "$topic" >"$scratch/created" # creates it: with acks=0 no error would be seen
     produce -t "$topic" -K: -X "acks=$acks" -l "$scratch/lines"
-    for _ in $(seq 50); do # acks=0 does not wait for the write
-        consume -t "$topic" -o beginning -f '%o %k:%s\n' >"$scratch/read"
-        [ "$(wc -l <"$scratch/read")" -lt 1000 ] || break
-    done
+    # acks=0 does not wait for the write.
+    within 120 kcat -b "$broker" -C -q -t "$topic" -o beginning -c 1000 >/dev/null
+    consume -t "$topic" -o beginning -f '%o %k:%s\n' >"$scratch/read"
     assert_same_file "acks $acks" "$scratch/numbered" "$scratch/read"
 done
 

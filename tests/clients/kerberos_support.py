@@ -1,4 +1,4 @@
-"""A GSSAPI client on a bare socket, with MIT's library and the tickets from kinit. See kerberos.sh.
+"""A GSSAPI client on a bare socket, with MIT's library and the tickets from kinit. See suites/kerberos.rs.
 
 usage: kerberos_support.py exchanges|sessions|login PORT
 """

@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./dependencies.sh
-install_jars
+install_java
 install_venv
 install_go
 system=${1:-corelog}

@@ -1,7 +1,7 @@
-"""An OAuth provider and the Python clients of sasl.sh.
+"""An OAuth provider and the Python clients of suites/sasl.rs.
 
 usage: sasl_support.py provider DIR                                      write keys, tokens and DIR/port, and serve them
-       sasl_support.py confluent HOST:PORT MECHANISM USER SECRET VALUE   see `login` in sasl.sh
+       sasl_support.py confluent HOST:PORT MECHANISM USER SECRET VALUE   see `login` in suites/sasl.rs
        sasl_support.py raw HOST:PORT                                     checks that need a bare socket
 """
 

@@ -6,11 +6,13 @@ set -euo pipefail
 cd "$(dirname "$0")"
 . ./dependencies.sh
 . ./check.sh
+install_java
+install_venv
 broker=$1
 
 # example LANGUAGE: prints the guide's code in that language.
 example() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{/^\`\`\`/!p}" ../../docs/schedules.md; }
-run_java() { within 120 java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" "$@"; }
+run_java() { within 120 java "@$java_options" "$@"; }
 # The guide has cancelled the second order and the record for tomorrow, so neither may appear.
 delivered() { within 60 kcat -b "$broker" -C -t reminders -e -q -X isolation.level=read_uncommitted | LC_ALL=C sort; }
 

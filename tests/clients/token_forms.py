@@ -1,4 +1,4 @@
-"""Forms of OAuth tokens and key sets, with Kafka's verdict on each. See credentials.sh.
+"""Forms of OAuth tokens and key sets, with Kafka's verdict on each. See suites/credentials.rs.
 
 usage: token_forms.py write                          write the tokens and SET.jwks to the working directory
        token_forms.py check SET PORT corelog|kafka   log in with each token of a key set

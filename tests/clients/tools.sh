@@ -1,13 +1,13 @@
 # Runs Kafka's command-line tools in one JVM (java/Tools.java) and checks their output. Source this after
 # dependencies.sh and check.sh.
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # Those files and the sourcing script set $jars, $clients, $scratch and $run.
+# shellcheck disable=SC2154 # Those files and the sourcing script set $java_options, $scratch and $run.
 
-ran=0
+install_java
 # The default request timeout of 1.5 s is shorter than a slow fsync.
 # shellcheck disable=SC2034 # The sourcing scripts use it.
 console_producer=(org.apache.kafka.tools.ConsoleProducer --request-timeout-ms 30000)
-coproc TOOLS { exec java -Xmx384m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" "$clients/java/Tools.java" 2>"$scratch/tools-stderr"; }
+coproc TOOLS { exec java "@$java_options" Tools 2>"$scratch/tools-stderr"; }
 tools_in=${TOOLS[1]} tools_out=${TOOLS[0]}
 
 # tool CLASS ARGUMENT...: runs a tool with stdin $input and timeout $seconds. Sets $status and writes $scratch/out and
@@ -18,15 +18,13 @@ tool() {
     for part in "$@"; do call=$call$'\x1f'$part; done
     printf '%s\n' "$call" >&"$tools_in"
     read -r -t $((${seconds:-60} + 30)) status <&"$tools_out" || { echo "the tools JVM did not respond:" >&2; cat "$scratch/tools-stderr" >&2; exit 1; }
-    ran=$((ran + 1))
 }
 
 # standalone_tool CLASS ARGUMENT...: like `tool` but in a new JVM, for tools that print their result at JVM shutdown.
 standalone_tool() {
     status=0
-    within 120 java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" "$@" \
+    within 120 java "@$java_options" "$@" \
         >"$scratch/out" 2>"$scratch/stderr" || status=$?
-    ran=$((ran + 1))
 }
 
 # Prints the last tool's output with run suffixes, member UUIDs and whitespace normalized.

@@ -15,7 +15,7 @@ transactions() { tool org.apache.kafka.tools.TransactionsCommand --bootstrap-ser
 # Prints columns of the rows of the last tool's table.
 columns() { plain | tail -n +2 | cut -d' ' -f"$1"; }
 
-standalone_tool java/TransactionCalls.java "$broker" "$name"
+standalone_tool TransactionCalls "$broker" "$name"
 assert_output "commits, aborts, offsets and fencing" $'offset 5\nepoch 6\nfenced\nvalues [1, 3, 5, last]'
 
 transactions list

@@ -165,7 +165,7 @@ fn read_claims(claims: &Value, config: &OAuthConfig) -> Result<Claims, String> {
     Ok(Claims { subject: subject.to_owned(), not_before_ms, expiry_ms })
 }
 
-/// `tests/clients/credentials.sh` compares many more forms with Kafka.
+/// `tests/clients/suites/credentials.rs` compares many more forms with Kafka.
 #[cfg(test)]
 mod tests {
     use ring::signature::{Ed25519KeyPair, KeyPair};

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// login is the Go client of `login` in ../sasl.sh, and of ../kerberos.sh. The secret of GSSAPI is the path of a keytab.
+// login is the Go client of `login` in ../suites/sasl.rs, and of ../suites/kerberos.rs. The secret of GSSAPI is the path of a keytab.
 func login(mechanism, user, secret, value string) {
 	mechanisms := map[string]sasl.Mechanism{
 		"PLAIN":         plain.Auth{User: user, Pass: secret}.AsMechanism(),

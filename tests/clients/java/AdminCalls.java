@@ -72,7 +72,7 @@ public class AdminCalls {
             features(admin);
             quotas(admin, broker, run);
         }
-        System.exit(failures == 0 ? 0 : 1);
+        if (failures > 0) throw new AssertionError(failures + " checks failed");
     }
 
     private static void topics(Admin admin, String run) throws Exception {

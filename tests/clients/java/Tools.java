@@ -16,7 +16,7 @@ import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /**
- * Runs Kafka's command-line tools sequentially in one JVM to avoid the startup cost. Driven by ../tools.sh.
+ * Runs Kafka's command-line tools sequentially in one JVM to avoid the startup cost.
  *
  * <p>Each input line is one invocation, with fields separated by ASCII 31: stdout file, stderr file, stdin file, timeout
  * in seconds, class and arguments. Prints each tool's exit status, or 124 on timeout.

@@ -1,4 +1,4 @@
-// The kafkajs client of `login` in ../sasl.sh.
+// The kafkajs client of `login` in ../suites/sasl.rs.
 //
 // usage: node sasl.js HOST:PORT MECHANISM USER SECRET VALUE
 'use strict'

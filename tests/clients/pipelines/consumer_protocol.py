@@ -13,7 +13,7 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from processes import CACHE, JAVA, Process, start_cluster
+from processes import CACHE, KAFKA_JAVA, Process, start_cluster
 
 NAME, TOPIC, PARTITIONS = "mixed", "mixed-in", 12
 WAIT_SECONDS = 300
@@ -23,7 +23,6 @@ group.consumer.min.heartbeat.interval.ms=500
 group.consumer.session.timeout.ms=15000
 group.consumer.min.session.timeout.ms=15000
 """
-KAFKA = [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*:{CACHE}/member"]
 
 
 def librdkafka_member(bootstrap, client_id):
@@ -84,7 +83,7 @@ class Scenario:
         command = {
             "go": [CACHE / "go-client", self.bootstrap, "member", NAME, name],
             "librdkafka": [sys.executable, "-B", "-u", Path(__file__).resolve(), "member", self.bootstrap, name],
-        }.get(name, [*KAFKA, "Member", self.bootstrap, NAME, name, name.removeprefix("java-")])
+        }.get(name, [*KAFKA_JAVA, "Member", self.bootstrap, NAME, name, name.removeprefix("java-")])
         self.members[name] = Process(self.directory, name, command)
         self.members[name].start()
 
@@ -123,7 +122,7 @@ class Scenario:
         self.settle("members of the consumer protocol upgrade the group", "CONSUMER")
 
         def tool(name, *arguments):
-            return [*KAFKA, f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.bootstrap, *arguments]
+            return [*KAFKA_JAVA, f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.bootstrap, *arguments]
 
         groups = tool("consumer.group.ConsumerGroupCommand", "--describe", "--group", NAME)
         corelog = [os.environ["CORELOG_BIN"], "group", "describe", NAME, "--bootstrap", self.bootstrap]

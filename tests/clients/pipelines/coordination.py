@@ -1,4 +1,4 @@
-"""Conditional produce and key order with the examples of the guides. See ../coordination.sh.
+"""Conditional produce and key order with the examples of the guides. See ../README.md.
 
 Processes with the same name append to the same log, so its lines are in the order of their events.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
-from processes import CACHE, JAVA, Failure, Process, run_scenario, start_cluster, wait_until
+from processes import KAFKA_JAVA, Failure, Process, run_scenario, start_cluster, wait_until
 
 HERE = Path(__file__).resolve().parent
 DOCS = HERE.parents[2] / "docs"
@@ -50,7 +50,7 @@ class Scenario:
             for code in blocks(guide, "java") + blocks(guide, "python"):
                 (directory / code.split()[1]).write_text(code)
         sources = directory.glob("*.java")
-        subprocess.run(["javac", "-J-XX:TieredStopAtLevel=1", "-proc:none", "-cp", f"{CACHE}/jars/*", *sources], check=True)
+        subprocess.run([*KAFKA_JAVA, "com.sun.tools.javac.Main", "-proc:none", *sources], check=True)
         (directory / "corelog").symlink_to(Path(os.environ["CORELOG_BIN"]).resolve())
 
     def shell(self, script):
@@ -61,7 +61,7 @@ class Scenario:
         return result.stdout
 
     def start(self, language, program, name, log=None):
-        java = [*JAVA, "-Xmx128m", "-cp", f".:{CACHE}/jars/*", program.capitalize()]
+        java = [*KAFKA_JAVA, program.capitalize()]
         command = java if language == "java" else [sys.executable, "-u", f"{program}.py"]
         process = Process(self.directory, log or f"{program}-{language}", [*command, self.bootstrap, name])
         process.start()

@@ -1,7 +1,6 @@
 """Child processes, the three-node cluster, and the frame of a scenario that uses them."""
 
 import os
-import random
 import shutil
 import signal
 import socket
@@ -15,17 +14,19 @@ from confluent_kafka import KafkaException
 
 CACHE = Path(os.environ["CLIENTS_CACHE"])
 JAVA = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+# With Kafka's jars and the classes of ../java. Needs `install_java` of ../dependencies.sh.
+KAFKA_JAVA = ["java", f"@{CACHE}/java/options"]
 
-# Below the ephemeral range, so that no client takes the port of a killed node.
-_ports = iter(range(20000 + random.randrange(9000), 32000))
+_reservations = []
 
 
 def free_port():
-    for port in _ports:
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) != 0:
-                return port
-    raise RuntimeError("no free port")
+    """Reserves a port until this process ends, like `ReservedPort` of tests/harness."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    _reservations.append(reservation)
+    return reservation.getsockname()[1]
 
 
 class Process:

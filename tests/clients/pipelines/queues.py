@@ -15,7 +15,7 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
-from processes import CACHE, JAVA, Failure, Process, run_scenario, start_cluster
+from processes import CACHE, KAFKA_JAVA, Failure, Process, run_scenario, start_cluster
 
 HERE = Path(__file__).resolve().parent
 WAIT_SECONDS = 300
@@ -34,7 +34,7 @@ group.share.min.session.timeout.ms=5000
 group.share.session.timeout.ms=5000
 """
 COMMANDS = {
-    "java": [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*", HERE.parent / "java/QueueWorker.java"],
+    "java": [*KAFKA_JAVA, "QueueWorker"],
     "librdkafka": [sys.executable, "-u", HERE / "librdkafka_queue.py"],
     "go": [CACHE / "go-client"],
 }

@@ -5,6 +5,7 @@
 pub mod broker;
 pub mod cluster;
 pub mod formats;
+pub mod port;
 
 use std::fmt::Display;
 use std::io::Write;

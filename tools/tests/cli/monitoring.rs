@@ -302,7 +302,7 @@ fn dashboard_and_alerts_work_in_prometheus() {
     });
     cli.run_ok(&["config", "set", "topic:orders", "min.insync.replicas=3"]);
     let mut queries = [dashboard_queries(), selectors(&rules)].concat();
-    // These nodes use neither TLS nor OAuth. tests/clients/credentials.sh compares those names with the rules.
+    // These nodes use neither TLS nor OAuth. tests/clients/suites/credentials.rs compares those names with the rules.
     queries.retain(|query| !query.starts_with("corelog_tls_") && !query.starts_with("corelog_jwks_"));
     // No node is demoted. tests/tests/cluster/healing.rs reads that series.
     queries.retain(|query| !query.starts_with("corelog_broker_demoted"));

@@ -1,4 +1,4 @@
-//! Brokers and clusters with TLS. `tests/clients/security.sh` covers other clients and store formats.
+//! Brokers and clusters with TLS. `tests/clients/suites/security.rs` covers other clients and store formats.
 
 use std::net::SocketAddr;
 

@@ -154,6 +154,7 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("tests/miri", &["wire", "engine/base"]),
+    ("tests/clients", &["tests/harness"]),
     ("tests/compat", &["wire", "wire/client", "tests"]),
     (
         "tests/fuzz",

@@ -1,0 +1,15 @@
+//! Third-party clients and Apache Kafka's tools against broker processes. See `README.md` of this package.
+
+mod cluster;
+mod credentials;
+mod exchange;
+mod groups;
+mod guides;
+mod kerberos;
+mod log_dirs;
+mod node;
+mod output;
+mod sasl;
+mod scripts;
+mod security;
+mod suite;
