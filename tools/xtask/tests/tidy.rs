@@ -182,6 +182,9 @@ const SHARD_LAYERS: &str =
 /// The files under these path prefixes must not form import cycles.
 const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/", "perf/", "tools/"];
 
+/// In these crates, a module also counts as importing its descendants, so that no cycle passes through one of those.
+const ACYCLIC_THROUGH_CHILDREN: &[&str] = &["wire/client"];
+
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
 const SANS_IO: &[&str] = &[
     "wire",
@@ -309,6 +312,12 @@ fn check_cycles(sources: &BTreeMap<&str, String>) -> Vec<String> {
             if !target.starts_with(module) && !module.starts_with(&target) {
                 targets.insert(files[&(*dir, target)]);
             }
+        }
+        if ACYCLIC_THROUGH_CHILDREN.contains(dir) {
+            let children = files
+                .iter()
+                .filter(|((other_dir, other), _)| other_dir == dir && other != module && other.starts_with(module));
+            targets.extend(children.map(|(_, child)| *child));
         }
     }
 
@@ -651,6 +660,13 @@ fn detects_import_cycles() {
         assert_eq!(check(source).len(), count, "{source}");
     }
     assert_eq!(check("use crate::b;")[1], "wire/src/c.rs: import cycle through wire/src/b/mod.rs");
+
+    let through_child = [
+        ("wire/client/src/a.rs", ""),
+        ("wire/client/src/a/x.rs", "use crate::b;"),
+        ("wire/client/src/b.rs", "use crate::a;"),
+    ];
+    assert_eq!(check_cycles(&through_child.map(|(path, text)| (path, text.to_owned())).into()).len(), 3);
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub mod load;
 pub mod log_copy;
 pub mod metadata;
 pub mod migration;
+mod offset_fetch;
 pub mod offsets;
 pub mod producer;
 pub mod quotas;

@@ -18,7 +18,7 @@ use super::{GroupError, GroupEvent};
 use crate::cluster::Cluster;
 use crate::connection::Response;
 use crate::consumer::{Consumer, Position};
-use crate::groups::{self, TOPIC_NAME_VERSION_MAX, TopicPartitions, TopicRef};
+use crate::offset_fetch::{self, TOPIC_NAME_VERSION_MAX, TopicPartitions, TopicRef};
 
 /// The longest wait for metadata with the leader epoch of a committed offset. The epoch of an offset that was copied from
 /// another cluster may never appear.
@@ -200,7 +200,7 @@ impl OwnedOffsets {
         let options = request_options(RequestKind::OffsetFetch, now, cluster, &topics);
         // The error is ignored: any coordinator that supports JoinGroup also supports OffsetFetch.
         let _ = coordinator.send_with(now, cluster, options, ApiKey::OffsetFetch, |header| {
-            groups::encode_offset_fetch(header, &membership.config.group_id, Some(&topics), true)
+            offset_fetch::encode_offset_fetch(header, &membership.config.group_id, Some(&topics), true)
         });
     }
 
@@ -213,8 +213,8 @@ impl OwnedOffsets {
         membership: &Membership,
         response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let fetched =
-            groups::read_offset_fetch(response).map_err(|error| GroupError::malformed(ApiKey::OffsetFetch, error))?;
+        let fetched = offset_fetch::read_offset_fetch(response)
+            .map_err(|error| GroupError::malformed(ApiKey::OffsetFetch, error))?;
         if !fetched.error.is_none() {
             return Ok(fetched.error);
         }
