@@ -24,6 +24,17 @@ pub(crate) fn spawn_shell(command: &str) -> Result<Child> {
     spawn(&mut shell).map_err(|error| Error::context(format!("cannot run `{command}`"), error))
 }
 
+/// Runs a short command, and returns its trimmed output. An error includes its standard error.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output = command.stdin(Stdio::null()).output();
+    let program = command.get_program().display();
+    let output = output.map_err(|error| Error::context(format!("cannot run {program}"), error))?;
+    if !output.status.success() {
+        return Err(Error::Process(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

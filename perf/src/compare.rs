@@ -1,15 +1,18 @@
 //! The regression gate: judges a list of new runs against a list of base runs, and against absolute limits.
 //!
-//! The runs come from result files or from [`brokers::alternate`]. [`Runs::by_workload`] matches them up, and
+//! The runs come from result files or from [`rounds::alternate`]. [`Runs::by_workload`] matches them up, and
 //! [`judge`] returns a [`Summary`]. Missing or partial results never pass.
 
-pub mod brokers;
 mod metric;
+pub mod rounds;
 mod runs;
 mod statistics;
 pub mod summary;
+pub mod table;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use clap::Args;
 
@@ -80,8 +83,12 @@ pub fn judge(workloads: &[Runs], criteria: &Criteria) -> Summary {
             continue;
         }
         let paired = if runs.is_paired() { ", paired" } else { "" };
-        let counts = format!("{} base, {} new{paired}", runs.base.len(), runs.new.len());
-        add(summary::RUNS, Ok(Check::new(Verdict::Passed, counts)));
+        let mut detail = format!("{} base, {} new{paired}", runs.base.len(), runs.new.len());
+        for warning in runs.base.iter().chain(&runs.new).flat_map(|run| &run.outcome.warnings).collect::<BTreeSet<_>>()
+        {
+            detail += &format!(". {}", warning.trim_end_matches('.'));
+        }
+        add(summary::RUNS, Ok(Check::new(Verdict::Passed, detail)));
 
         for name in criteria.compared_metrics(runs) {
             add(&name, criteria.check_change(runs, &name, false_alarm_rate));

@@ -93,6 +93,11 @@ impl Error {
         move |error| Self::context(path.display(), error)
     }
 
+    /// Converts an error in arguments that did not come from this process's command line.
+    pub fn usage(error: clap::Error) -> Self {
+        Self::Options(error.to_string().trim_start_matches("error: ").trim_end().to_owned())
+    }
+
     pub(crate) fn protocol(reason: impl Display) -> Self {
         Self::Protocol(reason.to_string())
     }

@@ -1,9 +1,23 @@
-//! Output file checks.
+//! Bounded reads of input files, and checks of output files.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
+use std::io::Read;
 use std::path::Path;
 
 use crate::{Error, Result};
+
+/// Size limit of a workload, driver or suite file.
+pub(crate) const YAML_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(Error::at_path(path))?;
+    file.take(bytes_max as u64 + 1).read_to_end(&mut bytes).map_err(Error::at_path(path))?;
+    if bytes.len() > bytes_max {
+        return Err(Error::Options(format!("{}: larger than {bytes_max} bytes", path.display())));
+    }
+    Ok(bytes)
+}
 
 /// Checks before a long run that `path` is writable, without modifying it or leaving a new file.
 pub fn check_writable(path: &Path) -> Result<()> {

@@ -66,6 +66,7 @@ fn join(mut runs: Vec<Run>) -> Result<Run> {
         whole.seconds = whole.seconds.max(part.seconds);
         whole.input += part.input;
         whole.output += part.output;
+        whole.warnings.extend(part.warnings.clone());
 
         // A cost is that of one broker under the load of all parts, so a sum could count it twice.
         if part.cost.map(|cost| cost.cpu_process) > whole.cost.map(|cost| cost.cpu_process) {

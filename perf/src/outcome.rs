@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 /// [`Outcome::durability`] of a run without acknowledgements; [`Outcome::input`] then counts sent records.
 pub const NEVER: &str = "never";
 
+/// [`Outcome::workload`] of a suite's step that is not a load, such as a restart.
+pub const STEP: &str = "step";
+
 /// Result of one workload run against one broker.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +36,9 @@ pub struct Outcome {
     pub options: BTreeMap<String, String>,
     /// Reason for ending early, if any. The results are then partial.
     pub interrupted: Option<String>,
+    /// Sentences that qualify the result, such as that the load generator was the limit.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub warnings: BTreeSet<String>,
     /// Measured duration, excluding warm-up.
     pub seconds: f64,
     /// Acknowledged records.

@@ -1,10 +1,10 @@
-//! Broker process supervision.
+//! Supervision of broker and client processes.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -19,7 +19,8 @@ use crate::{Error, Result};
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Short, because start-up times are measured.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Trailing log lines included in an error.
 const LINES_MAX: usize = 5;
 
@@ -36,7 +37,17 @@ pub fn command(program: &Path, cores: Option<&str>) -> Command {
     command
 }
 
-/// A running broker. Dropping it stops its whole process group.
+/// Sleeps for `time`. Fails with [`Error::Interrupted`] once `stop` is set.
+pub(crate) fn pause(time: Duration, stop: &AtomicBool) -> Result<()> {
+    let start_time = Instant::now();
+    while !stop.load(Ordering::Relaxed) {
+        let Some(remaining) = time.checked_sub(start_time.elapsed()) else { return Ok(()) };
+        sleep(remaining.min(5 * POLL_INTERVAL));
+    }
+    Err(Error::Interrupted)
+}
+
+/// A running broker or client. Dropping it stops its whole process group.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
@@ -64,43 +75,39 @@ impl Server {
 
     /// Waits until `port` accepts connections. Fails on exit, timeout or interrupt.
     pub fn wait_for(&mut self, port: u16, stop: &AtomicBool) -> Result<()> {
-        self.wait_until(stop, || TcpStream::connect(("127.0.0.1", port)).ok().map(drop))
-    }
-
-    /// Retries `connect` until it succeeds. Fails on exit, timeout or interrupt.
-    pub(crate) fn wait_until<T>(&mut self, stop: &AtomicBool, connect: impl Fn() -> Option<T>) -> Result<T> {
         let start_time = Instant::now();
-        loop {
-            if let Some(connected) = connect() {
-                return Ok(connected);
-            }
-
+        while TcpStream::connect(("127.0.0.1", port)).is_err() {
             self.check()?;
-            if stop.load(Ordering::Relaxed) {
-                return Err(Error::Interrupted);
-            }
             if start_time.elapsed() > START_TIMEOUT {
-                return Err(Error::Timeout(format!(
-                    "not listening after {} s: {}",
-                    START_TIMEOUT.as_secs(),
-                    self.log_tail()
-                )));
+                return Err(Error::Timeout(format!("not listening after {START_TIMEOUT:?}: {}", self.log_tail())));
             }
-            sleep(POLL_INTERVAL);
+            pause(POLL_INTERVAL, stop)?;
         }
+        Ok(())
     }
 
     /// Fails with the exit status and log tail if the broker has exited.
     pub fn check(&mut self) -> Result<()> {
+        let Some(status) = self.exit_status()? else { return Ok(()) };
+        Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail())))
+    }
+
+    /// Returns whether a process that should end by itself has done so. Fails with the log tail unless its status is 0.
+    pub(crate) fn has_succeeded(&self) -> Result<bool> {
+        match self.exit_status()? {
+            Some(status) if !status.success() => Err(Error::Process(format!("{status}: {}", self.log_tail()))),
+            status => Ok(status.is_some()),
+        }
+    }
+
+    fn exit_status(&self) -> Result<Option<ExitStatus>> {
         // Do not reap the child, so that its pid cannot be reused before `drop`.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
-        let status = match waitid(Id::Pid(Pid::from_raw(self.pid() as i32)), flags) {
-            Ok(WaitStatus::Exited(_, code)) => format!("exit status: {code}"),
-            Ok(WaitStatus::Signaled(_, signal, _)) => signal.to_string(),
-            Ok(_) => return Ok(()),
-            Err(error) => return Err(Error::context("cannot query the broker process", error)),
-        };
-        Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail())))
+        Ok(match waitid(Id::Pid(Pid::from_raw(self.pid() as i32)), flags)? {
+            WaitStatus::Exited(_, code) => Some(ExitStatus::from_raw(code << 8)),
+            WaitStatus::Signaled(_, signal, _) => Some(ExitStatus::from_raw(signal as i32)),
+            _ => None,
+        })
     }
 
     /// Waits for the broker to exit after a [`Self::signal`]. Fails on timeout.
@@ -121,7 +128,8 @@ impl Server {
         self.child.id()
     }
 
-    fn log_tail(&self) -> String {
+    /// Returns the last lines of the output, separated by semicolons.
+    pub(crate) fn log_tail(&self) -> String {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().map(str::trim).filter(|line| !line.is_empty()).collect();

@@ -2,11 +2,9 @@
 
 use crate::metrics::{percentiles_ms, rates};
 use crate::outcome::Outcome;
+use crate::warnings::SATURATED_PERCENT;
 use crate::workload::GENERATOR_CPU_PERCENT;
 use crate::{histogram, number};
-
-/// CPU utilization from which the load generator may have limited the rates.
-const SATURATED_PERCENT: f64 = 90.0;
 
 /// Whether a run reached its required rates.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,10 +12,8 @@ pub mod fill;
 pub mod gateway;
 pub mod groups;
 pub mod options;
-pub mod partitions;
 pub mod produce;
 pub mod queue;
-pub mod recovery;
 pub mod registry;
 pub mod run;
 pub mod schedule;
@@ -71,7 +69,7 @@ impl Bench<'_> {
 
     /// Like [`Self::client_config`], but bootstraps from the advertised addresses. That saves each client an idle connection.
     fn load_client_config(&self) -> ClientConfig {
-        let mut config = self.client_config();
+        let mut config = ClientConfig { client_id: crate::load::CLIENT_ID.to_owned(), ..self.client_config() };
         let advertised = self.driver.client().metadata().brokers().map(|(_, address)| address.clone());
         config.bootstrap.splice(..0, advertised);
         config
@@ -113,7 +111,7 @@ impl Bench<'_> {
         Ok(measured)
     }
 
-    /// Measures slow operations, such as restarts, each of which becomes an interval of the timeline. That begins at
+    /// Measures slow operations, such as rebalances, each of which becomes an interval of the timeline. That begins at
     /// `start_time`. `round` performs one and returns its latency. Fails only if the first round does.
     fn measure_rounds(
         &mut self,
@@ -149,7 +147,7 @@ impl Bench<'_> {
 }
 
 /// Creates an HTTP client that ignores the proxy settings of the environment.
-fn http_agent(timeout: Duration) -> ureq::Agent {
+pub(crate) fn http_agent(timeout: Duration) -> ureq::Agent {
     ureq::Agent::config_builder().timeout_global(Some(timeout)).proxy(None).build().into()
 }
 
@@ -162,6 +160,15 @@ fn with_topic(
     let topic = Topic::prepare(&mut bench.driver, options)?;
     let result = topic.durability(&mut bench.driver).and_then(|durability| {
         let mut outcome = work(bench, &topic)?;
+
+        if !topic.is_new
+            && (!options.configs.is_empty() || options.replication_factor.is_some())
+            && outcome.part.is_none()
+        {
+            outcome
+                .warnings
+                .insert("The topic existed, and has kept its own configs and replicas; see --replace.".to_owned());
+        }
 
         // Only Corelog has a durability config. Labels from the command line take precedence.
         if let Some(durability) = durability {
@@ -231,5 +238,6 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
     if overdue > 0 {
         outcome.set_metric("records overdue at the end", overdue as f64);
     }
+    outcome.warnings = crate::warnings::of(&outcome, measured.generator_demand() * 100.0);
     outcome
 }

@@ -5,8 +5,8 @@
 #     tests/clients/run --against 127.0.0.1:19092
 #
 # usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (the controller uses PORT + 1)
-# KAFKA_SEGMENT_BYTES and KAFKA_HEAP override the small default segment and heap sizes. KAFKA_PROPERTIES names a file
-# of further properties, which take precedence. KAFKA_JARS names a directory with the jars of another version.
+# KAFKA_PROPERTIES names a file of further properties, which take precedence.
+# KAFKA_JARS names a directory with the jars of another version.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./dependencies.sh
@@ -26,7 +26,7 @@ controller.listener.names=CONTROLLER
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 log.dirs=$dir/data
 num.partitions=1
-log.segment.bytes=${KAFKA_SEGMENT_BYTES:-2097152}
+log.segment.bytes=2097152
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
@@ -35,7 +35,7 @@ share.coordinator.state.topic.min.isr=1
 END
 [ -z "${KAFKA_PROPERTIES-}" ] || cat "$KAFKA_PROPERTIES" >>"$dir/server.properties"
 
-kafka=(java "-Xmx${KAFKA_HEAP:-768m}" -cp "$jars/*")
+kafka=(java -Xmx768m -cp "$jars/*")
 exec 4>>"$dir/kafka.log"
 [ -e "$dir/data/meta.properties" ] ||
     "${kafka[@]}" kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAA -c "$dir/server.properties" >&4 2>&4

@@ -1,7 +1,7 @@
 //! Connection options and error messages common to all client commands.
 
 use std::hash::{BuildHasher, RandomState};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::error::ErrorKind;
@@ -51,6 +51,7 @@ struct Options {
 #[derive(Debug)]
 pub(crate) struct Connect {
     bootstrap: Vec<Address>,
+    has_default_bootstrap: bool,
     timeout: Option<Duration>,
     command_config: Option<CommandConfig>,
 }
@@ -82,7 +83,6 @@ impl FromArgMatches for Connect {
 pub(crate) struct CommandConfig {
     pub(crate) security: Security,
     path: PathBuf,
-    #[cfg(feature = "registry")]
     properties: Properties,
 }
 
@@ -103,7 +103,6 @@ impl CommandConfig {
         Ok(Self {
             security: Security::from_properties(properties).map_err(|error| error.to_string())?,
             path,
-            #[cfg(feature = "registry")]
             properties: properties.clone(),
         })
     }
@@ -119,11 +118,11 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
 impl Connect {
     fn resolve(options: Options, matches: &ArgMatches) -> Result<Self, String> {
         let Options { bootstrap, timeout, command_config, profile } = options;
-        let mut connect = Self { bootstrap, timeout, command_config };
+        let has_default_bootstrap = matches.value_source("bootstrap") == Some(ValueSource::DefaultValue);
+        let mut connect = Self { bootstrap, has_default_bootstrap, timeout, command_config };
 
         // The credentials of the current profile must not go to a cluster that was named in another way.
-        let is_unnamed =
-            matches.value_source("bootstrap") == Some(ValueSource::DefaultValue) && connect.command_config.is_none();
+        let is_unnamed = has_default_bootstrap && connect.command_config.is_none();
         let name = match (profile, Profiles::locate()) {
             (None, Ok(profiles)) if is_unnamed => profiles.current()?,
             (profile, _) => profile,
@@ -137,13 +136,38 @@ impl Connect {
         let in_profile = |error| format!("profile {name}: {error}");
         if !is_option("bootstrap") {
             connect.bootstrap = profiles::bootstrap(&properties).map_err(in_profile)?;
+            connect.has_default_bootstrap = false;
         }
         if !is_option("command_config") {
             let config = CommandConfig::parse(profiles.path(&name), &properties).map_err(in_profile)?;
-            let is_secured = config.security.tls.is_some() || config.security.sasl.is_some();
-            connect.command_config = is_secured.then_some(config);
+            let has_settings = properties.keys().any(|key| key != profiles::BOOTSTRAP_KEY);
+            connect.command_config = has_settings.then_some(config);
         }
         Ok(connect)
+    }
+
+    /// Adds `defaults` to the client properties, and takes the brokers and the timeout from them unless an option has those.
+    pub(crate) fn complete_from_properties(&mut self, mut defaults: Properties) -> Result<(), String> {
+        if !defaults.is_empty() {
+            defaults.extend(self.properties());
+            let path = self.command_config.take().map(|config| config.path).unwrap_or_default();
+            self.command_config = Some(CommandConfig::parse(path, &defaults)?);
+        }
+
+        let properties = self.properties();
+        if self.has_default_bootstrap && properties.contains_key(profiles::BOOTSTRAP_KEY) {
+            self.bootstrap = profiles::bootstrap(&properties)?;
+        }
+        if let (None, Some(timeout)) = (self.timeout, properties.get("default.api.timeout.ms")) {
+            self.timeout =
+                Some(seconds(&format!("{timeout}ms")).map_err(|error| format!("default.api.timeout.ms: {error}"))?);
+        }
+        Ok(())
+    }
+
+    /// Returns the path of `--command-config`, or of the profile.
+    pub(crate) fn command_config_path(&self) -> Option<&Path> {
+        self.command_config.as_ref().map(|config| config.path.as_path())
     }
 
     /// Makes another `corelog` process connect in the same way.
@@ -162,8 +186,7 @@ impl Connect {
     }
 
     /// Returns the contents of `--command-config`.
-    #[cfg(feature = "registry")]
-    pub(crate) fn properties(&self) -> corelog_client::security::Properties {
+    pub(crate) fn properties(&self) -> Properties {
         self.command_config.as_ref().map(|file| file.properties.clone()).unwrap_or_default()
     }
 
@@ -186,12 +209,13 @@ impl Connect {
         config
     }
 
-    /// Fails if `--command-config` is given to a command that cannot use it.
+    /// Fails if `--command-config` asks for TLS or SASL, which the command cannot use.
     pub(crate) fn reject_command_config(&self, command: &str) -> Result<(), Failure> {
-        match self.command_config {
-            Some(_) => Err(Failure::new(format!("{command} measures only plaintext; remove --command-config"))),
-            None => Ok(()),
+        if self.command_config.as_ref().is_some_and(|file| file.security.tls.is_some() || file.security.sasl.is_some())
+        {
+            return Err(Failure::new(format!("{command} measures only plaintext; remove --command-config")));
         }
+        Ok(())
     }
 
     /// Connects to a bootstrap broker.

@@ -1,14 +1,16 @@
 //! The metrics that a comparison can check, under names that need no quoting in a shell.
 
 use crate::metrics::{cpu_per_gigabyte, percentiles_ms, rates};
+use crate::outcome::{Outcome, STEP};
 use crate::run::Run;
 use crate::workload::LONGEST_GAP_MS;
 
 const SUSTAINABLE_RATE: &str = "sustainable records/s";
 
 /// The entries of [`crate::outcome::Outcome::metrics`] that are a main result of their workload.
-const MAIN_RESULTS: [(&str, Kind); 11] = [
+const MAIN_RESULTS: [(&str, Kind); 12] = [
     (SUSTAINABLE_RATE, Kind::Rate),
+    ("MB/s within the disk limit", Kind::Rate),
     ("commits/s", Kind::Rate),
     ("connections opened/s", Kind::Rate),
     ("look-ups/s", Kind::Rate),
@@ -36,6 +38,8 @@ pub(super) enum Kind {
 
 #[derive(Debug)]
 pub(super) struct Metric {
+    pub(super) label: String,
+    /// The label as an option takes it.
     pub(super) name: String,
     /// Always finite.
     pub(super) value: f64,
@@ -52,13 +56,16 @@ pub(super) fn all(run: &Run) -> Vec<Metric> {
         // Each search ends at another rate, so a faster broker may well have the higher latency there.
         let is_default = if outcome.trials.is_empty() { is_main } else { label == SUSTAINABLE_RATE };
         if value.is_finite() {
-            metrics.push(Metric { name: name(label), value, kind, is_default });
+            metrics.push(Metric { label: label.to_owned(), name: name(label), value, kind, is_default });
         }
     };
 
-    for (label, traffic) in [("in records/s", outcome.input), ("out records/s", outcome.output)] {
-        if let Some((records, _)) = rates(traffic, outcome.seconds) {
-            add(label, records, Kind::Rate, true);
+    for (direction, traffic) in [("in", outcome.input), ("out", outcome.output)] {
+        if let Some((records, bytes)) = rates(traffic, outcome.seconds) {
+            add(&format!("{direction} records/s"), records, Kind::Rate, true);
+            if bytes > 0.0 {
+                add(&format!("{direction} MB/s"), bytes / 1e6, Kind::Rate, false);
+            }
         }
     }
 
@@ -81,10 +88,26 @@ pub(super) fn all(run: &Run) -> Vec<Metric> {
         match MAIN_RESULTS.iter().find(|(known, _)| known == label) {
             Some((_, kind)) => add(label, *value, *kind, true),
             None if label == LONGEST_GAP_MS => add(label, *value, Kind::TailLatency, outcome.workload == "failover"),
-            None => add(label, *value, Kind::Other, false),
+            None => match step_cost(label, outcome) {
+                Some(is_main) => add(label, *value, Kind::Cost, is_main),
+                None => add(label, *value, Kind::Other, false),
+            },
         }
     }
     metrics
+}
+
+/// If `label` is a cost that a suite observes around a step, returns whether it is a main result of that step.
+fn step_cost(label: &str, outcome: &Outcome) -> Option<bool> {
+    match label {
+        "step duration, s" | "node memory, MB" => Some(outcome.workload == STEP),
+        "nodes CPU %" => Some(outcome.options.get(STEP).is_some_and(|step| step.contains(" sleep "))),
+        "nodes CPU us per record" | "nodes CPU-s/GB" => Some(outcome.cost.is_none()),
+        "disk bytes per record byte" => Some(outcome.options.contains_key("volume")),
+        "background CPU us per record" => Some(outcome.workload == STEP),
+        _ if label.ends_with(" per record") => Some(true),
+        _ => label.starts_with("disk ").then_some(false),
+    }
 }
 
 /// Turns a label such as `CPU-s/GB` into `cpu-s-per-gb`.

@@ -2,7 +2,7 @@
 
 use super::statistics::median;
 use crate::histogram;
-use crate::outcome::{Latency, Outcome};
+use crate::outcome::{Latency, Outcome, STEP};
 use crate::run::Run;
 use crate::{Error, Result};
 
@@ -114,15 +114,19 @@ impl Runs {
     }
 }
 
-/// Returns the distinct names, in order of appearance.
 fn names<'a>(runs: impl IntoIterator<Item = &'a Run>) -> Vec<&'a str> {
-    let mut names = Vec::new();
-    for run in runs {
-        if !names.contains(&run.outcome.name.as_str()) {
-            names.push(run.outcome.name.as_str());
+    distinct(runs.into_iter().map(|run| run.outcome.name.as_str()))
+}
+
+/// Returns the distinct items, in order of appearance.
+pub(super) fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut distinct = Vec::new();
+    for item in items {
+        if !distinct.contains(&item) {
+            distinct.push(item);
         }
     }
-    names
+    distinct
 }
 
 /// Fails if a run ended early or lacks the traffic of its workload. This needs no base, which may be broken too.
@@ -133,10 +137,11 @@ pub(super) fn require_complete(run: &Run) -> Result<(), String> {
     }
 
     let (produces, consumes) = match workload.as_str() {
+        STEP => return Ok(()),
         "run" => (true, options.get("subscriptions").is_some_and(|count| count != "0")),
         "end-to-end" => (true, true),
         "connections" if options.get("idle") != options.get("connections") => (true, true),
-        "produce" | "partitions" | "failover" => (true, false),
+        "produce" | "failover" => (true, false),
         "consume" => (false, true),
         _ => (false, false),
     };
@@ -165,6 +170,7 @@ fn join(name: String, runs: &[Run]) -> Result<Run> {
         outcome.seconds += next.seconds;
         outcome.input += next.input;
         outcome.output += next.output;
+        outcome.warnings.extend(next.warnings.clone());
         outcome.interrupted = outcome.interrupted.or_else(|| next.interrupted.clone());
         match (&mut outcome.cost, &next.cost) {
             (Some(cost), Some(more)) => cost.add(more),

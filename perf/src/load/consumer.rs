@@ -82,7 +82,7 @@ impl Consumer {
                     assign(*partition, *offset, Verifier::default());
                 }
             }
-            Reading::Repeat(ranges) | Reading::Once(ranges) => {
+            Reading::Repeat(ranges) => {
                 for (partition, range) in ranges.iter().filter(|(_, range)| !range.is_empty()) {
                     assign(*partition, range.start, Verifier::from_anywhere());
                     self.unfinished.insert(*partition);
@@ -116,7 +116,7 @@ impl Consumer {
             Reading::Group { .. } if !client.is_group_stable() => None,
             Reading::Group { .. } => client.group_partitions().map(|(_, partition)| behind(*partition)).sum(),
             Reading::Tail(offsets) => offsets.keys().map(|partition| behind(*partition)).sum(),
-            Reading::Repeat(_) | Reading::Once(_) => Some(0),
+            Reading::Repeat(_) => Some(0),
         };
 
         self.backlog = backlog.unwrap_or(self.backlog);
@@ -175,7 +175,7 @@ impl Consumer {
     fn end_offset(&self, partition: i32) -> i64 {
         match &self.spec.reading {
             Reading::Group { .. } | Reading::Tail(_) => i64::MAX,
-            Reading::Repeat(ranges) | Reading::Once(ranges) => ranges[&partition].end,
+            Reading::Repeat(ranges) => ranges[&partition].end,
         }
     }
 
@@ -228,7 +228,7 @@ impl Consumer {
 
         client.unassign(&fetched.topic, fetched.partition);
         self.unfinished.remove(&fetched.partition);
-        if self.unfinished.is_empty() && matches!(self.spec.reading, Reading::Repeat(_)) {
+        if self.unfinished.is_empty() {
             self.subscribe(client);
         }
     }

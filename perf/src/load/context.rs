@@ -77,7 +77,7 @@ impl Control {
             deliveries += match &consumer.reading {
                 Reading::Group { members, .. } => 1.0 / *members as f64,
                 Reading::Tail(offsets) => offsets.len() as f64 / load.topics[consumer.topic].partitions as f64,
-                Reading::Repeat(_) | Reading::Once(_) => 0.0,
+                Reading::Repeat(_) => 0.0,
             };
         }
 

@@ -14,6 +14,8 @@ use crate::outcome::Traffic;
 pub const OVERDUE: &str = "overdue records";
 /// Counter of load generator CPU time, in nanoseconds.
 pub const GENERATOR_CPU: &str = "own CPU ns";
+/// Counter of the nanoseconds for which a worker was runnable, but waited for a core.
+pub const GENERATOR_WAIT: &str = "generator wait";
 /// Counter of acknowledged batches.
 pub const BATCHES: &str = "batches";
 /// Counter of Produce requests.

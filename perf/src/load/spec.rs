@@ -83,8 +83,6 @@ pub enum Reading {
     Tail(BTreeMap<i32, i64>),
     /// Reads the ranges again and again.
     Repeat(Ranges),
-    /// Reads the ranges once.
-    Once(Ranges),
 }
 
 impl Reading {

@@ -12,10 +12,9 @@ use corelog_client::client::{Client, ClientConfig};
 use corelog_client::driver::DriverSet;
 use nix::time::ClockId;
 
-use super::CLIENT_ID;
 use super::consumer::Consumer;
 use super::context::{Context, END_TO_END};
-use super::interval_stats::{BACKLOG, GENERATOR_CPU, GRACE_PERIOD, IntervalStats, LATE};
+use super::interval_stats::{BACKLOG, GENERATOR_CPU, GENERATOR_WAIT, GRACE_PERIOD, IntervalStats, LATE};
 use super::producer::Producer;
 use super::records::RecordSource;
 use super::schedule::{Due, SECOND};
@@ -142,7 +141,7 @@ impl Worker {
     }
 
     fn add(&mut self, config: ClientConfig, topic: &TopicSpec, role: impl FnOnce(&mut Client) -> Role) {
-        let index = self.drivers.add(ClientConfig { client_id: CLIENT_ID.to_owned(), ..config });
+        let index = self.drivers.add(config);
         let (client, _) = self.drivers.client_mut(index);
         client.track_topic(&topic.name);
         self.applications.push(Application {
@@ -244,6 +243,8 @@ pub(super) struct WorkerRun<'a> {
     interval: i64,
     /// The thread's CPU time at the last report.
     cpu: u64,
+    /// Its time in the run queue at the last report.
+    wait: u64,
     is_producing: bool,
     /// The time at which it saw that the producers of all workers were done.
     produced_at: Option<u64>,
@@ -269,7 +270,17 @@ impl<'a> WorkerRun<'a> {
         worker.wake_all();
 
         let interval = context.window.interval_of(0);
-        Self { worker, context, reports, until_records, interval, cpu: 0, is_producing: true, produced_at: None }
+        Self {
+            worker,
+            context,
+            reports,
+            until_records,
+            interval,
+            cpu: 0,
+            wait: 0,
+            is_producing: true,
+            produced_at: None,
+        }
     }
 
     /// Runs until the clients have drained or `stop` is set. Statistics are reported even if a client fails.
@@ -358,6 +369,10 @@ impl<'a> WorkerRun<'a> {
         stats.count(GENERATOR_CPU, cpu - self.cpu);
         self.cpu = cpu;
 
+        let wait = run_queue_time().unwrap_or(self.wait);
+        stats.count(GENERATOR_WAIT, wait - self.wait);
+        self.wait = wait;
+
         // The receiver is gone if the run was aborted.
         let _ = self.reports.send(IntervalReport { interval: self.interval, stats, served });
     }
@@ -402,6 +417,11 @@ impl<'a> WorkerRun<'a> {
             context.stats.time(&context.window, END_TO_END, Due::now(context.window.ends - 1, undelivered), now);
         }
     }
+}
+
+/// The time that this thread has waited for a core, in nanoseconds. See the kernel's `Documentation/scheduler/sched-stats.rst`.
+fn run_queue_time() -> Option<u64> {
+    std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').nth(1)?.parse().ok()
 }
 
 /// CPU time of this thread, in nanoseconds.

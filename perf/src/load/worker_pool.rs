@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, SystemTime};
 
 use super::context::Clock;
-use super::interval_stats::{BACKLOG, GENERATOR_CPU, IntervalStats, LATE, OVERDUE, Window};
+use super::interval_stats::{BACKLOG, GENERATOR_CPU, GENERATOR_WAIT, IntervalStats, LATE, OVERDUE, Window};
 use super::schedule::SECOND;
 use super::worker::{ClientTotal, IntervalReport};
 use crate::cost::{CostMeter, steal_seconds};
@@ -357,8 +357,16 @@ impl Aggregator<'_> {
 impl Measurement {
     /// Mean CPU utilization of the workers. Near 1, the load generator is the bottleneck.
     pub fn generator_utilization(&self) -> f64 {
-        let cpu = self.stats.counter(GENERATOR_CPU);
-        cpu as f64 / SECOND as f64 / (self.seconds.max(1e-9) * self.threads.max(1) as f64)
+        self.share_of_workers(GENERATOR_CPU)
+    }
+
+    /// Like [`Self::generator_utilization`], with the time that the workers waited for a core that they share.
+    pub(crate) fn generator_demand(&self) -> f64 {
+        self.generator_utilization() + self.share_of_workers(GENERATOR_WAIT)
+    }
+
+    fn share_of_workers(&self, counter: &'static str) -> f64 {
+        self.stats.counter(counter) as f64 / SECOND as f64 / (self.seconds.max(1e-9) * self.threads.max(1) as f64)
     }
 }
 

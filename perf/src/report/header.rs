@@ -10,6 +10,7 @@ use crate::run::Run;
 pub(super) struct Header {
     pub(super) title: String,
     pub(super) interruptions: Vec<Interruption>,
+    pub(super) warnings: Vec<String>,
     /// The machine and the start time.
     pub(super) environment: String,
 }
@@ -23,7 +24,9 @@ pub(super) struct Interruption {
 impl Header {
     pub(super) fn new(title: String, runs: &[Run]) -> Self {
         let mut interruptions = Vec::new();
+        let mut warnings = Vec::new();
         for Run { outcome, .. } in runs {
+            warnings.extend(outcome.warnings.iter().map(|warning| format!("{}: {warning}", outcome.name)));
             let Some(reason) = &outcome.interrupted else { continue };
             let reason = reason.trim_end_matches('.');
             let reason = if runs.len() > 1 { format!("{}: {reason}", outcome.name) } else { reason.to_owned() };
@@ -33,7 +36,7 @@ impl Header {
         let first = &runs[0].outcome;
         let is_one_machine = runs.iter().all(|run| run.outcome.machine == first.machine);
         let machine = if is_one_machine { machine(first) } else { "different machines, see below".to_owned() };
-        Self { title, interruptions, environment: join_non_empty(&[&machine, &start_time(first)]) }
+        Self { title, interruptions, warnings, environment: join_non_empty(&[&machine, &start_time(first)]) }
     }
 }
 

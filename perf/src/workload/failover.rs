@@ -2,36 +2,26 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_client::driver::Driver;
-use corelog_client::wire::record_batch::NewRecord;
 
 use super::clients::{add_consumers, add_producers, new_load};
 use super::options::{RecordedOptions, RunOptions, SendOptions, TopicOptions, parse};
 use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
 use crate::child::spawn_shell;
-use crate::load::CLIENT_ID;
-use crate::load::context::Clock;
 use crate::load::spec::{LoadSpec, Reading};
 use crate::load::worker_pool::{Progress, RunConfig};
 use crate::outcome::Outcome;
+use crate::server::pause;
 use crate::{Error, Result};
 
 /// Reporting interval, short enough to show a fast fail-over.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
 /// Time that `--until-recovered` keeps measuring after the recovery.
 const AFTER_RECOVERY: Duration = Duration::from_secs(2);
-
-const VALUE: [u8; 200] = [b'x'; 200];
 
 /// Options of `corelog bench failover`.
 #[derive(Clone, Debug, Args)]
@@ -55,20 +45,14 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// Runs the workload. Fails if nothing could be measured.
-    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        self.run_with(bench, || {
-            let Some(command) = &self.fault else { return Ok(()) };
-            let status = spawn_shell(command)?.wait().map_err(Error::other)?;
-            if !status.success() {
-                return Err(Error::Process(format!("--fault command failed with {status}")));
-            }
-            Ok(())
-        })
+    fn inject_fault(&self) -> Result<()> {
+        let Some(command) = &self.fault else { return Ok(()) };
+        let status = spawn_shell(command)?.wait().map_err(Error::other)?;
+        if status.success() { Ok(()) } else { Err(Error::Process(format!("--fault command failed with {status}"))) }
     }
 
-    /// Like [`Self::run`], with `fault` instead of `--fault`. It runs on a thread of its own.
-    pub fn run_with(&self, bench: &mut Bench<'_>, fault: impl FnOnce() -> Result<()> + Send) -> Result<Outcome> {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         let timing = RunConfig { interval: INTERVAL, ..self.run.timing()? };
         let fault_at = Duration::from_secs(self.fault_at.into());
         if fault_at >= timing.duration {
@@ -93,10 +77,10 @@ impl Failover {
             let is_run_over = AtomicBool::new(false);
             let (measured, fault_result) = std::thread::scope(|scope| {
                 let injector = scope.spawn(|| {
-                    if !sleep_unless(timing.warm_up + fault_at, &is_run_over) {
+                    if pause(timing.warm_up + fault_at, &is_run_over).is_err() {
                         return Ok(());
                     }
-                    let result = fault();
+                    let result = self.inject_fault();
                     fault_over_at.get_or_init(|| start_time.elapsed());
                     result
                 });
@@ -126,68 +110,4 @@ impl Failover {
         add_consumers(&mut load, 1, &end, Reading::Tail);
         Ok(load)
     }
-}
-
-/// Sleeps for `time`. Returns false if it was cancelled first.
-fn sleep_unless(time: Duration, is_cancelled: &AtomicBool) -> bool {
-    let start_time = Instant::now();
-    while let Some(remaining) = time.checked_sub(start_time.elapsed()) {
-        if is_cancelled.load(Ordering::Relaxed) {
-            return false;
-        }
-        sleep(remaining.min(POLL_INTERVAL));
-    }
-    true
-}
-
-/// Connects a producer that does not linger and knows the topic's partitions.
-fn connect(bench: &Bench<'_>, topic: &Topic) -> Result<Driver> {
-    let mut config = bench.client_config();
-    CLIENT_ID.clone_into(&mut config.client_id);
-    config.producer.linger = Duration::ZERO;
-    config.producer.delivery_timeout = DELIVERY_TIMEOUT;
-
-    let mut driver = Driver::new(config);
-    driver.client_mut().0.track_topic(&topic.name);
-    let known = driver.until(DELIVERY_TIMEOUT, |client| {
-        client.refresh_metadata();
-        client.metadata().partition_count(&topic.name).filter(|count| *count >= topic.leaders.len())
-    });
-    if known.is_none() {
-        return Err(Error::Timeout(format!("no metadata for topic {}", topic.name)));
-    }
-    Ok(driver)
-}
-
-/// Queues a record, and returns false if the buffer is full.
-fn enqueue(driver: &mut Driver, topic: &Topic, partition: usize, timestamp: i64) -> bool {
-    let record = NewRecord { timestamp, value: Some(&VALUE), ..Default::default() };
-    let (client, now) = driver.client_mut();
-    client.produce(now, &topic.name, Some(partition as i32), &record, 0).is_ok()
-}
-
-/// Calls `start`, writes one record to every partition, and returns the time until all are acknowledged.
-pub(crate) fn write_to_all(bench: &Bench<'_>, topic: &Topic, start: impl FnOnce()) -> Result<Duration> {
-    let mut driver = connect(bench, topic)?;
-    let clock = Clock::start();
-    start();
-
-    let mut queued = 0;
-    while queued < topic.leaders.len() || !driver.client().is_drained() {
-        while queued < topic.leaders.len() && enqueue(&mut driver, topic, queued, clock.wall_ms(0)) {
-            queued += 1;
-        }
-        driver.poll(POLL_INTERVAL);
-        while let Some(delivery) = driver.client_mut().0.take_delivery() {
-            delivery.result.map_err(|error| Error::context(format!("partition {}", delivery.partition), error))?;
-        }
-
-        if bench.is_stopped() {
-            return Err(Error::Interrupted);
-        }
-        if u128::from(clock.now()) > 2 * DELIVERY_TIMEOUT.as_nanos() {
-            return Err(Error::Timeout("not all partitions acknowledged a record".to_owned()));
-        }
-    }
-    Ok(Duration::from_nanos(clock.now()))
 }

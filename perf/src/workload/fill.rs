@@ -1,16 +1,14 @@
-//! Prefills a topic before a run and verifies it afterwards.
+//! Prefills a topic before a run.
 
 use std::time::Duration;
 
 use clap::Args;
 
-use corelog_client::offsets::Offsets;
-
 use super::Bench;
-use super::clients::{add_consumers, add_producers, new_load, ranges};
+use super::clients::{add_producers, new_load};
 use super::options::{RecordOptions, SendOptions};
-use super::topic::{Topic, wait_until};
-use crate::load::spec::{LoadSpec, Reading};
+use super::topic::Topic;
+use crate::load::spec::LoadSpec;
 use crate::load::worker_pool::{Progress, RunConfig};
 use crate::{Error, Result};
 
@@ -29,11 +27,10 @@ impl FillOptions {
     /// Fills the topic if it is empty.
     pub fn fill(&self, bench: &mut Bench<'_>, topic: &Topic, records: &RecordOptions) -> Result<()> {
         let (begin, end) = topic.range(&mut bench.driver)?;
-        if begin == end { self.append(bench, topic, records) } else { Ok(()) }
-    }
+        if begin != end {
+            return Ok(());
+        }
 
-    /// Writes the records, whatever the topic has already.
-    pub(crate) fn append(&self, bench: &mut Bench<'_>, topic: &Topic, records: &RecordOptions) -> Result<()> {
         let bytes = self.fill * records.record_size.mean() as u64;
         topic.check_disk_space(&mut bench.driver, bytes)?;
 
@@ -43,37 +40,6 @@ impl FillOptions {
         add_producers(&mut load, &sending, Some(self.fill))?;
         work_until_done(bench, &load).map_err(|error| Error::context("cannot fill the topic", error))
     }
-}
-
-/// Verifies the records from `begin` to `end` and returns their count. Fails if any is missing or corrupt.
-pub fn read_back(
-    bench: &mut Bench<'_>,
-    topic: &Topic,
-    records: &RecordOptions,
-    begin: &Offsets,
-    end: &Offsets,
-) -> Result<u64> {
-    assert!(records.verify, "the records must be verifiable");
-    wait_for_end_offsets(bench, topic, end)?;
-
-    let mut load = new_load(bench, topic, records)?;
-    add_consumers(&mut load, 1, &ranges(begin, end), Reading::Once);
-    work_until_done(bench, &load).map_err(|error| Error::context("read-back failed", error))?;
-
-    Ok(end.iter().map(|(partition, end)| (end - begin[partition]).max(0) as u64).sum())
-}
-
-/// Fails unless every partition reaches `end`. A new leader's high watermark may lag until its followers have fetched.
-fn wait_for_end_offsets(bench: &mut Bench<'_>, topic: &Topic, end: &Offsets) -> Result<()> {
-    let mut lagging = None;
-    wait_until(&mut bench.driver, |driver| {
-        let (_, current) = topic.range(driver)?;
-        lagging = end.iter().find(|(partition, end)| current[*partition] < **end);
-        Ok(lagging.is_none().then_some(()))
-    })?;
-
-    let Some((partition, end)) = lagging else { return Ok(()) };
-    Err(Error::Verification(format!("acknowledged records are lost: partition {partition} ends before offset {end}")))
 }
 
 /// Runs clients with a finite amount of work to completion.

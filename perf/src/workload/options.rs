@@ -26,6 +26,17 @@ pub(super) const BUFFER_BYTES: usize = 32 << 20;
 
 const KEY_BYTES: usize = 16;
 
+/// The topic of a workload without `--topic`.
+pub(crate) const DEFAULT_TOPIC: &str = "corelog-bench";
+
+/// Returns whether a client property is about reaching the brokers or a schema registry, and not about the load.
+pub fn is_connection_property(key: &str) -> bool {
+    matches!(key, "bootstrap.servers" | "default.api.timeout.ms" | "security.protocol")
+        || ["ssl.", "sasl.", "schema.registry.", "basic.auth.", "bearer.auth."]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+}
+
 /// Parses the options of a workload, so that the command-line defaults apply.
 pub(crate) fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
     let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));
@@ -37,7 +48,7 @@ pub(crate) fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -
 #[derive(Clone, Debug, Args)]
 pub struct TopicOptions {
     /// Topic name; if missing, it is created and deleted afterwards
-    #[arg(long, value_name = "NAME", default_value = "corelog-bench")]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_TOPIC)]
     pub topic: String,
     /// Number of partitions [default: the existing count, or 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
@@ -63,7 +74,7 @@ pub struct TopicOptions {
 impl Default for TopicOptions {
     fn default() -> Self {
         Self {
-            topic: "corelog-bench".to_owned(),
+            topic: DEFAULT_TOPIC.to_owned(),
             partitions: None,
             replication_factor: None,
             configs: Vec::new(),
@@ -74,7 +85,11 @@ impl Default for TopicOptions {
     }
 }
 
-pub(super) fn setting(text: &str) -> Result<(String, String)> {
+/// Parses `KEY=VALUE`.
+///
+/// # Errors
+/// If there is no key.
+pub fn setting(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(Error::Options("expected KEY=VALUE, such as retention.ms=60000".to_owned())),
@@ -266,7 +281,7 @@ impl CountOptions {
 }
 
 /// Parses a number of seconds, or a duration with a unit such as `5m`.
-pub(super) fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn parse_seconds(text: &str) -> Result<f64, &'static str> {
     if let Ok(seconds) = text.parse() {
         return Ok(seconds);
     }

@@ -5,11 +5,13 @@ mod definition;
 mod options;
 mod plan;
 mod search;
+mod settings;
 
 use std::time::{Duration, Instant};
 
 use backlog::Backlog;
 use corelog_client::consumer::Position;
+use corelog_client::security::Properties;
 use options::Rate;
 pub use options::RunWorkload;
 use plan::Plan;
@@ -33,31 +35,39 @@ const PART_LEAVE_DELAY: Duration = Duration::from_secs(2);
 const CONNECTIONS_MAX: u64 = 100_000;
 
 impl RunWorkload {
-    /// Runs the workload. Fails if it is invalid, or if nothing could be measured.
-    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let plan = Plan::new(self)?;
-        let timing = plan.run.timing()?;
+    /// Runs the workload with the client `properties` of `--driver` and `--command-config`. Fails if it is invalid, or if nothing
+    /// could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>, properties: &Properties) -> Result<Outcome> {
+        let plan = Plan::new(self, properties)?;
+        let mut timing = plan.run.timing()?;
+        if let Some(milliseconds) = plan.definition.sample_rate_millis {
+            timing.interval = Duration::from_millis(milliseconds.into());
+        }
         let start = self.start_at.map(instant_at).transpose()?;
         check_connections(bench, &plan)?;
 
-        let names: Vec<_> = plan.own_topics().into_iter().map(|(_, name)| name).collect();
-        let (first, others) = names.split_first().expect("every part has a producer");
-        let options = TopicOptions {
-            topic: first.clone(),
-            partitions: Some(plan.partitions),
-            keep: self.topic.keep || self.part.is_some(),
-            ..self.topic.clone()
+        let topics = plan.own_topics();
+        let (first, others) = topics.split_first().expect("every part has a producer");
+        let options_of = |(number, name): &(u32, String)| TopicOptions {
+            topic: name.clone(),
+            partitions: Some(plan.partitions_of(*number)),
+            ..plan.topic.clone()
         };
+        let options = options_of(first);
 
         with_topic(bench, &options, |bench, first| {
             check_disk_space(bench, &plan, first)?;
             let mut created = Vec::new();
-            let result =
-                topic::prepare_many(&mut bench.driver, others, &options, bench.stop, &mut created).and_then(|()| {
-                    let are_new = self.part.is_some() || (first.is_new && created.len() == others.len());
-                    let load = describe_load(bench, &plan, are_new)?;
-                    run_load(bench, &plan, &load, &timing, start)
-                });
+            let mut equally_sized = others.chunk_by(|(a, _), (b, _)| plan.partitions_of(*a) == plan.partitions_of(*b));
+            let prepared = equally_sized.try_for_each(|topics| {
+                let names: Vec<_> = topics.iter().map(|(_, name)| name.clone()).collect();
+                topic::prepare_many(&mut bench.driver, &names, &options_of(&topics[0]), bench.stop, &mut created)
+            });
+            let result = prepared.and_then(|()| {
+                let are_new = self.part.is_some() || (first.is_new && created.len() == others.len());
+                let load = describe_load(bench, &plan, are_new)?;
+                run_load(bench, &plan, &load, &timing, start)
+            });
 
             let cleanup = topic::clean_up(&mut bench.driver, &created, &options);
             after_cleanup(result, cleanup.map_err(|reason| format!("not all topics were deleted ({reason})")))
@@ -87,7 +97,7 @@ fn check_connections(bench: &mut Bench<'_>, plan: &Plan<'_>) -> Result<()> {
 
 /// Only the backlog is certain to take space: retention may delete the rest, and many workloads offer more than any broker takes.
 fn check_disk_space(bench: &mut Bench<'_>, plan: &Plan<'_>, topic: &Topic) -> Result<()> {
-    let is_tiered = plan.options.topic.configs.iter().any(|(key, _)| key == "remote.storage.enable");
+    let is_tiered = plan.topic.configs.iter().any(|(key, _)| key == "remote.storage.enable");
     if plan.backlog_bytes == 0 || is_tiered {
         return Ok(());
     }
@@ -98,7 +108,7 @@ fn check_disk_space(bench: &mut Bench<'_>, plan: &Plan<'_>, topic: &Topic) -> Re
 fn describe_load(bench: &mut Bench<'_>, plan: &Plan<'_>, are_new: bool) -> Result<LoadSpec> {
     // With the log end instead, a rebalance before the first commit would skip records.
     let reset = if are_new { Position::Beginning } else { Position::Timestamp(unix_time().as_millis() as i64) };
-    let mut load = plan.load(bench.load_client_config(), reset)?;
+    let mut load = plan.load(bench.load_client_config(), reset);
     if !load.records.is_verifiable {
         return Ok(load);
     }
@@ -106,7 +116,7 @@ fn describe_load(bench: &mut Bench<'_>, plan: &Plan<'_>, are_new: bool) -> Resul
     // Groups may deliver a record twice, and span processes. So each topic gets a consumer that sees all of it exactly once.
     for (index, topic) in load.topics.iter().enumerate() {
         let offsets = if are_new {
-            (0..plan.partitions).map(|partition| (partition, 0)).collect()
+            (0..topic.partitions as i32).map(|partition| (partition, 0)).collect()
         } else {
             topic::offsets_of(&mut bench.driver, &topic.name, topic.partitions, Position::End)?
         };

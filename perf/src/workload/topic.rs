@@ -121,11 +121,6 @@ impl Topic {
         Ok(topic)
     }
 
-    /// Returns a copy with up-to-date leader addresses.
-    pub fn refresh_leaders(&self, driver: &mut Driver) -> Result<Self> {
-        Ok(Self { leaders: leaders(driver, &self.name)?, ..self.clone() })
-    }
-
     /// Deletes the topic if this run created it, unless `--keep` is set.
     pub fn clean_up(&self, driver: &mut Driver, options: &TopicOptions) -> Result<()> {
         if self.is_new { clean_up(driver, &[self.name.to_string()], options) } else { Ok(()) }
@@ -184,7 +179,7 @@ impl Topic {
 }
 
 /// Looks up `position` in each of a topic's partitions, waiting for their leaders.
-pub(super) fn offsets_of(driver: &mut Driver, name: &str, partitions: usize, position: Position) -> Result<Offsets> {
+pub(crate) fn offsets_of(driver: &mut Driver, name: &str, partitions: usize, position: Position) -> Result<Offsets> {
     let partitions: Vec<i32> = (0..partitions as i32).collect();
     let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * partitions.len() as u32;
     let found = offsets(driver, name, &partitions, position, false, timeout);
@@ -290,7 +285,7 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn delete(driver: &mut Driver, name: &str) -> Result<()> {
+fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     delete_many(driver, &[name.to_owned()])
 }
 

@@ -4,7 +4,6 @@
 //! file is checked before the run, and the result is printed even if writing that file fails.
 
 mod compare;
-mod download;
 mod machine;
 mod report;
 
@@ -13,7 +12,7 @@ use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
-use corelog_perf::cluster::{ClusterBench, Limits, Row};
+use corelog_client::security::Properties;
 use corelog_perf::file::check_writable;
 use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
@@ -58,20 +57,18 @@ pub(crate) struct Bench {
 enum BenchCommand {
     #[command(flatten)]
     Load(Box<Workload>),
-    /// Check saved results or two brokers for regressions, and against limits
+    /// Check saved results, or brokers under a workload or a suite, for regressions and against limits
     Compare(Box<compare::Compare>),
-    /// Start three Corelog nodes and three Kafka nodes, and compare fail-over, replication cost and idle CPU
-    Cluster(Box<ClusterBench>),
     /// Measure the machine's raw network and disk performance, without a broker
     Machine(machine::MachineLimits),
-    /// Render saved results as an HTML report
+    /// Render saved results as an HTML report or a Markdown table
     Report(report::Report),
 }
 
 #[derive(Debug, Subcommand)]
 enum Workload {
     /// Run a built-in workload, or a workload file of the OpenMessaging Benchmark
-    Run(workload::run::RunWorkload),
+    Run(Box<workload::run::RunWorkload>),
     /// Produce records at a fixed --rate or at maximum throughput
     Produce(workload::produce::Produce),
     /// Consume a whole topic repeatedly, or only its --tail
@@ -80,8 +77,6 @@ enum Workload {
     EndToEnd(workload::produce::EndToEnd),
     /// Measure connect latency, resource usage and fairness with thousands of connections
     Connections(workload::connections::Connections),
-    /// Repeat one workload with increasing partition counts
-    Partitions(workload::partitions::Partitions),
     /// Measure consumer group rebalance time
     Groups(workload::groups::Groups),
     /// Measure offset commit throughput
@@ -96,14 +91,12 @@ enum Workload {
     Transactions(workload::transactions::Transactions),
     /// Measure how many records the HTTP gateway produces
     Gateway(workload::gateway::Gateway),
-    /// Measure how long producers are stalled by a broker restart
-    Recovery(workload::recovery::Recovery),
-    /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
+    /// Measure latency and the longest gap between acknowledgements while a broker fails or restarts
     Failover(workload::failover::Failover),
 }
 
 impl Bench {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
         // `bench report` measures nothing, and has its own `--output`.
         let measures = !matches!(self.verb, BenchCommand::Report(_));
         if measures && cfg!(debug_assertions) {
@@ -115,9 +108,14 @@ impl Bench {
             check_writable(file).map_err(Failure::new)?;
         }
         match &self.verb {
-            BenchCommand::Cluster(_) => self.connect.reject_command_config("bench cluster")?,
+            BenchCommand::Load(workload) => {
+                let defaults =
+                    if let Workload::Run(run) = &**workload { run.driver_properties() } else { Properties::new() };
+                self.connect.complete_from_properties(defaults).map_err(Failure::new)?;
+                workload.check_properties(&self.connect.properties())?;
+            }
             BenchCommand::Machine(_) => self.connect.reject_command_config("bench machine")?,
-            BenchCommand::Load(_) | BenchCommand::Compare(_) | BenchCommand::Report(_) => {}
+            BenchCommand::Compare(_) | BenchCommand::Report(_) => {}
         }
 
         let stop = Arc::new(AtomicBool::new(false));
@@ -126,22 +124,28 @@ impl Bench {
 
         let mut outcomes = Vec::new();
         let result = match &self.verb {
-            BenchCommand::Load(workload) => self.load(workload, &stop, &mut outcomes),
+            BenchCommand::Load(workload) => self.load(workload, &stop).map(|outcome| outcomes.push(outcome)),
             BenchCommand::Machine(limits) => {
                 let announce = |name: &str| log(&format!("measuring: {name}"));
                 limits.run(&stop, announce, &mut outcomes).map_err(Failure::new)
             }
             BenchCommand::Compare(compare) => {
-                return compare::run(compare, &self.connect.config().security, &stop, self.json, output);
+                return compare::run(compare, &self.connect, &stop, self.json, output);
             }
-            BenchCommand::Cluster(cluster) => return compare_clusters(cluster, &stop, self.json, output),
             BenchCommand::Report(report) => return report.run(self.json),
         };
 
         let saved = save(output, &outcomes);
         let interrupted = outcomes.iter().find_map(|outcome| outcome.interrupted.clone());
         let verdict = outcomes.iter().find_map(verdict::of);
+        let warnings: Vec<_> = outcomes.iter().flat_map(|outcome| outcome.warnings.clone()).collect();
         print(outcomes, self.json).and(saved)?;
+        // In JSON, they are part of the result.
+        if !self.json {
+            for warning in warnings {
+                log(&format!("warning: {warning}"));
+            }
+        }
         result?;
         if let Some(reason) = interrupted {
             return Err(Failure::new(format!("the run ended early: {reason}; the results are partial")));
@@ -155,8 +159,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs a workload, appending to `outcomes`. Results collected before a failure are kept.
-    fn load(&self, workload: &Workload, stop: &AtomicBool, outcomes: &mut Vec<Outcome>) -> Result<(), Failure> {
+    fn load(&self, workload: &Workload, stop: &AtomicBool) -> Result<Outcome, Failure> {
         let mut line = Progress::new(true);
         // A long run that writes to a log, as under ssh or Kubernetes, shows its progress in lines.
         let is_logged = matches!(workload, Workload::Run(_)) && !std::io::stderr().is_terminal();
@@ -172,14 +175,23 @@ impl Bench {
 
         let bootstrap = self.connect.config().bootstrap;
         let mut bench = workload::Bench { driver, bootstrap, stop, progress: &mut progress };
-        workload.run(&mut bench, outcomes).map_err(Failure::new)
+        workload.run(&mut bench, &self.connect.properties()).map_err(Failure::new)
     }
 }
 
 impl Workload {
-    /// Appends the workload's results to `outcomes`.
-    fn run(&self, bench: &mut workload::Bench<'_>, outcomes: &mut Vec<Outcome>) -> corelog_perf::Result<()> {
-        let outcome = match self {
+    /// Fails if the workload would not apply a client property. `run` checks them itself.
+    fn check_properties(&self, properties: &Properties) -> Result<(), Failure> {
+        match properties.keys().find(|key| !workload::options::is_connection_property(key)) {
+            Some(key) if !matches!(self, Self::Run(_)) => Err(Failure::new(format!(
+                "{key}: only `bench run` takes this from --command-config or a profile; remove it, and use this workload's options"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn run(&self, bench: &mut workload::Bench<'_>, properties: &Properties) -> corelog_perf::Result<Outcome> {
+        match self {
             Self::Produce(workload) => workload.run(bench),
             Self::Consume(workload) => workload.run(bench),
             Self::EndToEnd(workload) => workload.run(bench),
@@ -191,40 +203,10 @@ impl Workload {
             Self::Registry(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
             Self::Gateway(workload) => workload.run(bench),
-            Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
-            Self::Run(workload) => workload.run(bench),
-            Self::Partitions(workload) => return workload.run(bench, outcomes),
-        };
-        outcomes.push(outcome?);
-        Ok(())
+            Self::Run(workload) => workload.run(bench, properties),
+        }
     }
-}
-
-/// Runs `bench cluster`. The table is printed even if some measurements failed.
-fn compare_clusters(
-    bench: &ClusterBench,
-    stop: &AtomicBool,
-    is_json: bool,
-    file: Option<&Path>,
-) -> Result<(), Failure> {
-    let limits = Limits { write: machine::write_limit, download: download::rate };
-    let results = bench.run(stop, limits, &mut log).map_err(Failure::new)?;
-
-    let saved = save(file, &results.outcomes);
-    show(|output| {
-        if is_json {
-            return output.json(&serde_json::json!(results.rows));
-        }
-        let mut table = Table::new(&["MEASUREMENT", "CORELOG", "KAFKA"]);
-        for Row { measurement, corelog, kafka } in results.rows {
-            table.row([measurement, corelog, kafka]);
-        }
-        output.table(&table)
-    })?;
-    saved?;
-
-    if results.failures.is_empty() { Ok(()) } else { Err(Failure::new(results.failures.join("\ncorelog: "))) }
 }
 
 /// Prints a line to stderr. Unlike `eprintln!`, this does not end a run if stderr is closed.

@@ -81,7 +81,7 @@ fn prefills_compressed_records() {
     let small = ["--topic", &topic, "--batch-bytes", "8000", "--compression"];
     let outcome = cluster.bench_records(1001, &[&["consume", "--fill", "1001"], &small[..], &["zstd"]].concat());
     assert!(number(&outcome["output"]["records"]) >= 1001.0, "{outcome}");
-    let outcome = cluster.bench_records(1, &[&["partitions", "--steps", "1"], &small[..], &["lz4"]].concat());
+    let outcome = cluster.bench_records(1, &[&["produce", "--partitions", "1"], &small[..], &["lz4"]].concat());
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");
     let tailing = ["end-to-end", "--rate", "500"];
     assert!(number(&cluster.bench_records(1, &[&tailing, &small[..], &["gzip"]].concat())["output"]["records"]) > 0.0);
@@ -142,9 +142,6 @@ fn every_workload_produces_a_result() {
     }
     let outcome = run(10, &["end-to-end", "--rate", "500", "--consumers", "6"]);
     assert!(number(&outcome["output"]["records"]) >= 60.0, "{outcome}");
-    let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
-    let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
 
     let topic_args = ["--topic", &topic];
     let arguments = [&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat();
@@ -236,7 +233,7 @@ fn saves_result_and_resource_usage() {
     let saved = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];
     let arguments = [&["bench", "end-to-end", "--rate", "500", "--broker-pid", &pid], &saved[..]].concat();
     for runs in 1..3 {
-        let table = cluster.run_ok(&[&arguments, SHORT].concat());
+        let table = super::multi_node::run_noisy(&cluster, &[&arguments, SHORT].concat()).out;
         let lines = rows(&table);
         assert!(lines.iter().any(|cells| cells[..3] == ["mine", "Latency of end to end, ms", "p99"]), "{table}");
         let saved = std::fs::read_to_string(Path::new(file)).unwrap();
@@ -270,8 +267,8 @@ fn rejects_invalid_workloads() {
         (&["produce", "--topic", &topic, "--idempotent", "--acks", "1"], "--idempotent needs"),
         (&["produce", "--topic", &topic, "--output", "/no/such/runs.json"], "cannot write to /no/such/runs.json: "),
         (&["produce", "--topic", &topic, "--hlog", "/no/such/run.hlog"], "cannot write to /no/such/run.hlog: "),
-        (&["recovery", "--topic", &topic, "--broker-pid", "4294967295"], "--broker-pid: no process"),
-        (&["recovery", "--topic", &topic, "--hlog", "run.hlog"], "--hlog is not supported"),
+        (&["commits", "--topic", &topic, "--broker-pid", "4294967295"], "--broker-pid: no process"),
+        (&["commits", "--topic", &topic, "--hlog", "run.hlog"], "--hlog is not supported"),
         // The test broker's message.max.bytes is 64 KiB.
         (&["produce", "--topic", &topic, "--record-size", "70000"], "MESSAGE_TOO_LARGE"),
     ] {
@@ -297,7 +294,7 @@ impl Drop for Restarted {
 }
 
 #[test]
-fn recovery_measures_restart() {
+fn failover_verifies_records_through_a_restart() {
     let cluster = Cluster::spawn(&[]);
     let (broker, dir) = cluster.broker.as_ref().unwrap();
     let restarted = Restarted(dir.path().join("group"));
@@ -310,10 +307,11 @@ fn recovery_measures_restart() {
     // Retry, since the killed process may briefly keep its file locks.
     let restart_loop = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
     let restart = format!("kill -9 {}; {restart_loop} echo $! >{}", broker.process.process_id(), restarted.0.display());
-    let fill = ["--fill", "1000", "--batch-bytes", "8000", "--verify"];
-    let outcome = cluster.bench(&[&["recovery", "--times", "1", "--restart", &restart], &fill[..]].concat());
-    assert_eq!((latencies(&outcome), &outcome["interrupted"]), (vec!["recovery"], &Value::Null));
-    assert_eq!(number(&outcome["metrics"]["records read back"]), 1000.0);
+    let line = "bench failover --json --warm-up 0 --fault-at 1 --duration 120 --until-recovered --fault";
+    let arguments: Vec<_> = line.split(' ').chain([restart.as_str()]).collect();
+    let outcome: Value = serde_json::from_str(&super::multi_node::run_noisy(&cluster, &arguments).out).unwrap();
+    assert!(outcome["timeline"].to_string().contains("events"), "the clients should notice the restart: {outcome}");
+    assert!(number(&outcome["metrics"]["records verified"]) > 400.0, "{outcome}");
 }
 
 #[test]

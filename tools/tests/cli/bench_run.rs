@@ -107,6 +107,40 @@ impl Drop for LongRun {
 }
 
 #[test]
+fn applies_a_driver_file_and_the_keys_of_the_forks() {
+    let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).display().to_string()
+    };
+    let lists = "partitionsPerTopicList: [1, 2, 5]\nproducersPerTopicList: [4, 1, 1]\nsampleRateMillis: 250";
+    let workload = file("workload", &format!("{WORKLOAD}{lists}"));
+    let driver = format!(
+        "driverClass: io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver\nreplicationFactor: 1\n\
+         topicConfig: retention.ms=7654321\ncommonConfig: bootstrap.servers={}\nproducerConfig: |\n  acks=1\n  linger.ms=3",
+        cluster.bootstrap
+    );
+    let driver = file("driver", &driver);
+    let config = file("config", "linger.ms=2");
+
+    let options = "--topic t --keep --record-size 40 --subscriptions 1 --consumers 1 --duration 1 --json";
+    let result =
+        corelog(&words(&format!("bench run {workload} --driver {driver} --command-config {config} {options}")));
+    assert!(result.status.success(), "{}", text(&result.stderr));
+    let outcome: Value = serde_json::from_slice(&result.stdout).unwrap();
+    assert_eq!(["acks", "linger", "commit-interval"].map(|name| &outcome["options"][name]), ["1", "2", "0"]);
+    assert_eq!(outcome["timeline"].as_array().unwrap().len(), 4);
+
+    assert!(cluster.run_ok(&["config", "get", "topic:t-1"]).contains("7654321"));
+    assert_eq!(cluster.run_ok(&["topic", "describe", "t-2"]).lines().count(), 5);
+    assert_eq!(cluster.run_ok(&["consume", "t-0", "--exit", "--format", "%o\\n"]).lines().count(), 400);
+
+    cluster.assert_fails(&["bench", "produce", "--command-config", &config], 1, "linger.ms: only `bench run`");
+    cluster.assert_fails(&["bench", "run", "promise", "--command-config", &file("config", "ack=1")], 1, "ack: ");
+}
+
+#[test]
 fn runs_a_workload_file() {
     let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
     let dir = tempfile::tempdir().unwrap();

@@ -111,6 +111,51 @@ fn compares_broker_with_itself() {
 }
 
 #[test]
+fn published_suites_are_valid() {
+    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../perf/suites")).unwrap();
+    let mut listed = String::new();
+    for file in files.map(|file| file.unwrap().path().display().to_string()).filter(|file| file.ends_with(".yaml")) {
+        let result = corelog(&["bench", "compare", "--list", "--suite", &file]);
+        assert_exits(&result, 0, "");
+        listed += &text(&result.stdout);
+    }
+    assert!(listed.contains("limited/max-100\tlimit write 125 3000"), "{listed}");
+}
+
+#[test]
+fn suite_measures_any_client_and_continues_after_a_failed_row() {
+    const SUITE: &str = r#"
+variables: { memory: 256M, records: 1 }
+counters: { appends: "kafka_server_brokertopicmetrics_messagesin_total " }
+rows:
+  - { name: broken, steps: [background shell echo no luck; false, measure await-records 1] }
+  - name: restart
+    steps:
+      - shell "$CORELOG" topic create $TOPIC
+      - measure=in producer seq ${records} | "$CORELOG" produce $TOPIC
+      - kill all
+      - measure start
+      - measure=out consumer "$CORELOG" consume $TOPIC --exit | wc -l
+"#;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path("s.yaml"), SUITE).unwrap();
+    let broker = format!("{} corelog.journal.file.bytes=8388608", env!("CARGO_BIN_EXE_corelog"));
+    let files = ["--suite", &path("s.yaml"), "--dir", &path("data"), "--save", &path("runs")];
+    let result =
+        corelog(&[&["bench", "compare", "--new", &broker, "--pairs=1", "--set=records=7"], &files[..]].concat());
+    assert_exits(&result, 1, "s/broken: new run 1: `measure await-records 1`: exit status: 1: no luck");
+    assert_eq!(std::fs::read_dir(path("data")).unwrap().count(), 0, "broker data was not removed");
+
+    let runs = corelog_perf::run::read(&[path("runs/new.json")]).unwrap_or_else(|_| panic!("{}", text(&result.stderr)));
+    let counts: Vec<_> =
+        runs.iter().map(|run| (&*run.outcome.name, run.outcome.input.records, run.outcome.output.records)).collect();
+    assert_eq!(counts, [("s/restart, in", 7, 0), ("s/restart", 0, 0), ("s/restart, out", 0, 7)]);
+    let table = text(&corelog(&["bench", "report", &path("runs/new.json"), "--table=appends-per-record"]).stdout);
+    assert!(table.contains("| `s/restart, in` | appends per record | 1 |"), "{table}");
+}
+
+#[test]
 fn unwritable_report_fails_early() {
     let dir = tempfile::tempdir().unwrap();
     let result = compare(dir.path(), "no/such/broker", &["--report", "/no/such/report.html"]);

@@ -17,15 +17,8 @@ usage: cargo xtask TASK [--help | ARGUMENT...]
 
   test       run a test tier; the same as tests/run
   release    build the archive, the packages and their checksums
-  versus     compare Corelog with Apache Kafka and an earlier build
-  clients    compare the load generator with Kafka's Java client
-  cluster    compare three nodes of Corelog and of Kafka
   compare    benchmark the working tree against another commit
   gate       measure the error rates of `corelog bench compare`
-  scale      measure costs with many shards and many partitions
-  curves     plot the CPU cost per record of Corelog and Kafka
-  migration  compare `corelog migrate` with MirrorMaker 2
-  adoption   compare `corelog start --adopt` with Kafka's restart
   tuned      build a profile-guided binary for this machine";
 
 fn main() -> ExitCode {
@@ -45,15 +38,8 @@ fn run(arguments: &[String]) -> Result<()> {
     let (task, usage): (Task, &str) = match name.as_str() {
         "test" => (test::run, test::USAGE),
         "release" => (release::run, release::USAGE),
-        "versus" => (perf::versus::run, perf::versus::USAGE),
-        "clients" => (perf::clients::run, perf::clients::USAGE),
-        "cluster" => (perf::cluster::run, perf::cluster::USAGE),
         "compare" => (perf::compare::run, perf::compare::USAGE),
         "gate" => (perf::gate::run, perf::gate::USAGE),
-        "scale" => (perf::scale::run, perf::scale::USAGE),
-        "curves" => (perf::curves::run, perf::curves::USAGE),
-        "migration" => (perf::migration::run, perf::migration::USAGE),
-        "adoption" => (perf::adoption::run, perf::adoption::USAGE),
         "tuned" => (perf::tuned::run, perf::tuned::USAGE),
         name if is_help(name) => {
             println!("{USAGE}");

@@ -1,6 +1,5 @@
 //! Child processes and temporary directories that are removed when the task ends, whether it returns, panics or receives a signal.
 
-use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -19,13 +18,10 @@ use crate::error::{Error, Result, require_success};
 /// The work that destructors would do, for the case that a signal ends the task and they do not run.
 struct CleanUp {
     processes: Vec<StopRequest>,
-    /// The arguments of `sh -c`.
-    scripts: Vec<Vec<OsString>>,
     directories: Vec<PathBuf>,
 }
 
-static CLEAN_UP: Mutex<CleanUp> =
-    Mutex::new(CleanUp { processes: Vec::new(), scripts: Vec::new(), directories: Vec::new() });
+static CLEAN_UP: Mutex<CleanUp> = Mutex::new(CleanUp { processes: Vec::new(), directories: Vec::new() });
 
 fn lock_clean_up() -> MutexGuard<'static, CleanUp> {
     CLEAN_UP.lock().unwrap_or_else(PoisonError::into_inner)
@@ -64,9 +60,6 @@ pub(crate) fn clean_up_on_signals() -> Result<()> {
         let clean_up = lock_clean_up();
         for request in &clean_up.processes {
             request.send();
-        }
-        for script in clean_up.scripts.iter().rev() {
-            run_script(script);
         }
         for directory in &clean_up.directories {
             remove_directory(directory);
@@ -158,36 +151,6 @@ impl Drop for Process {
     }
 }
 
-/// A shell script that runs when this is dropped. After a signal, the scripts run in reverse order of registration.
-pub(crate) struct CleanUpScript {
-    arguments: Vec<OsString>,
-}
-
-impl CleanUpScript {
-    /// The script gets `argument` as `$1`.
-    pub(crate) fn register(script: &str, argument: impl AsRef<OsStr>) -> Self {
-        let arguments = vec![script.into(), "sh".into(), argument.as_ref().to_owned()];
-        lock_clean_up().scripts.push(arguments.clone());
-        Self { arguments }
-    }
-}
-
-impl Drop for CleanUpScript {
-    fn drop(&mut self) {
-        let mut clean_up = lock_clean_up();
-        run_script(&self.arguments);
-        clean_up.scripts.retain(|arguments| *arguments != self.arguments);
-    }
-}
-
-fn run_script(arguments: &[OsString]) {
-    // In its own process group, the script survives a second Ctrl-C.
-    let status = Command::new("sh").arg("-c").args(arguments).process_group(0).status();
-    if !status.is_ok_and(|status| status.success()) {
-        eprintln!("clean-up failed: {arguments:?}");
-    }
-}
-
 /// A directory that is removed, with its contents, when this is dropped.
 pub(crate) struct TemporaryDirectory {
     path: PathBuf,
@@ -258,16 +221,11 @@ pub(crate) struct CpuTime {
 
 impl CpuTime {
     pub(crate) fn of(process: Pid) -> Result<Self> {
-        Self::read(Path::new(&format!("/proc/{process}/stat")))
-    }
-
-    /// Reads the `stat` file of a process or of a single thread.
-    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let path = format!("/proc/{process}/stat");
         let ticks_per_second = sysconf(SysconfVar::CLK_TCK)?.unwrap_or(100);
         let tick = Duration::from_secs(1) / ticks_per_second as u32;
 
-        Self::parse(&fs::read_to_string(path)?, tick)
-            .ok_or_else(|| Error::Message(format!("cannot parse {}", path.display())))
+        Self::parse(&fs::read_to_string(&path)?, tick).ok_or_else(|| Error::Message(format!("cannot parse {path}")))
     }
 
     fn parse(stat: &str, tick: Duration) -> Option<Self> {

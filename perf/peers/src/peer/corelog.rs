@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use corelog_perf::launcher::{Broker, Software, start_single};
 use corelog_perf::outcome::Outcome;
 use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
@@ -47,10 +48,9 @@ impl Peer for Corelog {
     }
 
     fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
-        let mut command = instance.command(&environment.corelog);
-        command.args(["start", "--memory", "1G", "--metrics", "off", "--data-dir"]).arg(instance.dir.join("data"));
-        command.args(["--listen", &format!("127.0.0.1:{}", instance.ports[0])]);
-        Server::start(&mut command, &instance.dir.join("log"))
+        let broker =
+            Broker { software: Software::Corelog(environment.corelog.clone(), Vec::new()), properties: Vec::new() };
+        start_single(&broker, &instance.cores, &instance.dir, instance.ports)
     }
 
     fn phases(&self) -> &'static [Phase] {

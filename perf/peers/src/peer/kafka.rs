@@ -1,16 +1,15 @@
 //! Single-node Apache Kafka (KRaft), with default settings and with a flush per batch.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
+use corelog_perf::Result;
+use corelog_perf::launcher::{Broker, Software, start_single};
 use corelog_perf::outcome::Outcome;
 use corelog_perf::server::Server;
-use corelog_perf::{Error, Result};
 
 use super::Peer;
 use crate::environment::{Environment, Instance};
-use crate::install::{maven, run, version_of_jar};
+use crate::install::{maven, version_of_jar};
 use crate::load::Load;
 use crate::phase::Phase;
 
@@ -38,36 +37,6 @@ impl Kafka {
         maven(&environment.repository.join(POM), &dir)?;
         Ok(dir)
     }
-
-    fn java(instance: &Instance, jars: &Path, class: &str, properties: &Path) -> Command {
-        let mut command = instance.command(Path::new("java"));
-        command.args(["-Xms1g", "-Xmx1g", "-cp"]).arg(jars.join("*")).arg(class);
-        if class == "kafka.tools.StorageTool" {
-            command.args(["format", "-t", "AAAAAAAAAAAAAAAAAAAAAA", "-c"]);
-        }
-        command.arg(properties);
-        command
-    }
-
-    fn properties(&self, instance: &Instance) -> String {
-        let [clients, controller, ..] = instance.ports;
-        let flush =
-            self.flush_messages.map_or_else(String::new, |each| format!("log.flush.interval.messages={each}\n"));
-        format!(
-            "process.roles=broker,controller\n\
-             node.id=1\n\
-             controller.quorum.voters=1@127.0.0.1:{controller}\n\
-             listeners=PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:{controller}\n\
-             controller.listener.names=CONTROLLER\n\
-             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
-             log.dirs={}\n\
-             offsets.topic.replication.factor=1\n\
-             share.coordinator.state.topic.replication.factor=1\n\
-             share.coordinator.state.topic.min.isr=1\n\
-             {flush}",
-            instance.dir.join("data").display(),
-        )
-    }
 }
 
 impl Peer for Kafka {
@@ -88,11 +57,9 @@ impl Peer for Kafka {
     }
 
     fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
-        let jars = Self::jars(environment)?;
-        let properties = instance.dir.join("server.properties");
-        fs::write(&properties, self.properties(instance)).map_err(Error::at_path(&properties))?;
-        run(&mut Self::java(instance, &jars, "kafka.tools.StorageTool", &properties))?;
-        Server::start(&mut Self::java(instance, &jars, "kafka.Kafka", &properties), &instance.dir.join("log"))
+        let properties = self.flush_messages.iter().map(|each| format!("log.flush.interval.messages={each}")).collect();
+        let broker = Broker { software: Software::Kafka(Self::jars(environment)?), properties };
+        start_single(&broker, &instance.cores, &instance.dir, instance.ports)
     }
 
     fn phases(&self) -> &'static [Phase] {

@@ -1,10 +1,8 @@
-//! Workload files, in the format of the OpenMessaging Benchmark (OMB).
+//! Workload files, in the format of the OpenMessaging Benchmark (OMB) and of its forks by Redpanda and AutoMQ.
 //!
 //! Beyond that format, durations and the backlog may be fractions, values are text if no payload is given, and two more keys state
 //! the rates that a run must reach.
 
-use std::fs::File;
-use std::io::Read;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +10,7 @@ use serde::Deserialize;
 
 use crate::load::distribution::{Keys, SIZE_MAX, Sizes};
 use crate::load::records::Payload;
-use crate::{Error, Result};
+use crate::{Error, Result, file};
 
 /// Names and files. The first line of a file describes it.
 const BUILT_IN: [(&str, &str); 6] = [
@@ -31,7 +29,6 @@ pub(super) const KEY_BYTES: usize = 10;
 pub(super) const RATE_MAX: u64 = 10_000_000_000;
 const PARTITIONS_MAX: f64 = 1e6;
 const MINUTES_MAX: f64 = 1e6;
-const FILE_BYTES_MAX: usize = 64 << 10;
 const POOL_BYTES_MAX: usize = 1 << 30;
 const POOL_SIZE_MAX: f64 = 1e6;
 
@@ -80,6 +77,17 @@ pub(super) struct Definition {
     #[serde(default = "one")]
     pub(super) warmup_duration_minutes: f64,
     pub(super) test_duration_minutes: f64,
+    /// The reporting interval, under Redpanda's name and AutoMQ's.
+    #[serde(alias = "logIntervalMillis")]
+    pub(super) sample_rate_millis: Option<u32>,
+    /// AutoMQ's counts for each topic, which replace those for all.
+    #[serde(default)]
+    pub(super) partitions_per_topic_list: Vec<NonZeroU32>,
+    #[serde(default)]
+    pub(super) producers_per_topic_list: Vec<NonZeroU32>,
+    /// AutoMQ's rates by time of day, which `--rate` must replace.
+    #[serde(default)]
+    pub(super) producer_rate_list: Vec<Vec<u64>>,
     pub(super) required_publish_rate: Option<u64>,
     pub(super) required_consume_rate: Option<u64>,
 }
@@ -103,7 +111,7 @@ impl Definition {
     pub(super) fn load(source: &Path) -> Result<Self> {
         let bytes = match BUILT_IN.iter().find(|(name, _)| source == Path::new(name)) {
             Some((_, text)) => text.as_bytes().to_vec(),
-            None => read_file(source, FILE_BYTES_MAX).map_err(|error| {
+            None => file::read(source, file::YAML_BYTES_MAX).map_err(|error| {
                 let names = BUILT_IN.map(|(name, _)| name).join(", ");
                 Error::Options(format!("cannot read {error}; the built-in workloads are {names}"))
             })?,
@@ -116,8 +124,15 @@ impl Definition {
     fn parse(bytes: &[u8]) -> Result<Self> {
         let definition: Self = yaml_serde::from_slice(bytes).map_err(Error::other)?;
         let pool_size_min = f64::from(definition.use_randomized_payloads);
+        let most_partitions = definition.partitions_per_topic_list.iter().max();
         for (key, value, range) in [
             ("partitionsPerTopic", f64::from(definition.partitions_per_topic.get()), 1.0..=PARTITIONS_MAX),
+            ("partitionsPerTopicList", most_partitions.map_or(1, |count| count.get()).into(), 1.0..=PARTITIONS_MAX),
+            (
+                "sampleRateMillis or logIntervalMillis",
+                definition.sample_rate_millis.unwrap_or(1000).into(),
+                10.0..=3.6e6,
+            ),
             ("messageSize", definition.message_size as f64, 0.0..=SIZE_MAX as f64),
             ("randomBytesRatio", definition.random_bytes_ratio, 0.0..=1.0),
             (
@@ -186,23 +201,13 @@ impl Definition {
 
 /// Reads a payload file, which must have the size of the values.
 pub(super) fn read_payload(file: &Path, sizes: &Sizes) -> Result<Payload> {
-    let bytes = read_file(file, SIZE_MAX)?;
+    let bytes = file::read(file, SIZE_MAX)?;
     if *sizes != Sizes::Fixed(bytes.len()) {
         let message =
             format!("{} has {} bytes, but messageSize or --record-size is {sizes}", file.display(), bytes.len());
         return Err(Error::Options(message));
     }
     Ok(Payload::Constant(bytes))
-}
-
-fn read_file(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(Error::at_path(path))?;
-    file.take(bytes_max as u64 + 1).read_to_end(&mut bytes).map_err(Error::at_path(path))?;
-    if bytes.len() > bytes_max {
-        return Err(Error::Options(format!("{}: larger than {bytes_max} bytes", path.display())));
-    }
-    Ok(bytes)
 }
 
 #[cfg(test)]

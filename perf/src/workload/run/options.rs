@@ -5,18 +5,20 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use clap::Args;
+use clap::{Args, value_parser};
 use corelog_client::producer::Acks;
+use corelog_client::security::Properties;
 use corelog_client::wire::compression::Compression;
 
 use super::definition::{RATE_MAX, built_in_list};
+use super::settings::DriverFile;
 use crate::load::distribution::{Keys, Sizes};
 use crate::workload::options::{
-    FetchOptions, RunOptions, TopicOptions, acks, compression, milliseconds, parse_seconds,
+    DEFAULT_TOPIC, RunOptions, TopicOptions, acks, compression, milliseconds, parse_seconds,
 };
 
 const OVERRIDES: &str = "Overrides of the workload";
-const CLIENTS: &str = "Client settings, with the Java client's defaults";
+const CLIENTS: &str = "Client settings, which override --command-config and then --driver";
 const DISTRIBUTED: &str = "Several processes";
 
 /// Options of `corelog bench run`.
@@ -27,9 +29,6 @@ const DISTRIBUTED: &str = "Several processes";
     mut_arg("warm_up", |arg| arg.help("Unmeasured time at the start").help_heading(OVERRIDES)),
     mut_arg("duration", |arg| arg.help("Measured time; with a backlog, the time after it is drained").help_heading(OVERRIDES)),
     mut_arg("topic", |arg| arg.help("Topic name, or the prefix of several; missing topics are created and deleted afterwards")),
-    mut_arg("fetch_bytes", |arg| arg.help_heading(CLIENTS)),
-    mut_arg("partition_bytes", |arg| arg.help_heading(CLIENTS)),
-    mut_arg("read_bytes", |arg| arg.hide(true)),
 )]
 pub struct RunWorkload {
     /// A built-in workload (see below), or a YAML file in the format of the OpenMessaging Benchmark
@@ -77,38 +76,45 @@ pub struct RunWorkload {
     #[arg(long, value_name = "BYTES", help_heading = OVERRIDES)]
     pub(super) backlog: Option<ByteSize>,
 
-    /// linger.ms
-    #[arg(long, value_name = "MS", default_value = "5", value_parser = milliseconds, help_heading = CLIENTS)]
-    pub(super) linger: f64,
-    /// batch.size, before compression
-    #[arg(long, value_name = "BYTES", default_value = "16384", help_heading = CLIENTS,
-        value_parser = clap::value_parser!(u32).range(..=67_108_864))]
-    pub(super) batch_bytes: u32,
-    /// compression.type: none, gzip, snappy, lz4 or zstd
-    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = compression, help_heading = CLIENTS)]
-    pub(super) compression: Compression,
-    /// acks: 0, 1 or all
-    #[arg(long, value_name = "ACKS", default_value = "all", value_parser = acks, help_heading = CLIENTS)]
-    pub(super) acks: Acks,
-    /// max.in.flight.requests.per.connection
-    #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..), help_heading = CLIENTS)]
-    pub(super) in_flight: u16,
+    /// A Kafka driver file of the OpenMessaging Benchmark, with topic and client settings
+    #[arg(long, value_name = "FILE", value_parser = DriverFile::load, help_heading = CLIENTS)]
+    pub(super) driver: Option<DriverFile>,
+    /// linger.ms [default: 5]
+    #[arg(long, value_name = "MS", value_parser = milliseconds, help_heading = CLIENTS)]
+    linger: Option<f64>,
+    /// batch.size, before compression [default: 16384]
+    #[arg(long, value_name = "BYTES", value_parser = value_parser!(u32).range(..=67_108_864), help_heading = CLIENTS)]
+    batch_bytes: Option<u32>,
+    /// compression.type: none, gzip, snappy, lz4 or zstd [default: none]
+    #[arg(long, value_name = "CODEC", value_parser = compression, help_heading = CLIENTS)]
+    compression: Option<Compression>,
+    /// acks: 0, 1 or all [default: all]
+    #[arg(long, value_name = "ACKS", value_parser = acks, help_heading = CLIENTS)]
+    acks: Option<Acks>,
+    /// max.in.flight.requests.per.connection [default: 5]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..), help_heading = CLIENTS)]
+    in_flight: Option<u16>,
+    /// End the run if clients cannot write or read for this long [default: 120]
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..), help_heading = CLIENTS)]
+    delivery_timeout: Option<u32>,
+    /// group.protocol [default: classic]
+    #[arg(long, value_name = "NAME", value_parser = ["classic", "consumer"], help_heading = CLIENTS)]
+    group_protocol: Option<String>,
+    /// auto.commit.interval.ms; 0 commits after each poll [default: 5000]
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u32), help_heading = CLIENTS)]
+    commit_interval: Option<u32>,
+    /// fetch.max.bytes [default: 52428800]
+    #[arg(long, value_name = "BYTES", value_parser = value_parser!(i32).range(1..), help_heading = CLIENTS)]
+    fetch_bytes: Option<i32>,
+    /// max.partition.fetch.bytes [default: 1048576]
+    #[arg(long, value_name = "BYTES", value_parser = value_parser!(i32).range(1..), help_heading = CLIENTS)]
+    partition_bytes: Option<i32>,
     /// enable.idempotence=false; implied by --acks 0 or 1, and by more than 5 requests in flight
     #[arg(long, help_heading = CLIENTS)]
-    pub(super) no_idempotence: bool,
-    /// End the run if clients cannot write or read for this long
-    #[arg(long, value_name = "SECONDS", default_value = "120", help_heading = CLIENTS,
-        value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) delivery_timeout: u32,
-    /// group.protocol
-    #[arg(long, value_name = "NAME", default_value = "classic", value_parser = ["classic", "consumer"], help_heading = CLIENTS)]
-    pub(super) group_protocol: String,
-    /// auto.commit.interval.ms
-    #[arg(long, value_name = "MS", default_value = "5000", help_heading = CLIENTS,
-        value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) commit_interval: u32,
-    #[command(flatten)]
-    pub(super) fetch: FetchOptions,
+    no_idempotence: bool,
+    /// check.crcs=true, which is the default
+    #[arg(long, hide = true)]
+    read_bytes: bool,
 
     /// Run only this share of the clients, such as 0/3, 1/3 or 2/3; `corelog bench report` merges the results
     #[arg(long, value_name = "INDEX/COUNT", value_parser = part, requires = "start_at", help_heading = DISTRIBUTED,
@@ -117,6 +123,53 @@ pub struct RunWorkload {
     /// Start the warm-up at this time, which should leave 30 s for topics and groups: Unix seconds, or as in 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time, help_heading = DISTRIBUTED)]
     pub(super) start_at: Option<Duration>,
+}
+
+impl RunWorkload {
+    /// Returns the client properties of `--driver`.
+    pub fn driver_properties(&self) -> Properties {
+        self.driver.as_ref().map(|driver| driver.properties.clone()).unwrap_or_default()
+    }
+
+    /// Returns the client properties of the files, overridden by the options.
+    pub(super) fn client_properties(&self, from_files: &Properties) -> Properties {
+        fn text(value: Option<impl ToString>) -> Option<String> {
+            value.map(|value| value.to_string())
+        }
+
+        let mut properties = from_files.clone();
+        for (key, value) in [
+            ("linger.ms", text(self.linger)),
+            ("batch.size", text(self.batch_bytes)),
+            ("compression.type", text(self.compression.map(|codec| codec.name()))),
+            ("acks", text(self.acks.map(|acks| acks.code()))),
+            ("max.in.flight.requests.per.connection", text(self.in_flight)),
+            ("delivery.timeout.ms", text(self.delivery_timeout.map(|seconds| u64::from(seconds) * 1000))),
+            ("enable.idempotence", text(self.no_idempotence.then_some(false))),
+            ("group.protocol", self.group_protocol.clone()),
+            ("enable.auto.commit", text(self.commit_interval.and(Some(true)))),
+            ("auto.commit.interval.ms", text(self.commit_interval)),
+            ("fetch.max.bytes", text(self.fetch_bytes)),
+            ("max.partition.fetch.bytes", text(self.partition_bytes)),
+            ("check.crcs", text(self.read_bytes.then_some(true))),
+        ] {
+            properties.extend(value.map(|value| (key.to_owned(), value)));
+        }
+        properties
+    }
+
+    /// Returns the topic options, completed from `--driver`.
+    pub(super) fn topic_options(&self) -> TopicOptions {
+        let mut topic = TopicOptions { keep: self.topic.keep || self.part.is_some(), ..self.topic.clone() };
+        if let Some(mut driver) = self.driver.clone() {
+            driver.topic_configs.extend(topic.configs);
+            topic.configs = driver.topic_configs.into_iter().collect();
+            topic.replication_factor = topic.replication_factor.or(driver.replication_factor);
+            // OMB resets only its own topics. One that the user has named may have other records.
+            topic.replace |= driver.resets && topic.topic == DEFAULT_TOPIC && !topic.existing && self.part.is_none();
+        }
+        topic
+    }
 }
 
 /// The pace of the producers.

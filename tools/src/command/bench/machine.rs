@@ -6,7 +6,7 @@
 mod journal;
 mod sockets;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -30,19 +30,6 @@ pub(super) struct MachineLimits {
     /// Core to pin the loops to; the other end of a socket uses the next core
     #[arg(long, value_name = "CORE", default_value_t = 0)]
     pin: usize,
-}
-
-/// Runs only the synced-write loops, briefly, in `dir`. Returns the highest rate, in bytes per second.
-pub(super) fn write_limit(dir: &Path, stop: &AtomicBool) -> Result<f64> {
-    let limits = MachineLimits { dir: dir.to_owned(), duration: Duration::from_millis(500), pin: 0 };
-    let file = journal::PreparedFile::create(dir)?;
-
-    let mut best = 0.0_f64;
-    for case in journal::CASES {
-        let outcome = journal::measure(&limits, stop, &file, case)?;
-        best = best.max(outcome.input.bytes as f64 / outcome.seconds);
-    }
-    Ok(best)
 }
 
 fn seconds(text: &str) -> Result<Duration> {

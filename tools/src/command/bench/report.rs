@@ -1,9 +1,10 @@
-//! `corelog bench report`: renders saved results as HTML and as HdrHistogram percentile files.
+//! `corelog bench report`: renders saved results as HTML, as a Markdown table and as HdrHistogram percentile files.
 
 use super::log;
 use crate::exit::Failure;
 use crate::output::show;
 use clap::Args;
+use corelog_perf::compare::table;
 use corelog_perf::run::{self, Run};
 use corelog_perf::{histogram, report, verdict};
 use serde_json::json;
@@ -40,10 +41,22 @@ pub(crate) struct Report {
     /// Plot each broker's cost per record against --batch-bytes, --clients and --partitions instead
     #[arg(long)]
     curves: bool,
+    /// Print a Markdown table of medians instead, with a column for each broker [default: the metrics that `compare` judges]
+    #[arg(long, value_name = "METRIC,...", num_args = 0..=1, require_equals = true, value_delimiter = ',',
+        conflicts_with_all = ["output", "merged", "hgrm", "curves"])]
+    table: Option<Vec<String>>,
 }
 
 impl Report {
     pub(crate) fn run(&self, is_json: bool) -> Result<(), Failure> {
+        if let Some(metrics) = &self.table {
+            let table =
+                run::read(&self.files).and_then(|runs| table::markdown(&runs, metrics)).map_err(Failure::new)?;
+            return show(
+                |output| if is_json { output.json(&json!({ "table": table })) } else { output.line(table.trim_end()) },
+            );
+        }
+
         self.check_not_input(&self.output, "--output")?;
         if let Some(file) = &self.merged {
             self.check_not_input(file, "--merged")?;

@@ -11,7 +11,7 @@ use crate::workspace::{Workspace, recreate_directory};
 pub(crate) const USAGE: &str = "\
 Benchmarks the working tree against COMMIT (default: the merge base with main), and fails unless that passes.
 
-usage: cargo xtask compare [COMMIT] [OPTION...] [-- WORKLOAD...]
+usage: cargo xtask compare [COMMIT] [OPTION...] [--suite FILE | -- WORKLOAD...]
 
 The options and the workload are passed to `corelog bench compare`. The default is `run partitions-100` at 100,000
 records/s. The runs and report.html are saved under target/regression.";
@@ -28,8 +28,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     };
 
     let base = build_base(workspace, &commit)?;
-    process::run(workspace.command("cargo").args(BUILD))?;
-    let new = workspace.target.join("release/corelog");
+    let new = build(workspace)?;
 
     let output = workspace.target.join("regression");
     fs::create_dir_all(&output)?;
@@ -41,6 +40,12 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     process::run(bench.args(options))
 }
 
+/// Builds the working tree's broker, and returns the path of the binary.
+pub(super) fn build(workspace: &Workspace) -> Result<PathBuf> {
+    process::run(workspace.command("cargo").args(BUILD))?;
+    Ok(workspace.target.join("release/corelog"))
+}
+
 /// Splits `[OPERAND] [OPTION...] [-- WORKLOAD...]` into the operand and the arguments for `corelog bench compare`.
 pub(super) fn split_arguments<'a>(
     arguments: &'a [String],
@@ -50,7 +55,7 @@ pub(super) fn split_arguments<'a>(
     let operand = arguments.next_if(|argument| !argument.starts_with('-'));
 
     let mut options: Vec<_> = arguments.map(String::as_str).collect();
-    if !options.contains(&"--") {
+    if !options.iter().any(|option| *option == "--" || option.starts_with("--suite")) {
         options.push("--");
         options.extend(default_workload.split(' '));
     }

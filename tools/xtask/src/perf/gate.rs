@@ -7,10 +7,9 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::launcher::Launcher;
 use crate::error::{Error, Result, parse_count};
 use crate::process::{self, Process, TemporaryDirectory};
-use crate::workspace::Workspace;
+use crate::workspace::{Workspace, recreate_directory, variable};
 
 pub(crate) const USAGE: &str = "\
 Compares a build COUNT times (default 20) with itself, and as often with itself slowed down by 15%. Fails if more than
@@ -34,15 +33,21 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     let (count, options) = super::compare::split_arguments(arguments, WORKLOAD);
     let count = if count.is_some() { parse_count(count, USAGE)? as usize } else { 20 };
 
-    let launcher = Launcher::new(workspace, "gate")?;
-    let library = launcher.work().join("slowdown.so");
+    let corelog = match variable("CORELOG_BIN") {
+        Some(binary) => binary.into(),
+        None => super::compare::build(workspace)?,
+    };
+    let results = workspace.target.join("gate");
+    recreate_directory(&results)?;
+
+    let library = results.join("slowdown.so");
     let mut cc = workspace.command("cc");
     cc.args(["-O2", "-shared", "-fPIC", "-pthread", &format!("-DPERCENT={SLOWDOWN_PERCENT}")]);
     process::run(cc.args(["tools/xtask/src/perf/slowdown.c", "-o"]).arg(&library))?;
 
     // In runs of one second, a disk's stalls would outweigh everything else.
     let data = TemporaryDirectory::create(format!("/dev/shm/corelog-gate-{}", std::process::id()).into())?;
-    let broker = format!("'{}' start {BROKER_OPTIONS}", launcher.corelog.display());
+    let broker = format!("'{}' start {BROKER_OPTIONS}", corelog.display());
     let slowed_broker = format!("env LD_PRELOAD='{}' {broker}", library.display());
 
     // Alternating exposes both series to the same noise.
@@ -50,8 +55,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     let mut slowed = Vec::new();
     for number in 1..=count {
         for (name, new, summaries) in [("same", &broker, &mut same), ("slowed", &slowed_broker, &mut slowed)] {
-            let output = launcher.output.join(format!("{name}-{number}"));
-            let mut bench = workspace.command(&launcher.corelog);
+            let output = results.join(format!("{name}-{number}"));
+            let mut bench = workspace.command(&corelog);
             bench.args(["bench", "compare", "--json", "--base", &broker, "--new", new]);
             bench.arg("--dir").arg(data.path()).arg("--save").arg(&output).args(&options);
 
@@ -69,7 +74,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
         rows("slowed", &slowed)
     );
     print!("{table}");
-    fs::write(launcher.output.join("table.md"), table)?;
+    fs::write(results.join("table.md"), table)?;
 
     let false_alarms = count_verdicts(&same, "regressed");
     let detections = count_verdicts(&slowed, "regressed");

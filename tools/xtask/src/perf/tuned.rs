@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use super::launcher::{ANY_PORT, Launcher};
 use crate::error::{Error, Result};
 use crate::process;
 use crate::workspace::{Workspace, recreate_directory};
@@ -18,21 +17,6 @@ usage: cargo xtask tuned [corelog | sim]
   sim       build the simulator as target/tuned/sim
 
 Takes about ten minutes on two cores. The binary may not run on older CPUs.";
-
-/// Large and small batches, tail and catch-up reads, groups, and many partitions and connections.
-const TRAINING_LOADS: &[&str] = &[
-    "produce --warm-up 0 --duration 5",
-    "produce --warm-up 0 --duration 3 --batch-bytes 2400 --in-flight 16",
-    "produce --warm-up 0 --duration 3 --rate 20000",
-    "produce --warm-up 0 --duration 2 --idempotent --keys uniform --compression lz4",
-    "consume --warm-up 0 --duration 3 --fill 3000000",
-    "end-to-end --warm-up 0 --duration 3 --rate 20000",
-    "run backlog --warm-up 0 --duration 3 --rate 50000 --backlog 50MB",
-    "connections --warm-up 0 --duration 3 --rate 2000 --connections 200 --partitions 20",
-    "partitions --warm-up 0 --duration 3 --steps 100,1000 --batch-bytes 2400",
-    "groups --members 20 --partitions 20",
-    "commits --groups 100 --commits 5000",
-];
 
 struct Program {
     package: &'static str,
@@ -107,16 +91,9 @@ fn build(workspace: &Workspace, program: &Program, flag: &str) -> Result<PathBuf
 }
 
 fn train_broker(workspace: &Workspace, binary: &Path) -> Result<()> {
-    let launcher = Launcher::with_binary(workspace, "tuned/training", binary.to_owned())?;
-    let broker = launcher.start_corelog("corelog", binary, None, &[ANY_PORT, ["--memory", "512M"]].concat())?;
-
-    for load in TRAINING_LOADS {
-        println!("  corelog bench {load}");
-        process::run(launcher.bench(load, &broker.address).stdout(Stdio::null()))?;
-    }
-
-    // The profile is written on exit.
-    broker.shut_down()
+    let mut bench = workspace.command(binary);
+    bench.args(["bench", "compare", "--suite", "perf/suites/training.yaml", "--pairs", "1", "--new"]).arg(binary);
+    process::run(bench.arg("--dir").arg(workspace.target.join("tuned")).stdout(Stdio::null()))
 }
 
 fn train_simulator(workspace: &Workspace, binary: &Path) -> Result<()> {
