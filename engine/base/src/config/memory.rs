@@ -11,8 +11,8 @@
 //!
 //! One request at a time may exceed the frame budget, up to the size of the last quarter, which is rarely in use.
 //!
-//! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because data that exists only in the journal
-//! must fit in the tail cache.
+//! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because the records since the last checkpoint
+//! must fit in the tail cache. The backlog need not: it is read from disk, and the journal grows for it.
 
 /// Minimum memory budget per shard.
 pub const MEMORY_BYTES_MIN: u64 = 64 << 20;
