@@ -682,7 +682,7 @@ pub enum Mark {
     /// A corrupt replica is replaced with a copy from another broker.
     CorruptReplicaRepaired,
     /// A shard takes over a log from another one.
-    LogAdopted,
+    LogTakenOver,
     /// The controller demotes a broker whose disk is slow.
     SlowBrokerDemoted,
     /// The controller demotes a broker at one end of a broken link.

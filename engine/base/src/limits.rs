@@ -13,12 +13,12 @@ pub const PIPELINED_REQUESTS_MAX: usize = 256;
 pub const PIPELINED_BYTES_MAX: usize = 4 << 20;
 
 /// Frames that the reactor may still deliver on a paused connection before the connection is closed.
-pub const BACKLOG_FRAMES_MAX: usize = 4_096;
+pub const INPUT_QUEUE_FRAMES_MAX: usize = 4_096;
 
 /// Topics plus partitions per request, to bound memory amplification. Exceeding it closes the connection.
 pub const REQUEST_ENTRIES_MAX: usize = 110_000;
 
-/// Backlogged requests dispatched per event loop iteration.
+/// Queued requests dispatched per event loop iteration.
 pub const REQUESTS_PER_ITERATION_MAX: usize = 256;
 
 /// Bytes of responses to Metadata and the other describing APIs that are built before other requests get their turn. The

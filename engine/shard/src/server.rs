@@ -212,7 +212,7 @@ impl KafkaServer {
         self.trigger(env, id, Trigger::TlsChecked(TlsChecked(result)));
     }
 
-    /// Adds a request frame to the connection's backlog, and dispatches it unless earlier frames are waiting.
+    /// Adds a request frame to the connection's input queue, and dispatches it unless earlier frames are waiting.
     pub(crate) fn handle_frame(&mut self, env: &mut Env<'_>, id: ConnectionId, frame: Bytes) {
         if self.is_stopping {
             return;
@@ -221,13 +221,13 @@ impl KafkaServer {
         let Some(connection) = self.connections.get_open(id) else { return };
 
         connection.touch(env.cx.now.monotonic);
-        let had_backlog = connection.has_backlog();
+        let had_queued_input = connection.has_queued_input();
         if !connection.push_frame(frame) {
-            let reason = format_args!("more than {} requests received while paused", limits::BACKLOG_FRAMES_MAX);
+            let reason = format_args!("more than {} requests received while paused", limits::INPUT_QUEUE_FRAMES_MAX);
             self.log_and_close(env, id, LogLevel::Warn, reason);
-        } else if had_backlog {
+        } else if had_queued_input {
             update_input(&mut env.cx, id, connection);
-            self.charge_backlog(env, id, 1);
+            self.charge_input_queue(env, id, 1);
         } else {
             self.dispatch_next(env, id);
         }
@@ -417,7 +417,7 @@ impl KafkaServer {
         }
     }
 
-    /// Begins shutdown: ends long polls, drops backlogs, and closes each connection after its last response.
+    /// Begins shutdown: ends long polls, drops input queues, and closes each connection after its last response.
     pub(crate) fn handle_stop(&mut self, env: &mut Env<'_>) {
         self.is_stopping = true;
         self.drains = Drains::default();
@@ -426,7 +426,7 @@ impl KafkaServer {
             self.trigger(env, id, Trigger::Interrupted(Interrupted));
         }
         for id in self.connections.ids() {
-            self.connections.get(id).expect("connection was just listed").drop_backlog();
+            self.connections.get(id).expect("connection was just listed").drop_input_queue();
             self.flush(env, id);
         }
     }
@@ -520,13 +520,13 @@ impl KafkaServer {
         }
     }
 
-    /// Dispatches the next request in a connection's backlog, if the scheduler admits it.
+    /// Dispatches the next request in a connection's input queue, if the scheduler admits it.
     fn dispatch_next(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let connections = self.connections.len();
         let Some(connection) = self.connections.get(id) else { return };
         if !self.scheduler.admit(&mut env.cx, id, connection, &self.memory, &self.forwarded) {
             update_input(&mut env.cx, id, connection);
-            return self.charge_backlog(env, id, 1);
+            return self.charge_input_queue(env, id, 1);
         }
         let limit = self.delayed_memory.limit;
         if self.purgatory.bytes() > limit && connection.held_bytes() > limit / connections {
@@ -556,22 +556,22 @@ impl KafkaServer {
             }
         }
 
-        let has_backlog = connection.has_backlog();
+        let has_queued_input = connection.has_queued_input();
         self.dispatch(env, &request);
         self.flush(env, id);
-        if has_backlog {
-            self.charge_backlog(env, id, usize::MAX);
+        if has_queued_input {
+            self.charge_input_queue(env, id, usize::MAX);
         }
         self.limit_delayed(env);
     }
 
-    /// Charges the last `frames` of a connection's backlog to the request that they wait for.
-    fn charge_backlog(&mut self, env: &mut Env<'_>, id: ConnectionId, frames: usize) {
+    /// Charges the last `frames` of a connection's input queue to the request that they wait for.
+    fn charge_input_queue(&mut self, env: &mut Env<'_>, id: ConnectionId, frames: usize) {
         let Some(connection) = self.connections.get_open(id) else { return };
         let Some(number) = connection.oldest() else { return };
         let request = RequestId { connection: id, number };
         if self.purgatory.get_mut(request).is_some() {
-            let bytes = connection.unpool_backlog(frames);
+            let bytes = connection.unpool_input_queue(frames);
             self.purgatory.add_weight(request, bytes);
             self.delayed_memory.added_bytes += bytes;
             self.limit_delayed(env);

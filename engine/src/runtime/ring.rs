@@ -236,9 +236,9 @@ impl Ring {
     }
 
     /// Number of operations waiting for space in the submission queue.
-    pub(crate) fn backlog(&self) -> usize {
+    pub(crate) fn overflow(&self) -> usize {
         match &self.driver {
-            Driver::Uring(uring) => uring.backlog.len(),
+            Driver::Uring(uring) => uring.overflow.len(),
             Driver::Epoll(_) => 0,
         }
     }
@@ -422,7 +422,7 @@ mod tests {
                 seen.extend(wait(&mut ring).iter().map(|completion| completion.token));
             }
             assert_eq!(seen, (0..count).map(Token::File).collect::<Vec<_>>());
-            assert_eq!((ring.in_flight, ring.backlog()), (0, 0));
+            assert_eq!((ring.in_flight, ring.overflow()), (0, 0));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Passing a log to another shard of the node, without copying its records.
 //!
-//! The old shard writes the log back, seals it and *releases* it. The new shard *adopts* it by journaling its state under a
+//! The old shard writes the log back, seals it and *releases* it. The new shard *takes it over* by journaling its state under a
 //! higher identity. Recovery gives a partition to the shard whose state has the highest identity, so that entry commits the
 //! move.
 //!
@@ -29,7 +29,7 @@ impl ReleasedLog {
         (TopicId(self.state.topic_id), self.state.index)
     }
 
-    /// Returns the identity under which the log is adopted.
+    /// Returns the identity under which the log is taken over.
     pub fn identity(&self) -> u64 {
         self.state.assigned_at
     }
@@ -60,7 +60,7 @@ impl Released {
         }
     }
 
-    /// Returns the states that a checkpoint must have. They replace those of logs that are being adopted again.
+    /// Returns the states that a checkpoint must have. They replace those of logs that are being taken over again.
     pub(crate) fn states(&self) -> &BTreeMap<(TopicId, i32), PartitionCheckpoint> {
         &self.unconfirmed
     }

@@ -237,16 +237,16 @@ impl LogStore {
         self.partitions.get(id).is_some()
     }
 
-    /// Iterates over all partitions, except those that are being [adopted](Self::adopt).
+    /// Iterates over all partitions, except those that are being [taken over](Self::take_over).
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
-        self.partitions.iter().filter(|log| !log.is_adopting)
+        self.partitions.iter().filter(|log| !log.is_arriving)
     }
 
     /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
     pub fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
         let (logs, next) = self.partitions.page(from, count);
-        (logs.filter(|log| !log.is_adopting), next)
+        (logs.filter(|log| !log.is_arriving), next)
     }
 
     /// Replaces a partition's topic configuration, effective from the next append.
@@ -917,7 +917,7 @@ impl LogStore {
         self.begin_change(id, Change::Drop, actions)
     }
 
-    /// Starts writing a log back and sealing it, so that another shard can [adopt](Self::adopt) it under `identity`, which
+    /// Starts writing a log back and sealing it, so that another shard can [take it over](Self::take_over) under `identity`, which
     /// must exceed its current one. Cancels a move to another log directory.
     ///
     /// On success, the log is in [`LogEvents::removed`] and [`Self::poll_released`]. A failure is reported as for
@@ -943,17 +943,23 @@ impl LogStore {
     }
 
     /// Starts taking over a log that another shard has released. Completes like [`Self::truncate`], and is empty until then.
-    pub fn adopt(&mut self, now: Now, released: ReleasedLog, epoch: LeaderEpoch, config: TopicConfig) -> PartitionId {
+    pub fn take_over(
+        &mut self,
+        now: Now,
+        released: ReleasedLog,
+        epoch: LeaderEpoch,
+        config: TopicConfig,
+    ) -> PartitionId {
         let (topic_id, index) = released.key();
         let id = self.create(topic_id, &released.state.topic, index, epoch, config);
 
         let log = &mut self.partitions[id];
-        log.is_adopting = true;
+        log.is_arriving = true;
         log.log_dir = released.log_dir;
         log.appended_ms = now.wall_ms;
         // The files must be removed if the topic is deleted, but a checkpoint must not have this log yet.
         log.has_partial_dir = released.state.has_dir;
-        self.truncations.adopt(log, released.state);
+        self.truncations.take_over(log, released.state);
         id
     }
 

@@ -3,7 +3,7 @@
 //! All four journal one entry with the partition's complete new state, which supersedes its earlier entries. Retained
 //! batches are therefore sealed in segments first. The log continues in a new segment, so no flushed block is rewritten.
 //!
-//! The two halves of a handover are jobs too. A release ends before that entry, and an adoption is a
+//! The two halves of a handover are jobs too. A release ends before that entry, and a takeover is a
 //! truncation that discards nothing.
 //!
 //! Invariants:
@@ -54,7 +54,7 @@ pub(crate) enum Change {
     Create { assigned_at: u64 },
     Drop,
     Release { identity: u64 },
-    Adopt,
+    TakeOver,
 }
 
 #[derive(Clone, Copy)]
@@ -100,8 +100,8 @@ struct TruncationJob {
     prefix: Option<Prefix>,
     /// The producers with which an emptied log begins.
     producers: ProducerState,
-    /// The state that an adoption has yet to journal.
-    adopted: Option<PartitionCheckpoint>,
+    /// The state that a takeover has yet to journal.
+    arrived: Option<PartitionCheckpoint>,
     /// The journaled state.
     state: Option<PartitionCheckpoint>,
     /// Whether the partition had a directory when the state was journaled.
@@ -154,7 +154,7 @@ impl Truncations {
             commit_lock: None,
             prefix: None,
             producers: ProducerState::default(),
-            adopted: None,
+            arrived: None,
             state: None,
             owns_dir: false,
         });
@@ -167,9 +167,9 @@ impl Truncations {
     }
 
     /// Starts giving an empty log the `state` that another shard has released.
-    pub(crate) fn adopt(&mut self, log: &mut PartitionLog, state: PartitionCheckpoint) {
-        self.add(log, Change::Adopt);
-        self.waiting.last_mut().expect("a job was just added").adopted = Some(state);
+    pub(crate) fn take_over(&mut self, log: &mut PartitionLog, state: PartitionCheckpoint) {
+        self.add(log, Change::TakeOver);
+        self.waiting.last_mut().expect("a job was just added").arrived = Some(state);
     }
 
     pub(crate) fn poll(&mut self, now: Now, cx: &mut TruncationContext<'_>) {
@@ -262,7 +262,7 @@ impl Truncations {
             (TruncationStage::Journaled(sequence), _) if !may_submit || sequence > cx.journal.durable_sequence() => {
                 Progress::Wait
             }
-            (TruncationStage::Journaled(_), _) if job.change == Change::Adopt => Progress::Complete,
+            (TruncationStage::Journaled(_), _) if job.change == Change::TakeOver => Progress::Complete,
             (TruncationStage::Journaled(_), prefix) => {
                 let state = job.state.as_ref().expect("the state was journaled");
                 let steps = files::steps(log, state, prefix.as_ref(), &mut cx.io);
@@ -389,7 +389,7 @@ impl Truncations {
             cx.tails.discard(log);
 
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
-            let has_dir = log.has_dir || (job.change == Change::Adopt && state.has_dir);
+            let has_dir = log.has_dir || (job.change == Change::TakeOver && state.has_dir);
             let file_generation = log.compaction.file_generation;
             state.restore(log);
             log.has_dir = has_dir;
@@ -397,8 +397,8 @@ impl Truncations {
 
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
-            if job.change == Change::Adopt {
-                log.is_adopting = false;
+            if job.change == Change::TakeOver {
+                log.is_arriving = false;
                 log.has_partial_dir &= !has_dir;
                 cx.producer_limit.add_open(log.producers.open_transactions());
             }
@@ -461,7 +461,7 @@ impl TruncationJob {
             Change::Truncate(offset) => Some(self.prefix.insert(Prefix::new(log, offset)).segment.base_offset),
             Change::Release { .. } if log.active().len > 0 => Some(log.active().base_offset),
             Change::Release { .. } => log.segments.iter().nth_back(1).map(|segment| segment.base_offset),
-            Change::Reset(_) | Change::Create { .. } | Change::Drop | Change::Adopt => None,
+            Change::Reset(_) | Change::Create { .. } | Change::Drop | Change::TakeOver => None,
         };
         let Some(segment) = segment else { return Progress::Next(TruncationStage::Ready) };
 
@@ -509,7 +509,7 @@ impl TruncationJob {
             Change::Reset(offset) => (EntryKind::Reset, offset, log.assigned_at),
             Change::Create { assigned_at } => (EntryKind::Create, Offset(0), assigned_at),
             Change::Drop => (EntryKind::Drop, Offset(0), 0),
-            Change::Adopt => return (EntryKind::Truncate, self.adopted.clone().expect("an adoption has a state")),
+            Change::TakeOver => return (EntryKind::Truncate, self.arrived.clone().expect("a takeover has a state")),
             Change::Release { .. } => unreachable!("a release journals nothing"),
         };
 

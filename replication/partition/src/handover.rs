@@ -23,7 +23,7 @@ pub struct HandoverMessage(pub(crate) Message);
 pub(crate) enum Message {
     Transfer(Box<Transfer>),
     /// The sender has journaled the log with this identity, or its topic is deleted.
-    Adopted(Key, u64),
+    TakenOver(Key, u64),
 }
 
 /// A partition on its way to the next holder.
@@ -38,7 +38,7 @@ pub(crate) struct Transfer {
 
 /// A log whose state is being journaled. It has no replica yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Adoption {
+pub(crate) struct Takeover {
     pub(crate) key: Key,
     pub(crate) from: ShardId,
     pub(crate) identity: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Handovers {
     /// The partitions that this shard holds but does not own, or owns but does not hold.
     moving: BTreeSet<Key>,
     received: Vec<Transfer>,
-    pub(crate) adoptions: BTreeMap<PartitionId, Adoption>,
+    pub(crate) takeovers: BTreeMap<PartitionId, Takeover>,
     /// The partitions whose release has failed, and that this shard asks to own again.
     pub(crate) failed: Vec<Key>,
     pub(crate) outbox: VecDeque<(ShardId, HandoverMessage)>,

@@ -32,7 +32,7 @@ use corelog_wire::ids::TopicId;
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::fetcher::Fetchers;
 use crate::follower_sessions::FollowerSessions;
-use crate::handover::{Adoption, HandoverMessage, Handovers, Key, Message, Transfer};
+use crate::handover::{HandoverMessage, Handovers, Key, Message, Takeover, Transfer};
 use crate::leader::{Follower, Leader};
 use crate::log_reports;
 use crate::low_disk::LowDiskMonitor;
@@ -631,8 +631,8 @@ impl Replicas {
             }
         }
         for (id, result) in &events.truncated {
-            if let Some(adoption) = self.handovers.adoptions.remove(id) {
-                self.finish_adoption(cx, *id, adoption, result.is_ok());
+            if let Some(takeover) = self.handovers.takeovers.remove(id) {
+                self.finish_takeover(cx, *id, takeover, result.is_ok());
             }
         }
         if cx.logs.is_stopping() {
@@ -755,7 +755,7 @@ impl Replicas {
         }
     }
 
-    /// Starts or continues leading a partition, and adopts its ISR.
+    /// Starts or continues leading a partition, and applies its ISR.
     fn lead(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -983,7 +983,7 @@ impl Replicas {
                 self.start_polling();
                 self.handovers.receive(*transfer);
             }
-            Message::Adopted(key, identity) => logs.confirm_release(key, identity),
+            Message::TakenOver(key, identity) => logs.confirm_release(key, identity),
         }
     }
 
@@ -1065,14 +1065,14 @@ impl Replicas {
             return;
         };
 
-        let adoption = Adoption { key, from, identity: log.identity() };
+        let takeover = Takeover { key, from, identity: log.identity() };
         let config = match topic {
             Some(topic) => cx.config.topic_defaults.with_stored(topic.configs()).0,
             None => cx.config.topic_defaults.clone(),
         };
         let epoch = partition.map(|partition| partition.leader_epoch).unwrap_or_default();
-        let id = cx.logs.adopt(cx.now, log, epoch, config);
-        self.handovers.adoptions.insert(id, adoption);
+        let id = cx.logs.take_over(cx.now, log, epoch, config);
+        self.handovers.takeovers.insert(id, takeover);
 
         // The sender no longer had the log when the topic was deleted, so it is up to this shard to remove the files.
         if topic.is_none() {
@@ -1080,24 +1080,30 @@ impl Replicas {
         }
     }
 
-    /// Creates the replica of an adopted log, and lets the previous holder forget it.
-    fn finish_adoption(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, adoption: Adoption, is_adopted: bool) {
-        let Adoption { key, from, identity } = adoption;
+    /// Creates the replica of a log that was taken over, and lets the previous holder forget it.
+    fn finish_takeover(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        takeover: Takeover,
+        is_taken_over: bool,
+    ) {
+        let Takeover { key, from, identity } = takeover;
         let exists = cx.logs.exists(id);
-        if exists && !is_adopted {
-            assert!(cx.logs.is_stopping(), "only a shutdown cancels an adoption");
+        if exists && !is_taken_over {
+            assert!(cx.logs.is_stopping(), "only a shutdown cancels a takeover");
             return;
         }
 
         if from == cx.topology.shard_id {
             cx.logs.confirm_release(key, identity);
         } else {
-            self.handovers.send(from, Message::Adopted(key, identity));
+            self.handovers.send(from, Message::TakenOver(key, identity));
         }
 
         // The event of the truncation then gives the replica its role.
         if exists {
-            cx.actions.push(Action::Mark(Mark::LogAdopted));
+            cx.actions.push(Action::Mark(Mark::LogTakenOver));
             self.insert(cx, id);
             self.set_held(cx, key, true);
         }

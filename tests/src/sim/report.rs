@@ -53,7 +53,7 @@ pub fn mark_label(mark: Mark) -> &'static str {
         Mark::MarkerStatesEvicted => "producers: states of markers evicted",
         Mark::MoveReadRepeated => "log directories: read repeated",
         Mark::PurgedPartitionTakenOver => "tiering: purged partition taken over",
-        Mark::LogAdopted => "shards: log adopted",
+        Mark::LogTakenOver => "shards: log taken over",
         Mark::SlowBrokerDemoted => "demotion: slow broker",
         Mark::UnreachableBrokerDemoted => "demotion: broken link",
         Mark::BrokerRestored => "demotion: broker restored",
@@ -69,7 +69,7 @@ pub const CLUSTER_COVERAGE_SEEDS: u64 = 30;
 
 /// The marks that cluster plans must reach, each with the number of seeds from which it is required.
 const CLUSTER_MARKS: [(Mark, u64); 13] = [
-    (Mark::LogAdopted, CLUSTER_COVERAGE_SEEDS),
+    (Mark::LogTakenOver, CLUSTER_COVERAGE_SEEDS),
     (Mark::SlowBrokerDemoted, CLUSTER_COVERAGE_SEEDS),
     (Mark::BrokerRestored, CLUSTER_COVERAGE_SEEDS),
     (Mark::UnreachableBrokerDemoted, FULL_COVERAGE_SEEDS),
@@ -203,7 +203,8 @@ fn required_of_node(seeds: u64) -> Vec<String> {
     }
     let mut labels = Fault::KINDS[..Fault::SINGLE_NODE_KINDS].to_vec();
     labels.extend([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED]);
-    labels.extend([Mark::WriteBackDeferred, Mark::BacklogRead, Mark::BacklogWritten, Mark::LogAdopted].map(mark_label));
+    labels
+        .extend([Mark::WriteBackDeferred, Mark::BacklogRead, Mark::BacklogWritten, Mark::LogTakenOver].map(mark_label));
     labels.extend(queues(&ServerStats::default()).map(|(label, _)| label));
 
     let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));

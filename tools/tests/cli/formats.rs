@@ -184,7 +184,7 @@ fn outdated_directories_are_refused_untouched() {
 /// The previous release leaves some older formats in place.
 #[test]
 #[ignore = "long tier"]
-fn outdated_directories_are_upgraded_through_the_previous_release() {
+fn outdated_directories_are_upgraded_through_the_previous_release_long_tier() {
     for archive in &formats::released(ARCHIVE)[..OUTDATED] {
         let dir = unpack(archive);
         let (mut nodes, _) = start_with(dir.path(), options().binary(&previous_binary()));

@@ -10,7 +10,7 @@ use std::{fs, thread};
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use nix::unistd::{Pid, SysconfVar, sysconf};
+use nix::unistd::Pid;
 use signal_hook::iterator::Signals;
 
 use crate::error::{Error, Result, require_success};
@@ -113,12 +113,7 @@ impl Process {
         Pid::from_raw(self.child.id().cast_signed())
     }
 
-    /// Sends a signal to the process alone, not to its group.
-    pub(crate) fn signal(&self, signal: Signal) {
-        StopRequest { recipient: self.id(), signal }.send();
-    }
-
-    /// Does not reap the process, so that its CPU time can still be read.
+    /// Does not reap the process.
     pub(crate) fn is_running(&self) -> bool {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         waitid(Id::Pid(self.id()), flags) == Ok(WaitStatus::StillAlive)
@@ -208,44 +203,4 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 /// Runs a command without output, and returns whether it succeeded.
 pub(crate) fn succeeds(command: &mut Command) -> bool {
     run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_ok()
-}
-
-/// User plus system time.
-#[derive(Debug, PartialEq)]
-pub(crate) struct CpuTime {
-    /// Of all threads of the process.
-    pub(crate) own: Duration,
-    /// Of the descendants that have been reaped.
-    pub(crate) children: Duration,
-}
-
-impl CpuTime {
-    pub(crate) fn of(process: Pid) -> Result<Self> {
-        let path = format!("/proc/{process}/stat");
-        let ticks_per_second = sysconf(SysconfVar::CLK_TCK)?.unwrap_or(100);
-        let tick = Duration::from_secs(1) / ticks_per_second as u32;
-
-        Self::parse(&fs::read_to_string(&path)?, tick).ok_or_else(|| Error::Message(format!("cannot parse {path}")))
-    }
-
-    fn parse(stat: &str, tick: Duration) -> Option<Self> {
-        // Field 2 is the name in parentheses, which can contain spaces. See proc_pid_stat(5) for the numbers.
-        let (_, after_name) = stat.rsplit_once(") ")?;
-        let field = |number: usize| after_name.split(' ').nth(number - 3)?.parse::<u32>().ok();
-
-        Some(Self { own: tick * (field(14)? + field(15)?), children: tick * (field(16)? + field(17)?) })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_cpu_time() {
-        let stat = "7 (a) b) Z 1 7 7 0 -1 4194304 90 0 0 0 100 200 400 800 20 0 1 0";
-        let expected = CpuTime { own: Duration::from_secs(3), children: Duration::from_secs(12) };
-        assert_eq!(CpuTime::parse(stat, Duration::from_millis(10)), Some(expected));
-        assert_eq!(CpuTime::parse("7 (a) Z 1", Duration::from_millis(10)), None);
-    }
 }

@@ -8,8 +8,6 @@ use std::{env, fs, io};
 use crate::error::{Error, Result};
 
 pub(crate) struct Workspace {
-    /// The canonical path of the repository, which is also the working directory.
-    pub(crate) root: PathBuf,
     /// The canonical path of Cargo's target directory.
     pub(crate) target: PathBuf,
 }
@@ -27,7 +25,7 @@ impl Workspace {
 
         let target = variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned());
         fs::create_dir_all(&target)?;
-        Ok(Self { root: root.to_owned(), target: fs::canonicalize(target)? })
+        Ok(Self { target: fs::canonicalize(target)? })
     }
 
     /// Returns a command without the variables that `cargo run` adds to the environment.
@@ -68,11 +66,6 @@ pub(crate) fn recreate_directory(path: &Path) -> io::Result<()> {
         fs::remove_dir_all(path)?;
     }
     fs::create_dir_all(path)
-}
-
-/// Reads the output of a process, which need not be valid UTF-8.
-pub(crate) fn read_log(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 #[cfg(test)]

@@ -607,11 +607,11 @@ impl BrokerConfig {
         self.topic_defaults.check_message_bytes().map_err(with_broker_key)
     }
 
-    /// Adopts the journal file sizes of an existing data directory, overriding the configured ones.
+    /// Uses the journal file sizes of an existing data directory, overriding the configured ones.
     ///
     /// # Errors
     /// Fails if a size is out of range or conflicts with other settings.
-    pub fn adopt_journal_files(&mut self, file_bytes: u64, metadata_file_bytes: u64) -> Result<(), ConfigError> {
+    pub fn use_journal_files(&mut self, file_bytes: u64, metadata_file_bytes: u64) -> Result<(), ConfigError> {
         let valid_range = JOURNAL_FILE_BYTES_MIN as u64..=JOURNAL_FILE_BYTES_MAX as u64;
         for (key, bytes) in
             [("corelog.journal.file.bytes", file_bytes), ("corelog.metadata.journal.file.bytes", metadata_file_bytes)]

@@ -270,11 +270,11 @@ fn journal_file_count_defaults_from_memory() {
 #[test]
 fn data_directory_fixes_journal_file_size() {
     let mut config = configured(&[("message.max.bytes", "200000")]).unwrap();
-    config.adopt_journal_files(1 << 20, 1 << 19).unwrap();
+    config.use_journal_files(1 << 20, 1 << 19).unwrap();
     assert_eq!((config.journal.file_bytes, config.journal.metadata_file_bytes), (1 << 20, 1 << 19));
     assert_eq!(config.journal.files_max, 256);
     for (file_bytes, metadata_file_bytes) in [(0, 1 << 19), (1 << 20, 0), (1 << 20, u64::MAX - 4095)] {
-        let error = config.adopt_journal_files(file_bytes, metadata_file_bytes).unwrap_err();
+        let error = config.use_journal_files(file_bytes, metadata_file_bytes).unwrap_err();
         assert!(error.to_string().contains("invalid file size"), "{error}");
     }
 }

@@ -153,14 +153,8 @@ impl GroupStore {
         let config = cx.group_config(group);
         let topics_version = self.topic_changes + cx.authorizer.map_or(0, TopicAuthorizer::version);
         let mut actions = Vec::new();
-        let mut gx = GroupContext {
-            cx,
-            config: &config,
-            budget: &mut self.budget,
-            room,
-            topics_version,
-            actions: &mut actions,
-        };
+        let mut gx =
+            GroupContext { cx, config: &config, budget: &mut self.budget, room, topics_version, actions: &mut actions };
         let result = operation(&mut entry.group, &mut gx);
         cx.actions.append(&mut actions);
         Some(result)

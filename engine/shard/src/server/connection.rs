@@ -1,13 +1,13 @@
-//! Per-connection state: request backlog, response ordering and flow control.
+//! Per-connection state: input queue, response ordering and flow control.
 //!
 //! Invariants:
 //! - Responses are sent in request order, regardless of completion order.
 //! - A request observes the effects of its predecessors: as in Kafka, it is dispatched only after they have completed.
 //!   The exception is a run of requests to the same pipelined API, which are applied in order and await durability
 //!   together.
-//! - In-flight requests, buffered bytes and the backlog are bounded. Input is paused at a limit and resumes at half of
+//! - In-flight requests, buffered bytes and the input queue are bounded. Input is paused at a limit and resumes at half of
 //!   it.
-//! - A request in the backlog holds no memory besides its frame.
+//! - A request in the input queue holds no memory besides its frame.
 
 use alloc::collections::VecDeque;
 use core::ops::Range;
@@ -23,8 +23,8 @@ use super::affinity::Affinity;
 use crate::handlers::{ApiSpec, Routing};
 use crate::quota::Client;
 
-/// Maximum capacity that an empty backlog retains.
-const BACKLOG_RETAINED: usize = 16;
+/// Maximum capacity that an empty input queue retains.
+const INPUT_QUEUE_RETAINED: usize = 16;
 
 /// A longer frame is in a buffer of the frame budget, which all connections of the node share.
 const UNPOOLED_FRAME_BYTES_MAX: usize = 16 << 10;
@@ -52,8 +52,8 @@ pub(crate) struct Connection {
     /// Bytes held by delayed requests and by responses queued behind them.
     held_bytes: usize,
     /// Frames not yet dispatched, with their arrival times.
-    backlog: VecDeque<(Bytes, Instant)>,
-    backlog_bytes: usize,
+    input_queue: VecDeque<(Bytes, Instant)>,
+    input_queue_bytes: usize,
     /// API key shared by all in-flight requests.
     api: [u8; 2],
     /// The most recently dispatched request.
@@ -68,7 +68,7 @@ pub(crate) struct Connection {
     paused: bool,
     /// Whether the connection is in one of the scheduler's queues.
     queued: bool,
-    /// Whether a suspended Produce request or a drain blocks the backlog.
+    /// Whether a suspended Produce request or a drain blocks the input queue.
     blocked: bool,
     /// Time at which quota throttling ends; [`Instant::ZERO`] if not throttled.
     pub(super) throttled_until: Instant,
@@ -101,8 +101,8 @@ impl Connection {
             first: 0,
             slots: VecDeque::new(),
             held_bytes: 0,
-            backlog: VecDeque::new(),
-            backlog_bytes: 0,
+            input_queue: VecDeque::new(),
+            input_queue_bytes: 0,
             api: [0; 2],
             last_dispatched: Received::new(&[], now),
             last_completed: Received::new(&[], now),
@@ -164,9 +164,9 @@ impl Connection {
         self.last_active = now;
     }
 
-    /// Whether no request is in flight or in the backlog.
+    /// Whether no request is in flight or in the input queue.
     pub(crate) fn is_idle(&self) -> bool {
-        self.slots.is_empty() && self.backlog.is_empty()
+        self.slots.is_empty() && self.input_queue.is_empty()
     }
 
     /// Whether an admin request for the metadata shard is in flight.
@@ -187,18 +187,18 @@ impl Connection {
     /// Discards all requests and stops dispatching.
     pub(crate) fn start_closing(&mut self) {
         self.closing = true;
-        self.drop_backlog();
+        self.drop_input_queue();
         self.slots = VecDeque::new();
         self.held_bytes = 0;
     }
 
     /// Discards the requests that have not been dispatched.
-    pub(crate) fn drop_backlog(&mut self) {
-        self.backlog = VecDeque::new();
-        self.backlog_bytes = 0;
+    pub(crate) fn drop_input_queue(&mut self) {
+        self.input_queue = VecDeque::new();
+        self.input_queue_bytes = 0;
     }
 
-    /// Blocks or unblocks dispatch from the backlog.
+    /// Blocks or unblocks dispatch from the input queue.
     pub(crate) fn block(&mut self, blocked: bool) {
         self.blocked = blocked;
     }
@@ -216,11 +216,11 @@ impl Connection {
         self.queued = false;
     }
 
-    /// Appends a frame to the backlog. Returns `false` on overflow, in which case the connection must be closed.
+    /// Appends a frame to the input queue. Returns `false` on overflow, in which case the connection must be closed.
     pub(crate) fn push_frame(&mut self, frame: Bytes) -> bool {
-        self.backlog_bytes += frame.len();
-        self.backlog.push_back((frame, self.last_active));
-        self.backlog.len() <= limits::BACKLOG_FRAMES_MAX
+        self.input_queue_bytes += frame.len();
+        self.input_queue.push_back((frame, self.last_active));
+        self.input_queue.len() <= limits::INPUT_QUEUE_FRAMES_MAX
     }
 
     /// Returns the next frame if it can be dispatched now.
@@ -228,7 +228,7 @@ impl Connection {
         if self.is_full() {
             return None;
         }
-        let (frame, _) = self.backlog.front()?;
+        let (frame, _) = self.input_queue.front()?;
         if self.slots.is_empty() || self.can_pipeline(frame) { Some(frame) } else { None }
     }
 
@@ -237,30 +237,30 @@ impl Connection {
         frame.starts_with(&self.api) && ApiSpec::of_frame(frame).is_some_and(|api| api.is_pipelined)
     }
 
-    /// Removes the next frame from the backlog.
+    /// Removes the next frame from the input queue.
     pub(crate) fn take_frame(&mut self) -> Option<Bytes> {
-        let (frame, at) = self.backlog.pop_front()?;
+        let (frame, at) = self.input_queue.pop_front()?;
         self.last_dispatched = Received::new(&frame, at);
         self.api = frame.first_chunk().copied().unwrap_or_default();
-        self.backlog_bytes -= frame.len();
-        if self.backlog.is_empty() && self.backlog.capacity() > BACKLOG_RETAINED {
+        self.input_queue_bytes -= frame.len();
+        if self.input_queue.is_empty() && self.input_queue.capacity() > INPUT_QUEUE_RETAINED {
             // Release the memory after a burst.
-            self.backlog = VecDeque::new();
+            self.input_queue = VecDeque::new();
         }
         Some(frame)
     }
 
-    /// Copies the last `frames` of the backlog out of the frame budget, and returns the bytes copied.
+    /// Copies the last `frames` of the input queue out of the frame budget, and returns the bytes copied.
     ///
     /// A client decides how long its Fetch or JoinGroup waits, and the frames after it must not block all others meanwhile.
     /// Frames after a pipelined request stay, because that is how back-pressure reaches the producers.
-    pub(super) fn unpool_backlog(&mut self, frames: usize) -> usize {
+    pub(super) fn unpool_input_queue(&mut self, frames: usize) -> usize {
         if self.slots.is_empty() || ApiSpec::of_frame(&self.api).is_some_and(|api| api.is_pipelined) {
             return 0;
         }
 
         let mut bytes = 0;
-        for (frame, _) in self.backlog.iter_mut().rev().take(frames) {
+        for (frame, _) in self.input_queue.iter_mut().rev().take(frames) {
             if frame.len() > UNPOOLED_FRAME_BYTES_MAX {
                 *frame = Bytes::copy_from_slice(frame);
                 bytes += frame.len();
@@ -274,13 +274,13 @@ impl Connection {
         self.held_bytes
     }
 
-    pub(crate) fn has_backlog(&self) -> bool {
-        !self.backlog.is_empty()
+    pub(crate) fn has_queued_input(&self) -> bool {
+        !self.input_queue.is_empty()
     }
 
-    /// Whether the next request in the backlog is a Fetch.
+    /// Whether the next request in the input queue is a Fetch.
     pub(crate) fn has_queued_fetch(&self) -> bool {
-        self.backlog.front().is_some_and(|(frame, _)| frame.starts_with(&ApiKey::Fetch.key().to_be_bytes()))
+        self.input_queue.front().is_some_and(|(frame, _)| frame.starts_with(&ApiKey::Fetch.key().to_be_bytes()))
     }
 
     /// Reserves a response slot for the frame taken last and returns its request number.
@@ -344,7 +344,7 @@ impl Connection {
 
         // The threshold for resuming is lower than that for pausing, so that input does not toggle with every request.
         let low_enough = if self.paused { self.can_resume() } else { !self.is_full() };
-        let pause = self.has_backlog() || !low_enough || self.destination.is_some();
+        let pause = self.has_queued_input() || !low_enough || self.destination.is_some();
         if pause == self.paused {
             return None;
         }
@@ -416,10 +416,10 @@ impl Connection {
             && self.held_bytes <= limits::PIPELINED_BYTES_MAX / 2
     }
 
-    /// Returns the number of in-flight requests, their bytes, and the bytes in the backlog.
+    /// Returns the number of in-flight requests, their bytes, and the bytes in the input queue.
     #[cfg(test)]
     pub(crate) fn held(&self) -> (usize, usize, usize) {
-        (self.slots.len(), self.held_bytes, self.backlog_bytes)
+        (self.slots.len(), self.held_bytes, self.input_queue_bytes)
     }
 }
 
@@ -503,7 +503,7 @@ mod tests {
         assert_eq!(connection.next_frame(), None);
         connection.complete(0, smallvec![]);
         while connection.pop_response().is_some() {}
-        assert_eq!(connection.poll_pause(), None, "the backlog comes first");
+        assert_eq!(connection.poll_pause(), None, "the input queue comes first");
         assert_eq!(connection.take_frame(), Some(Bytes::from_static(b"later")));
         assert_eq!(connection.poll_pause(), Some(false));
     }
@@ -533,9 +533,9 @@ mod tests {
     }
 
     #[test]
-    fn backlog_overflow_is_reported() {
+    fn input_queue_overflow_is_reported() {
         let mut connection = connection();
-        for _ in 0..limits::BACKLOG_FRAMES_MAX {
+        for _ in 0..limits::INPUT_QUEUE_FRAMES_MAX {
             assert!(connection.push_frame(Bytes::from_static(b"x")));
         }
         assert!(!connection.push_frame(Bytes::from_static(b"x")));

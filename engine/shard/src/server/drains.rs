@@ -1,6 +1,6 @@
 //! A shard's side of a drain, which precedes every planned move of a leader. See the README of `corelog-control`.
 //!
-//! Invariant: a Produce request for a drained partition stays in its connection's backlog until the partition has moved. An
+//! Invariant: a Produce request for a drained partition stays in its connection's input queue until the partition has moved. An
 //! error would not do, because the batches pipelined after it could be accepted before its retry.
 
 use alloc::collections::BTreeMap;

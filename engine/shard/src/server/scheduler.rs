@@ -43,7 +43,7 @@ impl Source {
 
 /// The next unit of work.
 pub(super) enum Task {
-    /// Dispatch from the connection's backlog.
+    /// Dispatch from the connection's input queue.
     Dispatch(ConnectionId),
     /// Continue the request returned by [`Scheduler::take_suspended`].
     Resume(Source),
@@ -55,7 +55,7 @@ pub(super) struct Scheduler {
     ready: VecDeque<ConnectionId>,
     /// Sources whose next Produce request waits for log capacity.
     blocked_producers: VecDeque<Source>,
-    /// Requests of blocked producers that are not in a backlog, with their progress if they have started.
+    /// Requests of blocked producers that are not in an input queue, with their progress if they have started.
     suspended: BTreeMap<Source, (Request, Option<SuspendedProduce>)>,
     /// Suspended requests that wait for the transaction coordinator, in order. Only the first has asked it.
     verifying: BTreeMap<ConnectionId, Vec<Source>>,

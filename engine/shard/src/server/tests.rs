@@ -168,7 +168,7 @@ fn pipelined_requests_are_bounded() {
 }
 
 #[test]
-fn backlog_overflow_closes_the_connection() {
+fn input_queue_overflow_closes_the_connection() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -176,7 +176,7 @@ fn backlog_overflow_closes_the_connection() {
     while host.closed.is_empty() {
         fetch(&mut host, id, "t", 0, 1, 60_000);
         frames += 1;
-        assert!(frames <= limits::PIPELINED_REQUESTS_MAX + limits::BACKLOG_FRAMES_MAX + 1);
+        assert!(frames <= limits::PIPELINED_REQUESTS_MAX + limits::INPUT_QUEUE_FRAMES_MAX + 1);
     }
     assert_eq!(host.server().size(), (1, 0, 0, 0), "all requests are cancelled");
     assert!(host.messages.iter().any(|(level, text)| *level == LogLevel::Warn && text.contains("while paused")));
@@ -652,7 +652,7 @@ fn disconnect_cancels_suspended_produce() {
     host.send(id, PRODUCE, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
     assert!(!host.server().is_idle());
     assert_eq!(host.paused, [id].into());
-    // Later requests on the connection stay in the backlog.
+    // Later requests on the connection stay in the input queue.
     produce(&mut host, id, "t", &["behind"]);
     produce(&mut host, other, "t", &["other"]);
     host.disconnect(id);

@@ -14,7 +14,7 @@ use crate::runtime::backend::IoBackend;
 use crate::runtime::clock;
 use crate::runtime::provided::{CHUNK_BYTES, GROUP, ProvidedBuffers};
 
-/// Submission queue size. Further entries wait in the backlog.
+/// Submission queue size. Further entries wait in the overflow queue.
 pub(super) const SUBMISSIONS: u32 = 512;
 /// Completion queue size. The kernel buffers any overflow.
 const COMPLETIONS: u32 = 4096;
@@ -54,7 +54,7 @@ const REQUIRED: [u8; 17] = {
 pub(super) struct Uring {
     uring: IoUring,
     /// Entries that did not fit the submission queue, in order.
-    pub(super) backlog: VecDeque<squeue::Entry>,
+    pub(super) overflow: VecDeque<squeue::Entry>,
     /// Calls of `io_uring_enter`.
     pub(super) enters: u64,
     /// See [`super::Ring::set_commit_weight`].
@@ -81,7 +81,7 @@ impl Uring {
         let _ = uring.submitter().register_iowq_max_workers(&mut { WORKERS_MAX });
         let provided = ProvidedBuffers::new(Some(&uring), buffers)?;
         Ok((
-            Self { uring, backlog: VecDeque::new(), enters: 0, commit_weight: 1, is_weighted: false },
+            Self { uring, overflow: VecDeque::new(), enters: 0, commit_weight: 1, is_weighted: false },
             provided,
             features,
         ))
@@ -124,8 +124,8 @@ impl Uring {
     /// As for [`super::Ring::push`].
     unsafe fn push(&mut self, entry: squeue::Entry) {
         // SAFETY: Guaranteed by the caller.
-        if !self.backlog.is_empty() || unsafe { self.uring.submission().push(&entry) }.is_err() {
-            self.backlog.push_back(entry);
+        if !self.overflow.is_empty() || unsafe { self.uring.submission().push(&entry) }.is_err() {
+            self.overflow.push_back(entry);
         }
     }
 
@@ -133,8 +133,8 @@ impl Uring {
         loop {
             let mut queue = self.uring.submission();
             // SAFETY: Guaranteed by the caller of `push`.
-            while self.backlog.front().is_some_and(|entry| unsafe { queue.push(entry) }.is_ok()) {
-                self.backlog.pop_front();
+            while self.overflow.front().is_some_and(|entry| unsafe { queue.push(entry) }.is_ok()) {
+                self.overflow.pop_front();
             }
             queue.sync();
             let queued = queue.len() as u32;
@@ -145,7 +145,7 @@ impl Uring {
                 self.uring.submitter().enter::<libc::sigset_t>(queued, 0, EnterFlags::GETEVENTS.bits(), None)
             };
             match entered {
-                Ok(taken) if taken as u32 >= queued && self.backlog.is_empty() => return Ok(()),
+                Ok(taken) if taken as u32 >= queued && self.overflow.is_empty() => return Ok(()),
                 Ok(_) => {}
                 Err(error) => match error.raw_os_error() {
                     Some(libc::EINTR) => {}
@@ -158,7 +158,7 @@ impl Uring {
     }
 
     pub(super) fn submit_and_wait(&mut self, count: usize, until_us: Option<u64>) -> io::Result<bool> {
-        if !self.backlog.is_empty() || !self.uring.completion().is_empty() {
+        if !self.overflow.is_empty() || !self.uring.completion().is_empty() {
             self.submit()?;
             return Ok(false);
         }

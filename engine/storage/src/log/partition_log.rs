@@ -81,8 +81,8 @@ pub struct PartitionLog {
     pub(crate) has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
     pub(crate) has_partial_dir: bool,
-    /// Whether this is the empty placeholder of a log that is being adopted.
-    pub(crate) is_adopting: bool,
+    /// Whether this is the empty placeholder of a log that is being taken over.
+    pub(crate) is_arriving: bool,
     /// The background tasks that are working in the directory.
     pub(crate) lock: DirectoryLock,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
@@ -375,7 +375,7 @@ impl PartitionLog {
             log_dir: 0,
             has_dir: false,
             has_partial_dir: false,
-            is_adopting: false,
+            is_arriving: false,
             lock: DirectoryLock::new(id),
             assigned_at: 0,
             replicated_end: Offset::MAX,

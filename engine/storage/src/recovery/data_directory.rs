@@ -70,7 +70,7 @@ impl DataDirectory {
         let journal = &config.journal;
         if contents.journal_file_len != journal.file_bytes || contents.metadata_file_len != journal.metadata_file_bytes
         {
-            config.adopt_journal_files(contents.journal_file_len, contents.metadata_file_len).map_err(start_error)?;
+            config.use_journal_files(contents.journal_file_len, contents.metadata_file_len).map_err(start_error)?;
         }
 
         Ok(Self {

@@ -1,7 +1,7 @@
 //! Decides which shard recovers a partition that has [moved](crate::handover), or was moving.
 //!
 //! The shard that has released a log keeps an outdated state of it until its next checkpoint. The metadata may also name an
-//! owner that has yet to adopt the log. So the *holder* is the shard whose state has the highest identity.
+//! owner that has yet to take over the log. So the *holder* is the shard whose state has the highest identity.
 
 use alloc::collections::BTreeMap;
 

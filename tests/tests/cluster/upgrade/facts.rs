@@ -187,7 +187,7 @@ impl Upgrade {
 
 #[test]
 #[ignore = "long tier"]
-fn every_fact_survives_a_rolling_upgrade() {
+fn every_fact_survives_a_rolling_upgrade_long_tier() {
     let mut upgrade = Upgrade::start();
     upgrade.compact(&NODES);
     let before = upgrade.snapshot(1);

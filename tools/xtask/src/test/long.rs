@@ -1,9 +1,11 @@
 //! The stages that only the long tier has. Each takes the whole machine, and most make builds of their own.
 
+use nix::sys::signal::Signal;
+
 use super::machine;
 use super::runner::Runner;
-use crate::error::{Error, Result};
-use crate::process;
+use crate::error::{Error, Result, require_success};
+use crate::process::Process;
 
 /// The exit status of a command that cannot run here, and has printed the reason.
 const SKIPPED: u8 = 77;
@@ -58,7 +60,7 @@ fn run_command(runner: &Runner<'_>, stage: &str, command: &str) -> Result<()> {
     let shell = |command: &str| {
         let mut shell = runner.command("sh");
         shell.args(["-c", &format!("exec {command}")]).env("SELECTION", runner.plan.cargo_selection().join(" "));
-        process::run(&mut shell)
+        require_success(Process::spawn_group(&mut shell, Signal::SIGTERM)?.wait()?)
     };
 
     if stage == "crash" && !machine::has_root(runner) {

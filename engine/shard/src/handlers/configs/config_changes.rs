@@ -11,7 +11,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::config::{
-    BrokerConfig, ClientMetricsConfig, Kind, ScheduleConfig, TOPIC_KEYS, broker_list_default, check_group,
+    BrokerConfig, ClientMetricsConfig, GroupConfig, Kind, ScheduleConfig, TOPIC_KEYS, broker_list_default, check_group,
     client_metrics_list_default, group_list_default, is_tls_store_key,
 };
 use corelog_base::limits;
