@@ -5,6 +5,7 @@ mod host_disk;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -17,11 +18,13 @@ use corelog_adoption::export::CorelogNode;
 pub use corelog_adoption::export::KafkaVersion;
 use corelog_adoption::{Direction, Directories, Error, Files, Plan, State};
 use corelog_base::config::{BrokerConfig, Endpoint};
+use corelog_storage::superblock;
 use host_disk::HostDisk;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::statvfs::statvfs;
+use nix::unistd::geteuid;
 
 use super::{BrokerError, Ports, Stop, cluster_id, log_dirs, membership, start_options};
 use crate::peer::{FoundingId, PeerTransport, WAITING_LOG_INTERVAL};
@@ -67,6 +70,21 @@ fn directories(config: &BrokerConfig) -> Directories {
 /// Returns whether Corelog has run on the directories.
 fn has_superblock(directories: &Directories) -> bool {
     directories.logs.iter().any(|dir| log_dirs::number_of(Path::new(dir)) == Some(0))
+}
+
+/// Refuses another user than the broker's, such as root. Kafka could not open the private files that this user creates.
+fn check_user(directories: &Directories) -> Result<(), Error> {
+    for dir in &directories.logs {
+        if let Ok(file) = Path::new(dir).join(superblock::PATHS[0]).metadata()
+            && file.uid() != geteuid().as_raw()
+        {
+            let owner = file.uid();
+            return Err(Error::Blocked(vec![format!(
+                "the files in {dir} belong to user {owner}; run the export as that user"
+            )]));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the owner of the directories. One that has failed is left to recovery, unless it may be Kafka's.
@@ -348,6 +366,7 @@ pub fn export(
     let mut host = HostDisk::new(&directories);
     let files = &mut Files::new(&mut host);
 
+    check_user(&directories).map_err(BrokerError::Export)?;
     let stored = match read_state(&directories).map_err(BrokerError::Export)? {
         State::Corelog => None,
         State::Converting(plan) if plan.direction() == Direction::Export => Some(*plan),

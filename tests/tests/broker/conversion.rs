@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -60,6 +60,28 @@ fn a_dry_run_of_the_export_changes_nothing() {
     let (is_success, output) = run(&["export", "--to-kafka", "--dry-run"], root.path(), &settings);
     assert!(is_success && output.contains("can be exported"), "{output}");
     assert_eq!(change_times(&moved), before);
+}
+
+#[test]
+fn another_user_cannot_export() {
+    let root = new_work_dir();
+    let data = root.path().join("data");
+    Options::new().cores(1).set("node.id", "1").set("log.dirs", data.to_str().unwrap()).start().kill();
+
+    // Only root can give a file away. Other users link to one of root's.
+    let superblock = data.join("superblock-a");
+    if nix::unistd::geteuid().is_root() {
+        chown(&superblock, Some(65_534), None).unwrap();
+    } else {
+        fs::remove_file(&superblock).unwrap();
+        symlink("/dev/null", &superblock).unwrap();
+    }
+    let before = change_times(&data);
+
+    let settings = format!("listeners=PLAINTEXT://127.0.0.1:0\nlog.dirs={}", data.display());
+    let (is_success, output) = run(&["export", "--to-kafka"], root.path(), &settings);
+    assert!(!is_success && output.contains("run the export as that user"), "{output}");
+    assert_eq!(change_times(&data), before);
 }
 
 #[test]
