@@ -155,10 +155,16 @@ fn node_that_starts_without_its_disk_gets_it_back() {
 
 /// Kills a node once its journal, but no checkpoint, has the high watermark of [`produce_singly`].
 fn crash(node: &mut Broker) {
-    let is_wanted = |part: &Part| matches!(part, Part::Entry(_, it) if it.kind == EntryKind::HighWatermark && it.base_offset.0 == 20);
+    let has_entry = |file: &[u8]| {
+        inspect(file, 4096).iter().any(|part| {
+            let Part::Entry(at, entry) = part else { return false };
+            let payload = &file[*at as usize..][..entry.payload_len as usize];
+            entry.kind == EntryKind::HighWatermarks && payload.ends_with(&20i64.to_le_bytes())
+        })
+    };
     wait_until("the high watermark is journaled", || {
         let mut files = fs::read_dir(node.data_dir().join("shard-0")).unwrap();
-        files.any(|file| inspect(&fs::read(file.unwrap().path()).unwrap(), 4096).iter().any(is_wanted))
+        files.any(|file| has_entry(&fs::read(file.unwrap().path()).unwrap()))
     });
     node.kill();
 }

@@ -117,8 +117,8 @@ pub enum EntryKind {
     RaftEntries,
     /// Term, vote and commit of the metadata quorum, in the encoding of `replication`.
     RaftHardState,
-    /// No payload. The base offset is the high watermark of a replicated partition.
-    HighWatermark,
+    /// The high watermarks of several replicated partitions.
+    HighWatermarks,
 }
 
 impl EntryKind {
@@ -141,7 +141,7 @@ impl EntryKind {
             Self::Extents => 15,
             Self::RaftEntries => 16,
             Self::RaftHardState => 17,
-            Self::HighWatermark => 18,
+            Self::HighWatermarks => 18,
         }
     }
 
@@ -164,7 +164,7 @@ impl EntryKind {
             15 => Some(Self::Extents),
             16 => Some(Self::RaftEntries),
             17 => Some(Self::RaftHardState),
-            18 => Some(Self::HighWatermark),
+            18 => Some(Self::HighWatermarks),
             _ => None,
         }
     }

@@ -26,7 +26,7 @@ use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::LastWrite;
 use crate::log::segment::can_span;
 use crate::log::tail::ChunkPool;
-use crate::truncation;
+use crate::{high_watermarks, truncation};
 
 /// A journaled batch that has a valid checksum but cannot be appended.
 #[derive(Debug, thiserror::Error)]
@@ -124,9 +124,9 @@ impl Replay {
                 let log_start = self.log_starts.entry(key).or_insert(Offset(0));
                 *log_start = (*log_start).max(header.base_offset);
             }
-            EntryKind::HighWatermark => {
+            EntryKind::HighWatermarks => {
                 if (header.incarnation, header.sequence) > self.journal_end {
-                    self.high_watermarks.insert(key, header.base_offset);
+                    self.high_watermarks.extend(high_watermarks::decode(&payload));
                 }
             }
             EntryKind::Replaced => {
