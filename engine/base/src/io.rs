@@ -512,7 +512,7 @@ pub enum Action {
     },
     /// Lifts the limit on the frames of a SASL connection (`sasl.server.max.receive.size`).
     Authenticated(ConnectionId),
-    /// Stops reading from the connection.
+    /// Stops reading from the connection. A large frame that has begun is still delivered.
     PauseInput(ConnectionId),
     /// Resumes reading from the connection.
     ResumeInput(ConnectionId),

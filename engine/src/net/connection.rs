@@ -313,7 +313,7 @@ impl Connection {
 
     /// The next frame for the shard.
     pub(crate) fn take_frame(&mut self) -> Option<Bytes> {
-        if self.paused || self.phase != Phase::Open {
+        if !self.has_frames() {
             return None;
         }
         let frame = self.frames.pop_front();
@@ -323,8 +323,10 @@ impl Connection {
         frame
     }
 
+    /// Whether a frame can be delivered. A large one is despite a pause, because only the shard can free its share of the frame memory.
     pub(crate) fn has_frames(&self) -> bool {
-        !self.paused && self.phase == Phase::Open && !self.frames.is_empty()
+        let Some(frame) = self.frames.front() else { return false };
+        self.phase == Phase::Open && (!self.paused || (frame.len() > SMALL_BYTES && !self.is_moving))
     }
 
     /// Whether a large frame has waited only for the delivery of earlier frames. [`Self::resume`] continues it.
@@ -565,7 +567,8 @@ impl Connection {
             return self.socket.receive_into(io.ring, buffer, want);
         }
         // An earlier frame may pause the input for as long as the client likes, and the buffer would block other clients.
-        if self.paused || follows_requests {
+        // For the same reason, a frame that has a buffer is completed.
+        if self.is_moving || follows_requests || (self.paused && large.buffer.is_none()) {
             large.deferred = true;
             return;
         }

@@ -60,7 +60,7 @@ pub struct ConnectionLimits {
     /// Unsent bytes above which a connection is closed.
     pub unsent_bytes_max: usize,
     /// Total unsent bytes above which the shorter stall timeout applies to responses. As in the shard, the largest
-    /// input queue does not count if it is above [`OVERSIZED_BYTES`].
+    /// send queue does not count if it is above [`OVERSIZED_BYTES`].
     pub unsent_pressure_bytes: usize,
     /// Total bytes of incomplete small requests above which the slowest senders are closed.
     pub unfinished_bytes_max: usize,
@@ -495,7 +495,7 @@ impl Connections {
         !self.events.is_empty()
     }
 
-    /// Returns the next frame, unless input is paused.
+    /// Returns the next frame that may be delivered.
     pub(crate) fn take_frame(&mut self, id: ConnectionId) -> Option<Bytes> {
         let connection = self.find(id)?;
         let frame = connection.take_frame()?;

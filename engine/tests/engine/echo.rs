@@ -62,7 +62,10 @@ impl Echo {
     fn frame(&mut self, now: Now, connection: ConnectionId, frame: Bytes, actions: &mut Vec<Action>) {
         assert!(self.free > 0, "FreeSpace must precede the first frame");
         assert!(self.open.contains(&connection), "a frame of a connection that is not open");
-        assert!(!self.paused.contains_key(&connection), "a frame of a paused connection");
+        assert!(
+            frame.len() > 16 << 10 || !self.paused.contains_key(&connection),
+            "a small frame of a paused connection"
+        );
         match frame[0] {
             // Echo.
             b'E' => Self::reply(actions, connection, vec![frame]),

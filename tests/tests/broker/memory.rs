@@ -1,6 +1,10 @@
 //! Resident memory of an idle broker, and the memory that waiting requests hold.
 
-use corelog_tests::harness::broker::Options;
+use std::net::Shutdown;
+use std::process::Command;
+use std::thread;
+
+use corelog_tests::harness::broker::{Options, binary};
 use corelog_tests::harness::client::{Client, batch_of_size, request_bytes};
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -33,7 +37,7 @@ fn requests_after_long_polls_do_not_block_large_requests() {
         ApiVersionsRequest { client_software_name: &name, client_software_version: &name, ..Default::default() };
     let small = request_bytes(1, 0, &ApiVersionsRequest::default());
 
-    // The large request waits in the shard's backlog or, after another one, in the reactor.
+    // The large request waits in the shard's input queue or, after another one, in the reactor.
     let mut clients = Vec::new();
     for between in [&[][..], &small] {
         let requests = [&small, &request_bytes(2, 4, &fetch), between, &request_bytes(3, 3, &large)].concat();
@@ -44,5 +48,32 @@ fn requests_after_long_polls_do_not_block_large_requests() {
             clients.push(client);
         }
         assert!(producer.produce("t", 1, Some(&batch_of_size(900_000))).unwrap().error.is_none());
+    }
+}
+
+#[test]
+fn throttled_producers_do_not_block_large_requests() {
+    let broker = Options::new().cores(1).argument("--memory=64M").start();
+    assert!(Client::connect(broker.address()).unwrap().create_topic("t", 1).unwrap().is_none());
+    let mut quota = Command::new(binary());
+    quota
+        .args(["quota", "set", "client-id:test", "producer_byte_rate=100"])
+        .env("CORELOG_BOOTSTRAP", broker.bootstrap());
+    assert!(quota.status().unwrap().success());
+
+    // The response to a connection's first request throttles it for hours, while the later ones arrive.
+    let mut streams = Vec::new();
+    for _ in 0..16 {
+        let mut client = Client::connect(broker.address()).unwrap();
+        let stream = client.stream().try_clone().unwrap();
+        thread::spawn(move || {
+            let batch = batch_of_size(900_000);
+            while client.send_produce("t", 0, Some(&batch)).is_ok() {}
+        });
+        assert_eq!(stream.peek(&mut [0]).unwrap(), 1);
+        streams.push(stream);
+    }
+    for stream in streams {
+        stream.shutdown(Shutdown::Both).unwrap();
     }
 }

@@ -403,8 +403,11 @@ impl Connection {
 
     /// Whether dispatch must pause.
     fn is_full(&self) -> bool {
+        // A throttle can last for minutes, and others need the frame memory. Input stays paused, and the frame counts for the quota.
+        let holds_frame_memory =
+            || self.input_queue.back().is_some_and(|(frame, _)| frame.len() > UNPOOLED_FRAME_BYTES_MAX);
         self.blocked
-            || self.throttled_until > Instant::ZERO
+            || (self.throttled_until > Instant::ZERO && !holds_frame_memory())
             || self.slots.len() >= limits::PIPELINED_REQUESTS_MAX
             || self.held_bytes >= limits::PIPELINED_BYTES_MAX
     }

@@ -61,7 +61,7 @@ pub(super) struct Scheduler {
     verifying: BTreeMap<ConnectionId, Vec<Source>>,
     /// Suspended requests that wait for a change of a key partitioner, in order.
     awaiting_partitioner: Vec<Source>,
-    /// Suspended requests that wait for the worker thread, in order. Only the first may have started its job.
+    /// Suspended requests that wait for the worker thread. Principals take turns. Only the first may have started its job.
     awaiting_worker: VecDeque<Source>,
     /// The later sub-requests of each of their connections, in order.
     behind_worker: BTreeMap<ConnectionId, Vec<Source>>,
@@ -242,6 +242,11 @@ impl Scheduler {
             let later = self.behind_worker.remove(&source.connection()).unwrap_or_default();
             self.resume_first(later);
             self.blocked_producers.push_front(source);
+
+            let principal_of =
+                |source: &Source| self.suspended.get(source).map(|(request, _)| &request.session.principal);
+            let served = principal_of(&source);
+            self.awaiting_worker.make_contiguous().sort_by_cached_key(|waiting| principal_of(waiting) == served);
         }
     }
 
