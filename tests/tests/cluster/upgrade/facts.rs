@@ -117,6 +117,8 @@ impl Upgrade {
         wait_until("the FIFO is created", || nix::unistd::mkfifo(&self.path("3b/.probe"), Mode::S_IRWXU).is_ok());
         let mut client = self.client(1);
         wait_until("node 3 is demoted", || {
+            // An idle shard of 0.4.0 keeps reporting its last commit. One of 50 to 100 ms would prevent the demotion of any peer.
+            (0..7).for_each(|partition| client.produce("tiered", partition, &crate::values("v", 1)));
             let response = client.0.call(health::describe_demotions()).unwrap();
             health::decode_demotions(&response).unwrap().contains_key(&3)
         });
