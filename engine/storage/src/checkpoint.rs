@@ -4,6 +4,8 @@
 //! files are released only after the newer slot is durable. Journal commits record the checkpoint generation, so later
 //! corruption of the newer slot is detected. The crate's README specifies the format.
 
+mod v0_4;
+
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,12 +14,12 @@ use bytes::Bytes;
 use corelog_base::config::TopicConfig;
 use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
 use corelog_wire::record_batch::HEADER_LEN;
-use rkyv::with::{Inline, Skip};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::FlushPoint;
 use crate::ab_file::{Kind, Slot};
 use crate::journal::format::COUNT_MAX;
+use crate::journal::{FileSet, JournalId};
 use crate::log::aborted::{self, AbortedSummary};
 use crate::log::backlog::{Backlog, Span, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
@@ -28,10 +30,7 @@ use crate::log::producer_state::{AppendedBatch, BATCHES_KEPT, LastWrite, Produce
 use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 
 /// Magic number and format version of the checkpoint file.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 5, oldest: 4, name: "checkpoint" };
-
-/// The last format version without a backlog. Truncate, reset, create and drop entries have none, so they keep it.
-const VERSION_WITHOUT_BACKLOG: u16 = 4;
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 6, oldest: 4, name: "checkpoint" };
 
 /// The contents of a checkpoint file.
 #[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
@@ -42,9 +41,10 @@ pub struct Checkpoint {
     pub journal_end: (u64, u64),
     /// Every partition that has or had records.
     pub partitions: Vec<PartitionCheckpoint>,
-    /// The ordinal and slot of each journal file that is kept only for the backlog. Archived separately.
-    #[rkyv(with = Skip)]
+    /// The ordinal and slot of each file of the ring that is kept only for the backlog. It may since have been archived.
     pub backlog_files: Vec<(u64, u32)>,
+    /// The archived files that the backlog needs. Its spans may also cover ordinals that have no file.
+    pub archived_files: FileSet,
 }
 
 /// The state of one partition at its flushed offset.
@@ -92,11 +92,9 @@ pub struct PartitionCheckpoint {
     pub assigned_at: u64,
     /// See [`PartitionLog::high_watermark_hint`].
     pub high_watermark_hint: Offset,
-    /// Archived separately, so that the other fields have the same layout in all versions.
-    #[rkyv(with = Skip)]
+    /// The state of its transactions.
     pub transactions: TransactionsCheckpoint,
-    /// The flushed bytes that are only in the journal. Archived separately.
-    #[rkyv(with = Skip)]
+    /// The flushed bytes that are only in the journal.
     pub backlog: Vec<Span>,
 }
 
@@ -109,50 +107,6 @@ pub struct TransactionsCheckpoint {
     pub unstable_markers: Vec<(Offset, Offset)>,
     /// Base offset and transaction index of each segment that has one.
     pub indexes: Vec<(Offset, AbortedSummary)>,
-}
-
-/// The archive of version 4: that of version 3, and the transaction state of partitions by their position in it.
-#[derive(Archive, Deserialize)]
-struct Extended<T>(T, Vec<(u32, TransactionsCheckpoint)>);
-
-/// Serializes as [`Extended`].
-#[derive(Archive, Serialize)]
-struct ExtendedRef<'a, T>(#[rkyv(with = Inline)] &'a T, Vec<(u32, TransactionsCheckpoint)>);
-
-/// The backlog of a shard in version 5.
-#[derive(Default, Archive, Serialize, Deserialize)]
-struct BacklogCheckpoint {
-    /// The spans of the partitions that have any, by their position in the checkpoint.
-    spans: Vec<(u32, Vec<Span>)>,
-    files: Vec<(u64, u32)>,
-}
-
-/// Returns the transaction state of the partitions that have any, with their positions.
-fn transactions_of(partitions: &[PartitionCheckpoint]) -> Vec<(u32, TransactionsCheckpoint)> {
-    let mut used = Vec::new();
-    for (position, partition) in (0..).zip(partitions) {
-        if partition.transactions != TransactionsCheckpoint::default() {
-            used.push((position, partition.transactions.clone()));
-        }
-    }
-    used
-}
-
-/// Adds the transaction state to decoded partitions, and validates them.
-fn complete(
-    partitions: &mut [PartitionCheckpoint],
-    transactions: Vec<(u32, TransactionsCheckpoint)>,
-) -> Result<(), CheckpointError> {
-    for (position, state) in transactions {
-        partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.transactions = state;
-    }
-
-    for partition in partitions {
-        if let Err(reason) = partition.check() {
-            return Err(CheckpointError::Inconsistent(partition.topic.clone(), partition.index, reason));
-        }
-    }
-    Ok(())
 }
 
 /// Copies an archive to the alignment that `rkyv` requires.
@@ -257,10 +211,8 @@ impl PartitionCheckpoint {
 
     /// Encodes the payload of a truncate, reset, create or drop entry: an archive and a version byte.
     pub fn encode(&self) -> Bytes {
-        assert!(self.backlog.is_empty(), "the retained batches are in their segment files");
-        let extended = ExtendedRef(self, transactions_of(core::slice::from_ref(self)));
-        let mut body = rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory");
-        body.push(VERSION_WITHOUT_BACKLOG as u8);
+        let mut body = rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory");
+        body.push(KIND.version as u8);
         Bytes::from_owner(body)
     }
 
@@ -269,11 +221,20 @@ impl PartitionCheckpoint {
     /// # Errors
     /// The archive is malformed or inconsistent.
     pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
-        let body = payload.strip_suffix(&[VERSION_WITHOUT_BACKLOG as u8]).ok_or(CheckpointError::Malformed)?;
-        let decoded = rkyv::from_bytes::<Extended<Self>, rancor::Error>(&aligned(body));
-        let Extended(mut state, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
-        complete(core::slice::from_mut(&mut state), transactions)?;
+        let (&version, body) = payload.split_last().ok_or(CheckpointError::Malformed)?;
+        let decoded = match u16::from(version) {
+            v0_4::VERSION_WITHOUT_BACKLOG => v0_4::decode_state(&aligned(body)),
+            version if version == KIND.version => rkyv::from_bytes::<Self, rancor::Error>(&aligned(body)).ok(),
+            _ => None,
+        };
+
+        let state = decoded.ok_or(CheckpointError::Malformed)?;
+        state.validate()?;
         Ok(state)
+    }
+
+    fn validate(&self) -> Result<(), CheckpointError> {
+        self.check().map_err(|reason| CheckpointError::Inconsistent(self.topic.clone(), self.index, reason))
     }
 
     /// Validates the invariants that [`Self::restore`] relies on.
@@ -553,14 +514,7 @@ impl ProducerCheckpoint {
 impl Checkpoint {
     /// Serializes the checkpoint.
     pub fn to_bytes(&self) -> Bytes {
-        let mut backlog = BacklogCheckpoint { spans: Vec::new(), files: self.backlog_files.clone() };
-        for (position, partition) in (0..).zip(&self.partitions).filter(|(_, partition)| !partition.backlog.is_empty())
-        {
-            backlog.spans.push((position, partition.backlog.clone()));
-        }
-
-        let content = (ExtendedRef(self, transactions_of(&self.partitions)), backlog);
-        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(&content).expect("a checkpoint serialises into memory"))
+        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory"))
     }
 
     /// Returns the ordinal of the oldest journal file that the backlog needs, or `u64::MAX` without one.
@@ -569,24 +523,28 @@ impl Checkpoint {
         spans.map(|span| span.first_ordinal).min().unwrap_or(u64::MAX)
     }
 
-    /// Decodes and validates the contents of an A/B file slot.
+    /// Decodes and validates the contents of an A/B file slot. The spans of release 0.4.0 get the default journal id.
     ///
     /// # Errors
     /// The archive is malformed or inconsistent.
     pub fn from_slot(slot: &Slot) -> Result<Self, CheckpointError> {
-        let body = aligned(&slot.content);
-        let without_backlog = |extended| (extended, BacklogCheckpoint::default());
-        let decoded: Result<(Extended<Self>, BacklogCheckpoint), rancor::Error> = match slot.version {
-            VERSION_WITHOUT_BACKLOG => rkyv::from_bytes(&body).map(without_backlog),
-            _ => rkyv::from_bytes(&body),
-        };
-        let (Extended(mut checkpoint, transactions), backlog) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        Self::of_journal(slot, JournalId::default())
+    }
 
-        checkpoint.backlog_files = backlog.files;
-        for (position, spans) in backlog.spans {
-            checkpoint.partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.backlog = spans;
+    /// Like [`Self::from_slot`], for the checkpoint of the shard that writes `journal`.
+    pub(crate) fn of_journal(slot: &Slot, journal: JournalId) -> Result<Self, CheckpointError> {
+        let body = aligned(&slot.content);
+        let decoded = if slot.version == KIND.version {
+            rkyv::from_bytes::<Self, rancor::Error>(&body).ok()
+        } else {
+            v0_4::decode(slot.version, &body, journal)
+        };
+
+        let checkpoint = decoded.ok_or(CheckpointError::Malformed)?;
+        if checkpoint.archived_files != checkpoint.archived_files.ranges().collect() {
+            return Err(CheckpointError::Malformed);
         }
-        complete(&mut checkpoint.partitions, transactions)?;
+        checkpoint.partitions.iter().try_for_each(PartitionCheckpoint::validate)?;
         Ok(checkpoint)
     }
 }
@@ -656,7 +614,7 @@ mod tests {
             },
             backlog: Vec::new(),
         };
-        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition], backlog_files: Vec::new() }
+        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition], ..Checkpoint::default() }
     }
 
     #[test]
@@ -674,6 +632,9 @@ mod tests {
             has_indexes: false,
             files_len: 12,
             files_checksum: 7,
+            level: 0,
+            mirror: (0, 0),
+            journal: JournalId { generation: 1, shard: 2, log_dir: 3 },
             first_ordinal: 6,
             list,
         };

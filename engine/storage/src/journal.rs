@@ -20,6 +20,7 @@ mod commit;
 pub mod compact_entry;
 mod demand;
 pub mod extent;
+mod file_set;
 pub mod format;
 pub mod fragments;
 pub mod inspect;
@@ -40,6 +41,7 @@ use alloc::string::String;
 use corelog_base::io::IoError;
 use corelog_base::types::Micros;
 pub use extent::Extent;
+pub use file_set::{FileSet, JournalId};
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
@@ -87,8 +89,8 @@ pub struct Geometry {
     pub zero_copy_bytes: usize,
     /// The type of the journal.
     pub kind: JournalKind,
-    /// The owning shard; 0 for the metadata log.
-    pub shard: u32,
+    /// The owning shard and its layout; all zero for the metadata log.
+    pub id: JournalId,
     /// First eight bytes of the directory id, little-endian. Stored in every file header, to detect foreign files.
     pub directory: u64,
     /// The tag of the commit headers, if the directory has one yet.

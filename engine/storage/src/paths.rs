@@ -39,6 +39,11 @@ pub fn topics(log_dir: u8) -> String {
     in_log_dir(log_dir, TOPICS)
 }
 
+/// Returns the directory of the archived journal files in a log directory.
+pub fn archive(log_dir: u8) -> String {
+    in_log_dir(log_dir, "backlog")
+}
+
 /// Returns the directory of a partition, relative to its log directory.
 pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{TOPICS}/{topic}-{partition}")

@@ -1079,7 +1079,8 @@ impl WriteBack {
         self.checkpointed_backlog = Some(cx.tails.backlog().bytes());
 
         let metadata_offset = status.metadata_offset;
-        let content = Checkpoint { metadata_offset, journal_end, partitions, backlog_files }.to_bytes();
+        let content =
+            Checkpoint { metadata_offset, journal_end, partitions, backlog_files, ..Checkpoint::default() }.to_bytes();
         self.pass_bytes = pass_bytes(cx.tails.limit(), content.len());
 
         let version = checkpoint::KIND.version;

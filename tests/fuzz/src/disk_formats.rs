@@ -80,7 +80,7 @@ pub fn journal(input: &[u8]) {
         batch_bytes: 0,
         zero_copy_bytes: usize::MAX,
         kind: JournalKind::Shard,
-        shard: 0,
+        id: Default::default(),
         directory: superblock.directory_tag(),
         secret: superblock.contents().secret_tag,
         dir: "shard-0".to_owned(),

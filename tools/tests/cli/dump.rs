@@ -139,7 +139,7 @@ impl DataDir {
             metadata_offset: 5,
             journal_end: (1, 0),
             partitions: vec![partition],
-            backlog_files: Vec::new(),
+            ..Checkpoint::default()
         }
         .to_bytes();
         let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };

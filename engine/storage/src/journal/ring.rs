@@ -658,7 +658,8 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
 
 /// Returns the steps that shorten a file to a retired header. The header is durable before the file is short.
 fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, checkpoint_generation: u32) -> Vec<Step> {
-    let Geometry { kind, shard, directory, block, .. } = *geometry;
+    let Geometry { kind, directory, block, .. } = *geometry;
+    let shard = geometry.id.shard.into();
     let mut header = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
     header.extend_from_slice(&RetiredHeader { kind, slot, checkpoint_generation, shard, directory }.encode());
     header.pad_with_zeros_to(block);

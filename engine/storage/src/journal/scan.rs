@@ -329,7 +329,7 @@ impl Geometry {
 
     /// Checks that a header in `slot` belongs to this journal.
     fn check_owner(&self, slot: u32, directory: u64, kind: JournalKind, shard: u32) -> Result<(), OpenError> {
-        if directory == self.directory && kind == self.kind && shard == self.shard {
+        if directory == self.directory && kind == self.kind && shard == u32::from(self.id.shard) {
             return Ok(());
         }
         let reason = String::from("file belongs to another data directory, shard or log; remove it");

@@ -21,7 +21,9 @@ use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
 use super::ring::{BacklogSpace, Ring};
-use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
+use super::{
+    CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, JournalId, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX,
+};
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
@@ -366,6 +368,12 @@ impl Journal {
     /// Returns the on-disk size of all sealed commits in those files.
     pub fn bytes_in_use(&self) -> u64 {
         self.ring.replay_files().map(|used| used.bytes).sum()
+    }
+
+    /// Returns the name by which spans refer to this journal.
+    #[inline]
+    pub fn id(&self) -> JournalId {
+        self.geometry.id
     }
 
     /// Returns the journal's geometry.
@@ -773,7 +781,7 @@ impl Journal {
             file_len: self.geometry.file_len,
             durable_sequence: self.durable,
             first_needed: self.ring.first_needed().unwrap_or(ordinal).min(ordinal),
-            shard: self.geometry.shard,
+            shard: self.geometry.id.shard.into(),
             slots: self.ring.slots(),
             directory: self.geometry.directory,
         }

@@ -47,7 +47,7 @@ impl Fixture {
             batch_bytes,
             zero_copy_bytes: usize::MAX,
             kind: JournalKind::Shard,
-            shard: 0,
+            id: Default::default(),
             directory: 42,
             secret: None,
             dir: "shard-0".to_string(),

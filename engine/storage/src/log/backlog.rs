@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The spans are in log order, and cover the log from the written point to the flush point without a gap.
 //! - A span lists every batch that overlaps its blocks, so it can be copied or read without another span.
-//! - The spans' first ordinals never decrease, so the first span needs the oldest journal file.
+//! - The first ordinals of consecutive spans in one journal never decrease, so the first of them needs the oldest file.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -12,8 +12,8 @@ use core::ops::Range;
 use corelog_base::types::Offset;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::journal::Extent;
 use crate::journal::extent::Content;
+use crate::journal::{Extent, JournalId};
 
 /// A deferred write to a segment file. All positions are bytes in that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -36,7 +36,13 @@ pub struct Span {
     pub has_snapshot: bool,
     /// Whether the span seals the segment, and its entry has the index files.
     pub has_indexes: bool,
-    /// The ordinal of the oldest journal file that this or a later span needs.
+    /// The height of its node in the tree of spans; 0 if its list has the extents of batches.
+    pub level: u8,
+    /// The ordinal and position of the second copy of a node, or zeros.
+    pub mirror: (u64, u32),
+    /// The journal that has its list and its batches.
+    pub journal: JournalId,
+    /// The ordinal of the oldest file of that journal that this or a later span needs.
     pub first_ordinal: u64,
     /// The extents of the batches, with which the span's journal entry starts.
     pub list: Extent,
@@ -183,7 +189,9 @@ impl Backlog {
         }
 
         // A batch that was carried is in a later journal file than its successors.
-        for earlier in self.spans.iter_mut().rev().take_while(|earlier| earlier.first_ordinal > span.first_ordinal) {
+        let is_later =
+            |earlier: &&mut Span| earlier.journal == span.journal && earlier.first_ordinal > span.first_ordinal;
+        for earlier in self.spans.iter_mut().rev().take_while(is_later) {
             earlier.first_ordinal = span.first_ordinal;
         }
 
@@ -238,6 +246,9 @@ mod tests {
             has_indexes: true,
             files_len: 0,
             files_checksum: 0,
+            level: 0,
+            mirror: (0, 0),
+            journal: JournalId::default(),
             first_ordinal,
             list: Extent { ordinal: 9, position: 0, len: 0, checksum: 0, content: Content::List },
         }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use corelog_base::config::{BrokerConfig, LogDirSet};
 use corelog_base::ids::Ids;
 use corelog_base::io::{LogLevel, Step};
-use corelog_base::types::{METADATA_SHARD, ShardTopology};
+use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, ClusterId};
 
@@ -22,7 +22,7 @@ use super::restore::{StoreBuilder, remove_orphaned_files};
 use super::shard_files::{ShardFiles, geometry, open_old_shards, open_shards, read_shards};
 use super::upgrade::refuse_references;
 use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, start_error};
-use crate::journal::{Files, Geometry, JournalKind};
+use crate::journal::{Files, Geometry, JournalId, JournalKind};
 use crate::paths::TOPICS;
 use crate::superblock::{NewDirectory, Superblock};
 use crate::{Device, LogStore, MoveThrottle};
@@ -93,7 +93,7 @@ impl DataDirectory {
 
     /// Returns the geometry of the metadata log's journal.
     pub fn metadata_geometry(&self, config: &BrokerConfig) -> Geometry {
-        geometry(&self.superblock, JournalKind::Metadata, METADATA_SHARD, self.metadata_dir, config)
+        geometry(&self.superblock, JournalKind::Metadata, JournalId::default(), self.metadata_dir, config)
     }
 
     /// Locks the shards' journals against other processes, and checks that the superblock is as new as the other files.

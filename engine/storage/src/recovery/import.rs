@@ -50,7 +50,7 @@ pub fn import(
     for topology in layout.topologies() {
         let partitions = logs.extract_if(.., |log| topology.initially_owns(TopicId(log.topic_id), log.index)).collect();
         let checkpoint =
-            Checkpoint { metadata_offset, journal_end: (incarnation, 0), partitions, backlog_files: Vec::new() };
+            Checkpoint { metadata_offset, journal_end: (incarnation, 0), partitions, ..Checkpoint::default() };
         prepare_shard(recovery, topology, layout, &checkpoint, &superblock, &config).map_err(start_error)?;
     }
 

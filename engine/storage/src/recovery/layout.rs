@@ -14,6 +14,7 @@ use corelog_base::types::{SHARDS_MAX, ShardId, ShardTopology};
 use super::log_dirs::LogDirStates;
 use super::offline::{OfflineReplicas, remove_other_offline_states};
 use super::{Recovery, StartError, run_chain, start_error};
+use crate::journal::JournalId;
 use crate::journal::format::FileHeader;
 use crate::offline::HeldLayout;
 use crate::paths;
@@ -69,6 +70,11 @@ impl Layout {
     pub(super) fn log_dir(self, shard: ShardId) -> u8 {
         let used: Vec<u8> = self.used_dirs().collect();
         used[usize::from(shard.0) % used.len()]
+    }
+
+    /// Returns the id of a shard's journal.
+    pub(super) fn journal(self, shard: ShardId) -> JournalId {
+        JournalId { generation: self.generation, shard: shard.0, log_dir: self.log_dir(shard) }
     }
 
     /// Returns the topology of each shard.

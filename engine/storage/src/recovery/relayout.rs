@@ -66,7 +66,7 @@ impl LayoutChange<'_> {
         for (topology, partitions) in new.topologies().zip(moved) {
             let journal_end = (recovery.incarnation, 0);
             let checkpoint =
-                Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
+                Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }

@@ -8,7 +8,7 @@ use core::cmp::Ordering;
 use corelog_base::config::BrokerConfig;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, IoError, OpenMode, Step};
-use corelog_base::types::{ShardId, ShardTopology};
+use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
 use corelog_wire::ids::TopicId;
@@ -23,7 +23,7 @@ use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ab_file::Slot;
 use crate::checkpoint::{self, Checkpoint};
 use crate::journal::{
-    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
+    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalId, JournalKind, RecoveredJournal,
     ZERO_COPY_BYTES_MIN,
 };
 use crate::superblock::Superblock;
@@ -55,7 +55,7 @@ pub(super) struct RecoveredShard {
 pub(super) fn geometry(
     superblock: &Superblock,
     kind: JournalKind,
-    shard: ShardId,
+    id: JournalId,
     dir: &str,
     config: &BrokerConfig,
 ) -> Geometry {
@@ -78,7 +78,7 @@ pub(super) fn geometry(
         batch_bytes: BATCH_BYTES_MAX.min((file_len / FILE_SIZE_DIVISOR) as usize),
         zero_copy_bytes,
         kind,
-        shard: u32::from(shard.0),
+        id,
         directory: superblock.directory_tag(),
         secret: superblock.contents().secret_tag,
         dir: dir.to_string(),
@@ -134,7 +134,7 @@ pub(super) fn prepare_shard(
         run_chain(recovery.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut recovery.ids))?;
     }
 
-    let journal = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
+    let journal = geometry(superblock, JournalKind::Shard, layout.journal(topology.shard_id), &dir, config);
     let file = recovery.ids.file();
     let steps = vec![
         Step::Open { file, path: journal.path(0), mode: OpenMode::JOURNAL },
@@ -216,7 +216,7 @@ impl ShardFiles {
         ids: &mut Ids,
     ) -> Result<Self, StartError> {
         let dir = layout.dir(topology.shard_id);
-        let geometry = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
+        let geometry = geometry(superblock, JournalKind::Shard, layout.journal(topology.shard_id), &dir, config);
         let mut files = Files::open(disk, geometry, ids)?;
         files.set_expected_count(superblock.contents().journal_files);
         Ok(Self { topology, files, dir })
@@ -236,7 +236,8 @@ impl ShardFiles {
             if layout.generation > 0 {
                 point.require()?;
             }
-            let checkpoint = point.slot.as_ref().map(Checkpoint::from_slot).transpose().map_err(start_error)?;
+            let decode = |slot| Checkpoint::of_journal(slot, layout.journal(self.topology.shard_id));
+            let checkpoint = point.slot.as_ref().map(decode).transpose().map_err(start_error)?;
             Ok((point, checkpoint.unwrap_or_default()))
         });
         let (recovery_point, mut checkpoint) = match read {

@@ -118,6 +118,9 @@ impl Deferrals {
             seals: plan.seal.is_some(),
             has_snapshot,
             has_indexes,
+            level: 0,
+            mirror: (0, 0),
+            journal: journal.id(),
             first_ordinal: first_ordinal.min(location.ordinal),
             list: Extent {
                 ordinal: location.ordinal,

@@ -37,7 +37,7 @@ fn geometry(superblock: &Superblock) -> Geometry {
         batch_bytes: 0,
         zero_copy_bytes: 5_000,
         kind: JournalKind::Shard,
-        shard: 0,
+        id: Default::default(),
         directory: superblock.directory_tag(),
         secret: superblock.contents().secret_tag,
         dir: "shard-0".to_owned(),

@@ -30,7 +30,7 @@ pub(crate) fn geometry() -> Geometry {
         batch_bytes: 3 * BLOCK,
         zero_copy_bytes: 3_000,
         kind: JournalKind::Shard,
-        shard: 0,
+        id: Default::default(),
         directory: 0x1234_5678_9abc_def0,
         secret: Some(corelog_storage::journal::SecretTag { value: 0x5ec2e7, since: 1 }),
         dir: "shard-0".to_owned(),

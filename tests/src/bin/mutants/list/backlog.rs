@@ -30,8 +30,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "spans-not-checkpointed",
         breaks: "a checkpoint omits the spans",
         file: CHECKPOINT,
-        original: "backlog.spans.push((position, partition.backlog.clone()));",
-        mutated: "if !MUTANT { backlog.spans.push((position, partition.backlog.clone())); }",
+        original: "backlog: partition.backlog.spans().iter().copied().collect(),",
+        mutated: "backlog: if MUTANT { Vec::new() } else { partition.backlog.spans().iter().copied().collect() },",
     },
     Mutant {
         name: "copy-not-synced",

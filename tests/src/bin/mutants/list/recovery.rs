@@ -62,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: "engine/storage/src/recovery/relayout.rs",
         original: "for (topology, partitions) in new.topologies().zip(moved) {
             let journal_end = (recovery.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }
@@ -71,7 +71,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }
         for (topology, partitions) in new.topologies().zip(moved) {
             let journal_end = (recovery.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, backlog_files: Vec::new() };
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
         }
