@@ -327,8 +327,8 @@ impl DiskFiles {
 
     /// Executes [`Step::Share`].
     pub(crate) fn share(&mut self, file: FileId) -> Result<Bytes, Errno> {
-        let (lease, weak) = LeasedFile::lease(self.open.remove(&file).ok_or(Errno::EBADF)?);
         self.leased.retain(|_, leased| leased.strong_count() > 0);
+        let (lease, weak) = LeasedFile::lease(self.open.remove(&file).ok_or(Errno::EBADF)?, self.leased.len());
         self.leased.insert(file, weak);
         Ok(lease)
     }

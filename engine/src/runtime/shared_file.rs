@@ -17,6 +17,9 @@ use super::open_file::OpenFile;
 const POOLED_BYTES: usize = (1 << 20) + (16 << 10);
 /// Idle buffers per reactor.
 const IDLE_BUFFERS_MAX: usize = 8;
+/// The leased files per reactor in which the kernel reads ahead, by up to several megabytes each. With hundreds of them, a small
+/// page cache would evict those pages before their use. So many files keep the device busy without it.
+const READ_AHEAD_FILES_MAX: usize = 8;
 
 /// An open file that is closed with its last reference.
 pub(crate) struct LeasedFile {
@@ -34,11 +37,15 @@ impl AsRef<[u8]> for Lease {
 }
 
 impl LeasedFile {
-    /// Returns the lease of `open`, and a reference that does not keep it open.
-    pub(crate) fn lease(open: OpenFile) -> (Bytes, Weak<Self>) {
+    /// Returns the lease of `open`, and a reference that does not keep it open. The reactor has `others` already.
+    pub(crate) fn lease(open: OpenFile, others: usize) -> (Bytes, Weak<Self>) {
         if !open.direct {
-            // Doubles the kernel's read-ahead window.
-            let _ = posix_fadvise(&open.descriptor, 0, 0, PosixFadviseAdvice::POSIX_FADV_SEQUENTIAL);
+            let advice = if others < READ_AHEAD_FILES_MAX {
+                PosixFadviseAdvice::POSIX_FADV_SEQUENTIAL
+            } else {
+                PosixFadviseAdvice::POSIX_FADV_RANDOM
+            };
+            let _ = posix_fadvise(&open.descriptor, 0, 0, advice);
         }
         let file = Arc::new(Self { number: open.descriptor.as_raw_fd().to_ne_bytes(), open: Some(open) });
         let weak = Arc::downgrade(&file);

@@ -63,6 +63,7 @@ pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
 pub use handover::ReleasedLog;
 pub use log::aborted::AbortedTransaction;
 pub use moves::{FutureReplica, MoveThrottle};
+pub use read::pool::{PoolMember, ReadPool};
 pub use recompression::RecompressionBudget;
 pub use refusals::RefusedTopic;
 pub use scheduler::Device;
@@ -487,6 +488,8 @@ pub struct ReadRequest {
     pub zero_copy: bool,
     /// The reader, which receives the result of a disk read.
     pub owner: ReadOwner,
+    /// Set by [`ReadPool::add`].
+    pub pool: Option<PoolMember>,
 }
 
 /// The immediate result of a read.

@@ -17,7 +17,9 @@ mod backlog;
 mod cache;
 mod fetch;
 mod files;
+mod journal_ahead;
 mod lookup;
+pub(crate) mod pool;
 mod search;
 mod timestamps;
 mod verified;
@@ -49,6 +51,7 @@ use crate::read::backlog::BacklogReads;
 use crate::read::cache::{ReadCache, is_corrupt};
 use crate::read::fetch::Gathered;
 use crate::read::files::OpenSegments;
+use crate::read::pool::PoolMember;
 use crate::read::verified::VerifiedRanges;
 use crate::submit::{Io, opened_files};
 use crate::{
@@ -139,6 +142,8 @@ struct ReadJob {
     is_read_committed: bool,
     /// Set in [`ReadStage::Aborted`].
     unfiltered: Option<Box<Unfiltered>>,
+    /// Set until the first read of a fetch that shares its size limit.
+    pool: Option<PoolMember>,
 }
 
 impl ReadJob {
@@ -165,6 +170,7 @@ impl ReadJob {
             gathered: None,
             is_read_committed: false,
             unfiltered: None,
+            pool: None,
         }
     }
 
@@ -252,6 +258,7 @@ impl Reads {
             cache: ReadCache::new(memory_bytes),
             verified: VerifiedRanges::new(memory_bytes),
             ahead: ReadAhead::new(memory_bytes),
+            backlog: BacklogReads::new(memory_bytes),
             uses_page_cache,
             ..Self::default()
         }
@@ -290,11 +297,12 @@ impl Reads {
         is_read_committed: bool,
         cx: &mut ReadContext<'_>,
     ) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, owner } = request;
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, owner, pool } = request;
         let id = self.new_id(owner);
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let mut job = ReadJob::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
         job.is_zero_copy = zero_copy;
+        job.pool = pool;
         job.is_follower = owner.is_copy();
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
@@ -497,6 +505,7 @@ impl Reads {
             self.expire_at = now.saturating_add(EXPIRY_INTERVAL);
             self.files.expire(now);
             self.ahead.expire(now);
+            self.backlog.ahead.expire(now);
         }
         if !self.awaiting_worker.is_empty()
             && self.searcher.poll(cx.io.actions)
@@ -578,9 +587,7 @@ impl Reads {
 
     /// Handles a completion that no job waits for: it is read-ahead or a read from the journal, or its partition was removed.
     pub(crate) fn handle_unclaimed(&mut self, op: OpId, result: IoResult, cx: &mut ReadContext<'_>) {
-        if self.backlog.owns(op) {
-            return self.backlog.handle_completion(op, result);
-        }
+        let Some(result) = self.backlog.handle_completion(op, result, &mut cx.io) else { return };
         let Some(job) = self.abandoned.remove(&op) else { return self.ahead.handle_completion(op, result) };
         self.reserved_bytes -= job.reserved;
         if result.is_err() {

@@ -22,7 +22,7 @@ use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 use crate::PartitionId;
-use crate::backlog::read::{Mode, RangeRequest, Round, RunningRound};
+use crate::backlog::read::{Mode, RangeRequest, Round, RunningRound, Stretch};
 use crate::index_repair::RepairContext;
 use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
@@ -198,7 +198,7 @@ impl Cursor {
             let range = self.position..flushed_len(p, segment).min(self.position + READ_BYTES);
             let bytes = range.end - range.start;
             let spans = p.backlog.spans_of(segment, range.clone(), BACKLOG_SPANS_MAX);
-            let mode = Mode::Fetch { budget: BACKLOG_BUDGET_BYTES };
+            let mode = Mode::Fetch(Stretch { len_max: BACKLOG_BUDGET_BYTES, bytes_max: bytes, min_one_batch: true });
             let round = Round::new([RangeRequest { spans, range }].into(), mode, io.block);
             let round = Some(RunningRound::new(round, StorageTask::Scrub));
             return (InFlight { source: Source::Backlog, opened: Vec::new(), file_generation, round }, bytes);
@@ -407,7 +407,7 @@ impl Scrubber {
         let in_flight = self.in_flight.as_mut().expect("a read is in flight");
         let Some(round) = in_flight.round.take_if(|round| round.poll(cx.journal, &mut cx.io)) else { return };
 
-        let data = round.finish().pop().flatten().expect("the first request of a round gets a result");
+        let data = round.finish().pop().flatten().unwrap_or_default();
         self.handle_read(now, data.error.map_or(Ok(data.bytes), Err), cx);
     }
 

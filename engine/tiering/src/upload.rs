@@ -200,6 +200,7 @@ impl Upload {
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Tiering,
+            pool: None,
         };
         match cx.logs.read_committed(self.partition, request, cx.actions) {
             (Read::Records { segments, .. }, aborted) => {

@@ -16,7 +16,7 @@ use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId};
-use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
+use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadOwner, ReadPool, ReadRequest};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
@@ -84,6 +84,9 @@ struct Session {
     throttle_rate: Option<u64>,
     /// Streams with something to send.
     ready: VecDeque<StreamId>,
+    /// Streams that catch up from the journal. They are read together, once the previous `pooled_reads` have ended.
+    lagging: VecDeque<StreamId>,
+    pooled_reads: usize,
     /// Streams that wait for a throttle's allowance.
     throttled: Deferred,
     /// Streams with only new offsets to send.
@@ -114,6 +117,9 @@ struct Transfer {
     is_leader_throttled: bool,
     is_follower_throttled: bool,
     is_reassignment: bool,
+    is_pooled: bool,
+    /// Whether the result can be empty although the stream has records.
+    may_be_empty: bool,
 }
 
 impl FollowerSessions {
@@ -127,6 +133,8 @@ impl FollowerSessions {
             throttle: Throttle::default(),
             throttle_rate: None,
             ready: VecDeque::new(),
+            lagging: VecDeque::new(),
+            pooled_reads: 0,
             throttled: Deferred::default(),
             offset_updates: Deferred::default(),
             response: Response::default(),
@@ -235,10 +243,12 @@ impl FollowerSessions {
         let mut expired = None;
         for session in self.sessions.values_mut() {
             session.release_deferred(now, table);
+            let mut pool = None;
             while session.credit > 0
-                && let Some(id) = session.ready.pop_front()
+                && let Some(id) = session.next_stream(cx, &mut pool)
             {
-                let Some((transfer, read)) = session.begin_transfer(cx, table, &mut self.throttle, id) else {
+                let Some((transfer, read)) = session.begin_transfer(cx, table, &mut self.throttle, id, pool.as_mut())
+                else {
                     continue;
                 };
                 let records = match read {
@@ -414,13 +424,32 @@ impl Session {
         }
     }
 
-    /// Reads the next records of a scheduled stream. Returns `None` if it has ended or is throttled.
+    /// Returns the next stream to read. For a lagging one, `pool` is set.
+    #[inline]
+    fn next_stream(&mut self, cx: &mut ReplicaContext<'_>, pool: &mut Option<ReadPool>) -> Option<StreamId> {
+        pool.take_if(|pool| pool.is_empty() || self.lagging.is_empty());
+        if pool.is_none() {
+            if !self.ready.is_empty() || self.lagging.is_empty() || self.pooled_reads > 0 {
+                return self.ready.pop_front();
+            }
+
+            // Half of the credit is left to the streams that are in sync.
+            let bytes = (self.credit as usize).div_ceil(2);
+            *pool = Some(ReadPool::new(cx.logs.new_read_id(ReadOwner::Follower), bytes, self.lagging.len()));
+            // Only the first stream is sure to get a batch.
+            self.lagging.rotate_left(1);
+        }
+        self.lagging.pop_front()
+    }
+
+    /// Reads the next records of a scheduled stream. Returns `None` if it has ended, is throttled or waits for a pool.
     fn begin_transfer(
         &mut self,
         cx: &mut ReplicaContext<'_>,
         table: &mut ReplicaTable,
         leader_throttle: &mut Throttle,
         id: StreamId,
+        pool: Option<&mut ReadPool>,
     ) -> Option<(Transfer, Read)> {
         let follower = self.find(table, id)?;
         let stream = follower.stream.as_ref()?;
@@ -428,6 +457,10 @@ impl Session {
         let log = cx.logs.partition(partition);
         let now = cx.now.monotonic;
         let from = stream.next;
+        if follower.state == SyncState::OutOfSync && pool.is_none() && log.is_read_from_journal(from) {
+            self.lagging.push_back(id);
+            return None;
+        }
 
         // A follower subscribes again after rejecting a batch. That read must verify it, even if an earlier one has.
         let zero_copy = self.may_splice && stream.has_sent;
@@ -463,23 +496,31 @@ impl Session {
             return None;
         }
 
-        let transfer = Transfer {
-            session: self.connection,
-            stream: id,
-            charged: max_bytes,
-            is_leader_throttled,
-            is_follower_throttled,
-            is_reassignment: follower.is_adding,
-        };
-        self.charge(leader_throttle, transfer, max_bytes as i64);
-        let request = ReadRequest {
+        let mut request = ReadRequest {
             from,
             end: log.log_end(),
             max_bytes,
-            min_one_batch: true,
+            min_one_batch: pool.is_none() || self.pooled_reads == 0,
             zero_copy,
             owner: ReadOwner::Follower,
+            pool: None,
         };
+        if let Some(pool) = pool {
+            pool.add(&mut request);
+            self.pooled_reads += 1;
+        }
+
+        let transfer = Transfer {
+            session: self.connection,
+            stream: id,
+            charged: request.max_bytes,
+            is_leader_throttled,
+            is_follower_throttled,
+            is_reassignment: follower.is_adding,
+            is_pooled: request.pool.is_some(),
+            may_be_empty: !request.min_one_batch,
+        };
+        self.charge(leader_throttle, transfer, transfer.charged as i64);
         Some((transfer, cx.logs.read(partition, request, cx.actions)))
     }
 
@@ -495,6 +536,7 @@ impl Session {
         // Refund the advance. Only the bytes that are sent are charged below.
         let id = transfer.stream;
         self.charge(leader_throttle, transfer, -(transfer.charged as i64));
+        self.pooled_reads -= usize::from(transfer.is_pooled);
 
         let Some(stream) = self.find(table, id).and_then(|follower| follower.stream.as_mut()) else { return 0 };
         let Some(records) = records else {
@@ -525,6 +567,8 @@ impl Session {
             if next < log.log_end() {
                 self.schedule(stream);
             }
+        } else if transfer.may_be_empty {
+            self.schedule(stream);
         }
 
         let high_watermark = high_watermark(log);

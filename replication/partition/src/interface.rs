@@ -12,7 +12,7 @@ use corelog_base::metrics::{ConditionalCounts, EpochBumpCounts};
 use corelog_base::types::{Now, Offset, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_storage::{
-    AbortedTransaction, AckPoint, FutureReplica, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner,
+    AbortedTransaction, AckPoint, FutureReplica, LogEvents, LogStore, Lookup, PartitionId, Read, ReadOwner, ReadPool,
     ReadRequest, RefusedTopic, TimestampTarget, Volume,
 };
 use corelog_wire::error_code::ErrorCode;
@@ -114,6 +114,11 @@ impl<'a> Partitions<'a> {
     /// Returns whether a possible successor lacks a write. Unlike a commit, this does not depend on `min.insync.replicas`.
     pub fn awaits_followers(&self, point: CommitPoint) -> bool {
         self.replicas.awaits_followers(self.logs, point)
+    }
+
+    /// Creates a pool of `bytes` for a number of `reads` of a Fetch request.
+    pub fn read_pool(&mut self, bytes: usize, reads: usize) -> ReadPool {
+        ReadPool::new(self.logs.new_read_id(ReadOwner::Request), bytes, reads)
     }
 
     /// Reads whole batches from memory, or starts a disk read whose result goes to `request.owner`.

@@ -34,8 +34,8 @@ pub use corelog_storage::log::producer_state::{Producer, SequenceCheck};
 pub use corelog_storage::log::segment::OFFSET_MAX;
 pub use corelog_storage::{
     AbortedTransaction, AckPoint, AppendError, Appended, Fetched, FollowerAppendError, FoundOffset, LogEvents, Lookup,
-    MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, RefusedTopic, Slices, TimestampTarget,
-    Volume,
+    MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadPool, ReadRequest, RefusedTopic, Slices,
+    TimestampTarget, Volume,
 };
 pub use corelog_tiering::RemoteUsage;
 pub use interface::Partitions;

@@ -7,6 +7,7 @@
 
 mod backlog;
 mod backpressure;
+mod cold_reads;
 mod compaction;
 mod faults;
 mod groups;

@@ -251,8 +251,15 @@ impl Load {
         max_bytes: usize,
         events: &mut VecDeque<Event<C>>,
     ) -> usize {
-        let request =
-            ReadRequest { from: self.next_offset, end, max_bytes, min_one_batch: true, zero_copy: false, owner };
+        let request = ReadRequest {
+            from: self.next_offset,
+            end,
+            max_bytes,
+            min_one_batch: true,
+            zero_copy: false,
+            owner,
+            pool: None,
+        };
         match cx.partitions.read(self.log, request, cx.actions) {
             Read::Records { segments, bytes } => {
                 self.handle_batches(&segments, end, events);

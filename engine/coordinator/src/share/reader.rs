@@ -62,7 +62,15 @@ impl Reader {
             None => (wanted.readable_end, wanted.read_ahead_bytes),
         };
         let from = wanted.first;
-        let request = ReadRequest { from, end, max_bytes, min_one_batch: true, zero_copy: false, owner: wanted.owner };
+        let request = ReadRequest {
+            from,
+            end,
+            max_bytes,
+            min_one_batch: true,
+            zero_copy: false,
+            owner: wanted.owner,
+            pool: None,
+        };
         let (read, aborted) = if wanted.is_read_committed {
             cx.partitions.read_committed(log, request, cx.actions)
         } else {

@@ -4,12 +4,15 @@
 //! need by its place in the journal, and merges neighbours into large reads. It reads the spans' extent lists first, and then
 //! the batches. In between, it may [rebuild](super::rebuild) the lists that it could not read.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
+use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_base::io::{FileId, IoError, IoResult, OpId, Step, StorageTask, is_data_error};
+use corelog_base::io::{FileId, IoError, IoResult, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
 use super::files::SpanFiles;
@@ -20,11 +23,11 @@ use crate::log::backlog::Span;
 use crate::scheduler::OPERATION_COST;
 use crate::submit::Io;
 
-/// Extents are merged into reads of up to this size.
-const READ_BYTES_MAX: u64 = 1 << 20;
-/// Limits on the reads in flight. A single read may be larger.
-const IN_FLIGHT_BYTES_MAX: u64 = 3 << 20;
+/// Limits on the reads that a round has in flight: their number, and their bytes as a multiple of [`Mode::read_bytes_max`].
 const IN_FLIGHT_MAX: usize = 32;
+const IN_FLIGHT_FULL_READS_MAX: u64 = 3;
+/// The most journal files that a round has open.
+const OPEN_FILES_MAX: usize = 4;
 
 /// A range of a segment, and the consecutive spans that have it.
 #[derive(Debug)]
@@ -34,7 +37,7 @@ pub(crate) struct RangeRequest {
 }
 
 /// The result of a [`RangeRequest`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RangeData {
     /// The segment's bytes from the block that has the start of the range, as a direct read of its file would return them.
     /// Those before the range, and those that could not be read, are zero.
@@ -53,9 +56,29 @@ pub(crate) struct RangeData {
 pub(crate) enum Mode {
     /// Each result has the whole range, padded to a block. The batches are verified.
     Copy,
-    /// Each result ends with a flushed batch, before or after the end of its range. The caller verifies the batches. Requests
-    /// get no result once the round has about `budget` bytes.
-    Fetch { budget: u64 },
+    /// Each result has whole flushed batches, from one stretch of the journal. The caller verifies them.
+    Fetch(Stretch),
+}
+
+impl Mode {
+    /// Returns the size up to which extents are merged into one read. The kernel copies cached pages in the event loop.
+    fn read_bytes_max(self) -> u64 {
+        match self {
+            Self::Copy => 1 << 20,
+            Self::Fetch(_) => 256 << 10,
+        }
+    }
+}
+
+/// Limits on the part of the journal that a fetch reads, which starts at the oldest batch that any request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    /// Its length in bytes. A gap between two batches counts up to the cost of an operation.
+    pub(crate) len_max: u64,
+    /// The total size of the results.
+    pub(crate) bytes_max: u64,
+    /// Whether the first request gets one batch, whatever its size and place.
+    pub(crate) min_one_batch: bool,
 }
 
 /// An extent that a request needs.
@@ -76,12 +99,14 @@ impl Wanted {
 /// One read of a journal file.
 #[derive(Debug)]
 pub(crate) struct MergedRead {
-    ordinal: u64,
+    pub(crate) ordinal: u64,
     /// Whole blocks of the file.
-    range: Range<u64>,
+    pub(crate) range: Range<u64>,
     /// Empty for a read of the rebuild.
     members: Vec<Wanted>,
     is_retry: bool,
+    /// Whether it goes through the page cache, which may have pages from an earlier use of the file.
+    is_cached: bool,
 }
 
 /// A request and its partial result.
@@ -94,7 +119,7 @@ struct Progress {
     log: Option<LogName>,
     files: SpanFiles,
     has_all_files: bool,
-    /// The bytes from the start of the range's first block. `None` if the request is left to a later round.
+    /// The bytes from the start of the range's first block. `None` if the request gets no batch.
     buffer: Option<AlignedBuf>,
     /// The buffer's final length. It grows as reads complete, so that no poll faults in the memory of a whole round.
     len: usize,
@@ -139,7 +164,7 @@ impl Round {
             has_lists: false,
             geometry: None,
             rebuild: None,
-            queued: merge(lists, block),
+            queued: merge(lists, mode, block),
             in_flight: 0,
             in_flight_bytes: 0,
         }
@@ -153,38 +178,51 @@ impl Round {
 
     /// Returns the next read to start, if the limits allow one. `file_of` finds the journal file with an ordinal.
     pub(crate) fn poll_read(&mut self, file_of: impl Fn(u64) -> Option<FileId>) -> Option<(MergedRead, Step)> {
+        let file = file_of(self.peek_read(|ordinal| file_of(ordinal).is_some())?.ordinal)?;
+        let read = self.start_read();
+        let step = read.step(file);
+        Some((read, step))
+    }
+
+    /// Returns the read that [`Self::start_read`] would start, if the limits allow one. Its journal file `exists`.
+    fn peek_read(&mut self, exists: impl Fn(u64) -> bool) -> Option<&mut MergedRead> {
         loop {
-            if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&file_of) {
+            if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&exists) {
                 self.has_lists = true;
                 self.queue_batches();
             }
-            if self.in_flight >= IN_FLIGHT_MAX || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+            let bytes_max = IN_FLIGHT_FULL_READS_MAX * self.mode.read_bytes_max();
+            if self.in_flight >= IN_FLIGHT_MAX || self.in_flight_bytes >= bytes_max {
                 return None;
             }
 
-            let read = self.queued.pop_front()?;
-            let Some(file) = file_of(read.ordinal) else {
-                // The loss of the file was accepted at startup.
-                for wanted in read.members {
-                    self.requests[wanted.request].record_loss(wanted.extent.content);
-                }
-                continue;
+            // The loss of a file may have been accepted at startup.
+            let Some(lost) = self.queued.pop_front_if(|read| !exists(read.ordinal)) else {
+                return self.queued.front_mut();
             };
-
-            let len = read.range.end - read.range.start;
-            self.in_flight += 1;
-            self.in_flight_bytes += len;
-            let step = Step::Read { file, offset: read.range.start, len: len as usize };
-            return Some((read, step));
+            for wanted in lost.members {
+                self.requests[wanted.request].record_loss(wanted.extent.content);
+            }
         }
+    }
+
+    fn start_read(&mut self) -> MergedRead {
+        let read = self.queued.pop_front().expect("a read is queued");
+        self.in_flight += 1;
+        self.in_flight_bytes += read.len();
+        read
     }
 
     /// Handles the result of a read.
     pub(crate) fn handle_read(&mut self, read: MergedRead, result: Result<Bytes, IoError>) {
         self.in_flight -= 1;
-        self.in_flight_bytes -= read.range.end - read.range.start;
+        self.in_flight_bytes -= read.len();
+        let error = result.as_ref().err().filter(|error| !is_data_error(error));
 
         if let Some(rebuild) = &mut self.rebuild {
+            if error.is_some() {
+                self.requests.iter_mut().for_each(|progress| progress.error = error.cloned());
+            }
             return rebuild.handle_read(result.as_deref().ok());
         }
 
@@ -193,11 +231,11 @@ impl Round {
             let extent = wanted.extent;
             let start = (u64::from(extent.position) - read.range.start) as usize;
             let payload = data.get(start..start + extent.len as usize);
-            let needs_check = self.mode == Mode::Copy || extent.content == Content::List;
+            let needs_check = read.is_cached || self.mode == Mode::Copy || extent.content == Content::List;
             let is_intact = payload.is_some_and(|payload| !needs_check || extent.matches(payload));
 
             if !is_intact && !read.is_retry {
-                // One bad block fails a whole read, so each extent gets one of its own.
+                // One bad block fails a whole read, so each extent gets one of its own. It bypasses the page cache.
                 self.queued.push_back(MergedRead { is_retry: true, ..MergedRead::of(wanted, self.block) });
                 continue;
             }
@@ -206,10 +244,8 @@ impl Round {
             if !is_intact {
                 progress.record_loss(extent.content);
             }
-            if let Err(error) = &result
-                && !is_data_error(error)
-            {
-                progress.error = Some(error.clone());
+            if error.is_some() {
+                progress.error = error.cloned();
             }
             let Some(payload) = payload else { continue };
             match extent.content {
@@ -228,22 +264,28 @@ impl Round {
         self.has_lists && self.queued.is_empty() && self.in_flight == 0
     }
 
-    /// Returns the result of each request, or `None` for one that must be repeated in a later round.
+    /// Returns the result of each request, or `None` for one that a fetch has no batch for.
     pub(crate) fn finish(self) -> Vec<Option<RangeData>> {
         assert!(self.is_complete(), "no read is outstanding");
         self.requests.into_iter().map(Progress::finish).collect()
     }
 
     /// Queues the next read for the lists that are rebuilt. Returns false if there is none, and the lists are final.
-    fn queue_rebuild(&mut self, file_of: impl Fn(u64) -> Option<FileId>) -> bool {
+    fn queue_rebuild(&mut self, exists: impl Fn(u64) -> bool) -> bool {
         if let Some(geometry) = self.geometry.take() {
             self.rebuild = Some(Rebuild::new(&geometry, self.lost_lists()));
         }
         let Some(mut rebuild) = self.rebuild.take() else { return false };
 
         while let Some((ordinal, range)) = rebuild.search.next_read() {
-            if file_of(ordinal).is_some() {
-                self.queued.push_back(MergedRead { ordinal, range, members: Vec::new(), is_retry: false });
+            if exists(ordinal) {
+                self.queued.push_back(MergedRead {
+                    ordinal,
+                    range,
+                    members: Vec::new(),
+                    is_retry: false,
+                    is_cached: false,
+                });
                 self.rebuild = Some(rebuild);
                 return true;
             }
@@ -278,27 +320,30 @@ impl Round {
             wanted.push(progress.extents(index, self.mode));
         }
 
-        let admitted = match self.mode {
-            Mode::Copy => wanted.len(),
-            Mode::Fetch { budget } => limit_to_budget(&mut wanted, budget),
+        let counts = match self.mode {
+            Mode::Copy => wanted.iter().map(Vec::len).collect(),
+            Mode::Fetch(stretch) => stretch.select(&self.requests, &wanted),
         };
 
-        for (progress, wanted) in self.requests.iter_mut().zip(&wanted).take(admitted) {
+        for ((progress, wanted), count) in self.requests.iter_mut().zip(&mut wanted).zip(counts) {
+            let is_list_lost = wanted.is_empty() && !progress.is_intact;
+            wanted.truncate(count);
+
             let range = &progress.request.range;
             let start = range.start - range.start % self.block;
             let end = match (self.mode, wanted.last()) {
                 (Mode::Copy, _) => range.end.next_multiple_of(self.block),
-                (Mode::Fetch { .. }, Some(last)) => last.at + u64::from(last.extent.len),
-                // The list is lost. Zeros make the caller find an invalid batch, as in a corrupt segment.
-                (Mode::Fetch { .. }, None) if !progress.is_intact => range.start + self.block,
-                (Mode::Fetch { .. }, None) => start,
+                (Mode::Fetch(_), Some(last)) => last.at + u64::from(last.extent.len),
+                // Zeros make the caller find an invalid batch, as in a corrupt segment.
+                (Mode::Fetch(_), None) if is_list_lost => range.start + self.block,
+                (Mode::Fetch(_), None) => continue,
             };
 
             progress.len = (end - start) as usize;
             progress.buffer = Some(AlignedBuf::with_capacity_and_align(progress.len, (self.block as usize).max(ALIGN)));
         }
 
-        self.queued = merge(wanted.concat(), self.block);
+        self.queued = merge(wanted.concat(), self.mode, self.block);
     }
 }
 
@@ -333,7 +378,7 @@ impl Progress {
         let mut wanted: Vec<Wanted> = Vec::new();
         let mut covered = range.start;
 
-        for (span, list) in spans.iter().zip(&self.lists) {
+        for (span, list) in spans.iter().zip(core::mem::take(&mut self.lists)) {
             let Some(list) = list else {
                 self.is_intact = false;
                 if mode == Mode::Copy {
@@ -343,7 +388,7 @@ impl Progress {
             };
 
             let mut end = u64::from(span.start);
-            for &extent in list {
+            for extent in list {
                 let at = end;
                 end += u64::from(extent.len);
 
@@ -354,7 +399,7 @@ impl Progress {
                 let is_within_batch = wanted.last().is_some_and(|last| last.extent.content == Content::Fragment);
                 let is_needed = match mode {
                     Mode::Copy => at < range.end,
-                    Mode::Fetch { .. } => at < u64::from(span.end) && (at < range.end || is_within_batch),
+                    Mode::Fetch(_) => at < u64::from(span.end) && (at < range.end || is_within_batch),
                 };
                 if !is_needed {
                     break;
@@ -369,7 +414,7 @@ impl Progress {
 
     /// Copies the part of `payload`, which is at `position` of the segment, that the result has room for.
     fn store(&mut self, position: u64, payload: &[u8], block: u64) {
-        let buffer = self.buffer.as_mut().expect("only admitted requests have reads");
+        let buffer = self.buffer.as_mut().expect("a request with reads has a result");
         let start = self.request.range.start - self.request.range.start % block;
 
         let payload = &payload[start.saturating_sub(position) as usize..];
@@ -398,19 +443,27 @@ impl MergedRead {
         let Extent { ordinal, position, .. } = wanted.extent;
         let start = u64::from(position) / block * block;
         let end = wanted.extent.end().next_multiple_of(block).max(start + block);
-        Self { ordinal, range: start..end, members: [wanted].into(), is_retry: false }
+        Self { ordinal, range: start..end, members: [wanted].into(), is_retry: false, is_cached: false }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    fn step(&self, file: FileId) -> Step {
+        Step::Read { file, offset: self.range.start, len: self.len() as usize }
     }
 
     /// Returns the most unwanted bytes that are worth reading to save an operation.
     ///
     /// A volume limits bytes and operations separately. Once its reads are as large as [`OPERATION_COST`], only bytes count.
     fn gap_max(&self, block: u64) -> u64 {
-        if self.range.end - self.range.start < OPERATION_COST { OPERATION_COST } else { block }
+        if self.len() < OPERATION_COST { OPERATION_COST } else { block }
     }
 }
 
 /// Sorts extents by their place in the journal, and merges those that are close to each other.
-fn merge(mut wanted: Vec<Wanted>, block: u64) -> VecDeque<MergedRead> {
+fn merge(mut wanted: Vec<Wanted>, mode: Mode, block: u64) -> VecDeque<MergedRead> {
     wanted.sort_unstable_by_key(Wanted::location);
 
     let mut reads: VecDeque<MergedRead> = VecDeque::new();
@@ -420,7 +473,7 @@ fn merge(mut wanted: Vec<Wanted>, block: u64) -> VecDeque<MergedRead> {
             Some(last)
                 if last.ordinal == wanted.extent.ordinal
                     && u64::from(wanted.extent.position) <= last.range.end + last.gap_max(block)
-                    && end <= last.range.start + READ_BYTES_MAX =>
+                    && end <= last.range.start + mode.read_bytes_max() =>
             {
                 last.range.end = last.range.end.max(end);
                 last.members.push(wanted);
@@ -431,83 +484,144 @@ fn merge(mut wanted: Vec<Wanted>, block: u64) -> VecDeque<MergedRead> {
     reads
 }
 
-/// Shortens the extents of each request, so that reading all of them costs about `budget`. Returns the number of requests
-/// that keep at least their first batch. The later ones keep nothing.
-///
-/// The oldest part of the journal is preferred. The logs of one reader thus advance through it together, and share reads.
-fn limit_to_budget(wanted: &mut [Vec<Wanted>], budget: u64) -> usize {
-    let mut admitted = 0;
-    let mut first_bytes = 0;
-    while admitted < wanted.len() && first_bytes < budget {
-        let extents = &wanted[admitted];
-        first_bytes += extents[..batch_end(extents, 0)].iter().map(|it| u64::from(it.extent.len)).sum::<u64>();
-        admitted += 1;
-    }
-    for extents in &mut wanted[admitted..] {
-        extents.clear();
-    }
-
-    let mut all = wanted.concat();
-    all.sort_unstable_by_key(Wanted::location);
-
-    let mut cost = 0;
-    let mut previous: Option<Extent> = None;
-    for next in all {
-        let gap = match previous {
-            Some(previous) if previous.ordinal == next.extent.ordinal => {
-                u64::from(next.extent.position).saturating_sub(previous.end())
-            }
-            _ => OPERATION_COST,
-        };
-        cost += gap.min(OPERATION_COST) + u64::from(next.extent.len);
-        previous = Some(next.extent);
-
-        if cost > budget {
-            for extents in wanted.iter_mut() {
-                let before = extents.iter().take_while(|it| it.location() < next.location()).count();
-                extents.truncate(batch_end(extents, before.saturating_sub(1)));
-            }
-            break;
+impl Stretch {
+    /// Returns how many of its `wanted` extents each request gets.
+    ///
+    /// Batches are taken in the journal's order, until one exceeds a limit. The logs of one reader thus advance together,
+    /// whatever their rates, and the reader passes through the journal only once.
+    fn select(self, requests: &[Progress], wanted: &[Vec<Wanted>]) -> Vec<usize> {
+        let ages: Vec<_> = wanted.iter().map(|extents| ages(extents)).collect();
+        let mut next = BinaryHeap::with_capacity(wanted.len());
+        for (index, ages) in ages.iter().enumerate() {
+            let is_required = self.min_one_batch && index == 0;
+            next.extend(ages.first().map(|&age| Reverse((if is_required { (0, 0) } else { age }, index))));
         }
+
+        let mut counts = alloc::vec![0; wanted.len()];
+        let mut bytes = 0;
+        let mut len = 0;
+        let mut previous_end = 0;
+        while len < self.len_max
+            && let Some(Reverse((_, index))) = next.pop()
+        {
+            let rest = &wanted[index][counts[index]..];
+            let fragments = rest.iter().take_while(|it| it.extent.content == Content::Fragment).count();
+            let batch = &rest[..rest.len().min(fragments + 1)];
+            let size: u64 = batch.iter().map(|it| u64::from(it.extent.len)).sum();
+
+            let fits = bytes + size <= self.bytes_max && batch[0].at + size <= requests[index].request.range.end;
+            if !fits && counts[index] > 0 {
+                break;
+            }
+            // A log that cannot advance at all must not stop the others.
+            if !fits && (index > 0 || !self.min_one_batch) {
+                continue;
+            }
+
+            bytes += size;
+            len += size + u64::from(batch[0].extent.position).abs_diff(previous_end).min(OPERATION_COST);
+            previous_end = batch[0].extent.end();
+            counts[index] += batch.len();
+            next.extend(ages[index].get(counts[index]).map(|&age| Reverse((age, index))));
+        }
+        counts
     }
-    admitted
 }
 
-/// Returns the index after the batch to which the extent at `index` belongs.
-fn batch_end(extents: &[Wanted], index: usize) -> usize {
-    let fragments = extents[index..].iter().take_while(|it| it.extent.content == Content::Fragment).count();
-    extents.len().min(index + fragments + 1)
+/// Returns for each extent of a log the oldest location from there on. A carried batch lies after its successors.
+fn ages(extents: &[Wanted]) -> Vec<(u64, u32)> {
+    let mut ages: Vec<_> = extents.iter().map(Wanted::location).collect();
+    for index in (1..ages.len()).rev() {
+        ages[index - 1] = ages[index - 1].min(ages[index]);
+    }
+    ages
+}
+
+/// The ordinal of a journal file, and whether it is read through the page cache.
+type FileKey = (u64, bool);
+
+/// An operation that opens a journal file.
+#[derive(Debug)]
+struct Opening {
+    op: OpId,
+    key: FileKey,
+    file: FileId,
+    path: String,
 }
 
 /// A round whose reads are operations of a running store.
+///
+/// It opens the journal files itself, one after the other, and each is closed after its last read.
 #[derive(Debug)]
 pub(crate) struct RunningRound {
     round: Round,
     task: StorageTask,
-    in_flight: BTreeMap<OpId, MergedRead>,
+    in_flight: BTreeMap<OpId, (MergedRead, SharedFile)>,
+    opening: Option<Opening>,
+    /// The file that was opened last.
+    file: Option<(FileKey, SharedFile)>,
+    /// Every open file holds one reference.
+    open_files: Arc<()>,
 }
 
 impl RunningRound {
-    /// Creates a round whose completions are routed to `task`.
+    /// Creates a round whose completions are routed to `task`. Only [`StorageTask::Read`] uses the page cache.
     pub(crate) fn new(round: Round, task: StorageTask) -> Self {
-        Self { round, task, in_flight: BTreeMap::new() }
+        Self { round, task, in_flight: BTreeMap::new(), opening: None, file: None, open_files: Arc::default() }
     }
 
     /// Starts further reads. Returns whether the round is complete.
     pub(crate) fn poll(&mut self, journal: &Journal, io: &mut Io<'_>) -> bool {
-        while let Some((read, step)) = self.round.poll_read(|ordinal| journal.file_of(ordinal)) {
-            self.in_flight.insert(io.submit(self.task, [step].into()), read);
+        self.poll_with(journal, io, |_, _| {})
+    }
+
+    /// Like [`Self::poll`], but calls `before_read` for each read that it starts.
+    pub(crate) fn poll_with(
+        &mut self,
+        journal: &Journal,
+        io: &mut Io<'_>,
+        mut before_read: impl FnMut(&MergedRead, &mut Io<'_>),
+    ) -> bool {
+        while self.opening.is_none()
+            && let Some(next) = self.round.peek_read(|ordinal| journal.has_file(ordinal))
+        {
+            // A commit would have to wait for the kernel's read-ahead in its file, and then drop those pages.
+            next.is_cached = self.task == StorageTask::Read && !next.is_retry && journal.is_file_complete(next.ordinal);
+            let key = (next.ordinal, next.is_cached);
+            let Some((_, file)) = self.file.as_ref().filter(|(open, _)| *open == key) else {
+                self.open(key, journal, io);
+                break;
+            };
+
+            let read = self.round.start_read();
+            before_read(&read, io);
+            self.in_flight.insert(io.submit(self.task, [read.step(file.id())].into()), (read, file.clone()));
         }
         self.round.is_complete()
     }
 
-    pub(crate) fn owns(&self, op: OpId) -> bool {
-        self.in_flight.contains_key(&op)
+    /// Opens the file of the next read, unless the reads in flight keep too many others open.
+    fn open(&mut self, key: FileKey, journal: &Journal, io: &mut Io<'_>) {
+        self.file = None;
+        if Arc::strong_count(&self.open_files) > OPEN_FILES_MAX {
+            return;
+        }
+
+        let (ordinal, is_cached) = key;
+        let path = journal.path_of(ordinal).expect("the file of the next read exists");
+        let mode = if is_cached { OpenMode::READ_BUFFERED } else { OpenMode::READ };
+        let file = io.ids.file();
+        let op = io.submit(self.task, [Step::Open { file, path: path.clone(), mode }, Step::Share { file }].into());
+        self.opening = Some(Opening { op, key, file, path });
     }
 
-    /// Returns whether no read is in flight.
+    pub(crate) fn owns(&self, op: OpId) -> bool {
+        self.in_flight.contains_key(&op) || self.opening.as_ref().is_some_and(|opening| opening.op == op)
+    }
+
+    /// Returns whether no operation is in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        self.in_flight.is_empty() && self.opening.is_none()
     }
 
     /// Returns the bytes of the reads in flight and of the results.
@@ -517,8 +631,18 @@ impl RunningRound {
     }
 
     pub(crate) fn handle_completion(&mut self, op: OpId, result: IoResult) {
-        let read = self.in_flight.remove(&op).expect("the read is in flight");
-        self.round.handle_read(read, result.map(|mut reads| reads.pop().unwrap_or_default()));
+        let result = result.map(|mut reads| reads.pop().unwrap_or_default());
+        let Some(Opening { key, file, path, .. }) = self.opening.take_if(|opening| opening.op == op) else {
+            let (read, _) = self.in_flight.remove(&op).expect("the read is in flight");
+            return self.round.handle_read(read, result);
+        };
+
+        if let Ok(lease) = result {
+            self.file = Some((key, SharedFile::new(file, path, lease, Arc::clone(&self.open_files))));
+        } else {
+            let read = self.round.start_read();
+            self.round.handle_read(read, result);
+        }
     }
 
     /// See [`Round::finish`].

@@ -243,11 +243,11 @@ impl Ring {
         self.in_use.iter().filter(|used| !(self.retained_from..self.released_below).contains(&used.ordinal))
     }
 
-    /// Returns the open file with `ordinal`, if it is in use.
-    pub(super) fn file_of(&self, ordinal: u64) -> Option<FileId> {
+    /// Returns the slot of the file with `ordinal`, if it is in use.
+    pub(super) fn slot_of(&self, ordinal: u64) -> Option<u32> {
         let used = self.in_use.get(self.index_of(ordinal)).filter(|used| used.ordinal == ordinal)?;
         match self.slots[used.slot as usize] {
-            Slot::Ready(file) => Some(file),
+            Slot::Ready(_) => Some(used.slot),
             Slot::Missing | Slot::Unprepared(_) | Slot::Preparing(_) | Slot::Retired(_) => None,
         }
     }

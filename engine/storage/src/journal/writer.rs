@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, CommitPhase, FileId, IoError, OpId, Step};
+use corelog_base::io::{Action, CommitPhase, IoError, OpId, Step};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
 use smallvec::smallvec;
 
@@ -313,9 +313,19 @@ impl Journal {
         files.map(|used| (used.ordinal, used.slot)).collect()
     }
 
-    /// Returns the open file with `ordinal`, unless it was recycled or lost.
-    pub(crate) fn file_of(&self, ordinal: u64) -> Option<FileId> {
-        self.ring.file_of(ordinal)
+    /// Returns whether the file with `ordinal` was neither recycled nor lost.
+    pub(crate) fn has_file(&self, ordinal: u64) -> bool {
+        self.ring.slot_of(ordinal).is_some()
+    }
+
+    /// Returns the path of the file with `ordinal`, unless it was recycled or lost.
+    pub(crate) fn path_of(&self, ordinal: u64) -> Option<alloc::string::String> {
+        Some(self.geometry().path(self.ring.slot_of(ordinal)?))
+    }
+
+    /// Returns whether new commits go to a later file than the one with `ordinal`.
+    pub(crate) fn is_file_complete(&self, ordinal: u64) -> bool {
+        Some(ordinal) < self.newest_ordinal()
     }
 
     /// Lets the ring grow by `files` beyond `files_max`, for the backlog. Unless there is enough `space`, it retires free files

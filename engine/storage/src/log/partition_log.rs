@@ -750,6 +750,12 @@ impl PartitionLog {
         Some((out, total))
     }
 
+    /// Returns whether a read from `offset` goes to the journal.
+    #[inline]
+    pub fn is_read_from_journal(&self, offset: Offset) -> bool {
+        self.backlog.spans().front().is_some_and(|first| first.offset <= offset) && !self.is_cached(offset)
+    }
+
     /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.
     pub fn available_bytes(&self, from: Offset, bound: Offset) -> u64 {
         if from >= bound {

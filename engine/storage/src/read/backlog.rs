@@ -1,87 +1,115 @@
 //! The stage of a fetch or lookup whose next batches are in the backlog.
 //!
-//! The jobs that wait at the same time share one [`Round`], so that a reader of many partitions gets large sequential reads.
-//! A job then scans its bytes as if they came from the segment file.
-//!
-//! The consumers of a group have different partitions in the same part of the journal. If they took turns, each round would
-//! read that part again. A round therefore waits briefly for the readers of the previous one to return.
+//! The jobs of one [pool](super::pool) share a [`Round`], and any other job has its own. A job then scans its bytes as if they
+//! came from the segment file. Rounds do not wait for each other: they share the device's work through the page cache, and
+//! [read ahead](super::journal_ahead) together.
 
 use alloc::collections::VecDeque;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
-use corelog_base::types::{Instant, Micros};
+use corelog_base::types::Instant;
 
-use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
-use crate::PartitionId;
-use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound};
+use super::journal_ahead::JournalReadAhead;
+use super::{
+    Purpose, READ_BYTES_PER_ITERATION, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len,
+};
+use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
 use crate::log_table::LogTable;
+use crate::submit::Io;
+use crate::{Fetched, PartitionId};
 
-/// The most jobs in one round, and the most spans of one job.
-const ROUND_JOBS_MAX: usize = 1024;
+/// The most spans of one job.
 const JOB_SPANS_MAX: usize = 8;
-/// The wait for returning readers is at most the previous round's duration divided by this, up to the maximum.
-const GATHER_DIVISOR: u64 = 2;
-const GATHER_MAX: Micros = Micros::from_millis(30);
-
-/// The wait between two rounds.
-#[derive(Clone, Copy, Debug, Default)]
-struct Gather {
-    /// The next round starts once this many jobs wait, or at the deadline.
-    jobs: usize,
-    deadline: Instant,
-}
+/// A round takes no further job once their extent lists have this many bytes.
+const ROUND_LIST_BYTES_MAX: u64 = 2 << 20;
+/// One round may run per this many bytes of the read memory limit, within the bounds below.
+const READ_BYTES_PER_ROUND: usize = 4 << 20;
+const ROUNDS_MIN: usize = 2;
+const ROUNDS_MAX: usize = 32;
+/// A round covers the read memory limit divided by this, within the bounds below. As much is read ahead.
+const STRETCH_DIVISOR: u64 = 4;
+const STRETCH_BYTES_MIN: u64 = 1 << 20;
+const STRETCH_BYTES_MAX: u64 = 16 << 20;
+/// The first read of a pool's job that has only an index entry: twice the default `index.interval.bytes`.
+const SEEK_BYTES: u64 = 8 << 10;
 
 /// The jobs that read from the journal.
 #[derive(Debug, Default)]
 pub(super) struct BacklogReads {
     waiting: VecDeque<ReadJob>,
-    /// The running round, with the job of each request unless that was cancelled.
-    round: Option<(RunningRound, Vec<Option<ReadJob>>)>,
-    round_started_at: Instant,
-    gather: Gather,
-    /// The jobs of the last round that have yet to scan their bytes.
+    /// Each round, with the job of each request unless that was cancelled.
+    rounds: VecDeque<(RunningRound, Vec<Option<ReadJob>>)>,
+    /// The jobs that have yet to scan their bytes.
     done: VecDeque<(ReadJob, RangeData)>,
+    pub(super) ahead: JournalReadAhead,
+    rounds_max: usize,
+    stretch_bytes: u64,
+    /// The number of rounds, from the front, that were not polled since the last completion.
+    unpolled: usize,
+    /// The bytes that were scanned in this poll.
+    scanned_bytes: usize,
     /// Total since startup.
     pub(super) read_bytes: u64,
 }
 
 impl BacklogReads {
+    pub(super) fn new(read_bytes: usize) -> Self {
+        let stretch_bytes = (read_bytes as u64 / STRETCH_DIVISOR).clamp(STRETCH_BYTES_MIN, STRETCH_BYTES_MAX);
+        Self {
+            ahead: JournalReadAhead::new(stretch_bytes, read_bytes),
+            rounds_max: (read_bytes / READ_BYTES_PER_ROUND).clamp(ROUNDS_MIN, ROUNDS_MAX),
+            stretch_bytes,
+            ..Self::default()
+        }
+    }
+
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.round.is_none() && self.waiting.is_empty() && self.done.is_empty()
+        self.rounds.is_empty() && self.waiting.is_empty() && self.done.is_empty() && self.ahead.is_idle()
     }
 
     /// Returns the time at which a poll would make progress without a completion.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        if self.round.is_some() || self.is_idle() {
-            return None;
-        }
-        Some(if self.done.is_empty() { self.round_due_at() } else { Instant::ZERO })
+        (self.can_begin_round() || self.unpolled > 0 || !self.done.is_empty()).then_some(Instant::ZERO)
     }
 
-    fn round_due_at(&self) -> Instant {
-        if self.waiting.len() < self.gather.jobs { self.gather.deadline } else { Instant::ZERO }
+    #[inline]
+    fn can_begin_round(&self) -> bool {
+        !self.waiting.is_empty() && self.done.is_empty() && self.rounds.len() < self.rounds_max
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.round.as_ref().map_or(0, |(round, _)| round.memory())
+        self.ahead.memory() + self.rounds.iter().map(|(round, _)| round.memory()).sum::<usize>()
     }
 
-    pub(super) fn push(&mut self, job: ReadJob) {
+    pub(super) fn push(&mut self, mut job: ReadJob) {
+        // Bytes can be assigned to a job only from its first batch on. A short read finds that for the next fetch.
+        if job.pool.is_some() && job.expected.is_none_or(|offset| !job.is_sequential && offset != job.request().0) {
+            job.pool = None;
+            if let ReadStage::Data { len, .. } = &mut job.stage {
+                *len = SEEK_BYTES;
+            }
+        }
         self.waiting.push_back(job);
     }
 
-    pub(super) fn owns(&self, op: OpId) -> bool {
-        self.round.as_ref().is_some_and(|(round, _)| round.owns(op))
-    }
-
-    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult) {
-        let (round, _) = self.round.as_mut().expect("a round is running");
-        round.handle_completion(op, result);
+    /// Handles the completion of an operation on the journal. Returns the result of any other.
+    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, io: &mut Io<'_>) -> Option<IoResult> {
+        if let Some((round, _)) = self.rounds.iter_mut().find(|(round, _)| round.owns(op)) {
+            round.handle_completion(op, result);
+            self.unpolled = self.rounds.len();
+        } else if let Some(file) = self.ahead.handle_completion(op) {
+            // The error is left to the reader that needs those bytes.
+            io.close(result.is_err().then_some(file));
+        } else {
+            return Some(result);
+        }
+        None
     }
 
     /// Removes and returns the jobs of a partition.
@@ -93,50 +121,62 @@ impl BacklogReads {
         for (job, data) in core::mem::take(&mut self.done) {
             if job.partition == id { jobs.push(job) } else { self.done.push_back((job, data)) }
         }
-        for job in self.round.iter_mut().flat_map(|(_, jobs)| jobs) {
+        for job in self.rounds.iter_mut().flat_map(|(_, jobs)| jobs) {
             jobs.extend(job.take_if(|job| job.partition == id));
         }
         jobs
     }
 
-    /// Starts a round for the waiting jobs, as far as their extent lists fit into `budget` bytes.
-    fn begin_round(&mut self, now: Instant, budget: u64, partitions: &LogTable, block: usize) {
-        self.round_started_at = now;
+    /// Starts a round for the first waiting job and the rest of its pool.
+    fn begin_round(&mut self, partitions: &LogTable, block: usize) {
+        let first = self.waiting.pop_front().expect("a job is waiting");
+        let pool = first.pool.map(|member| member.pool);
+        let min_one_batch = first.needs_batch();
+        let list_bytes_of = |request: &RangeRequest| request.spans.iter().map(|it| u64::from(it.list.len)).sum::<u64>();
 
-        let mut jobs = Vec::new();
-        let mut requests = Vec::new();
-        let mut list_bytes = 0;
-        while list_bytes < budget / 4
-            && jobs.len() < ROUND_JOBS_MAX
-            && let Some(job) = self.waiting.pop_front()
+        let mut bytes_max = first.data_range().1;
+        let mut requests = vec![first.range_request(partitions)];
+        let mut list_bytes = list_bytes_of(&requests[0]);
+        let mut jobs = vec![Some(first)];
+        let can_join = |job: &mut ReadJob| job.pool.map(|member| member.pool) == pool && !job.needs_batch();
+        while list_bytes < ROUND_LIST_BYTES_MAX
+            && let Some(job) = self.waiting.pop_front_if(can_join)
         {
-            let (position, len) = job.data_range();
-            let range = position..position + len;
-            let spans = partitions[job.partition].backlog.spans_of(job.segment, range.clone(), JOB_SPANS_MAX);
-
-            list_bytes += spans.iter().map(|span| u64::from(span.list.len)).sum::<u64>();
-            requests.push(RangeRequest { spans, range });
+            let request = job.range_request(partitions);
+            bytes_max += job.data_range().1;
+            list_bytes += list_bytes_of(&request);
+            requests.push(request);
             jobs.push(Some(job));
         }
 
-        let round = Round::new(requests, Mode::Fetch { budget }, block);
-        self.round = Some((RunningRound::new(round, StorageTask::Read), jobs));
+        let mode = Mode::Fetch(Stretch { len_max: self.stretch_bytes, bytes_max, min_one_batch });
+        self.rounds.push_back((RunningRound::new(Round::new(requests, mode, block), StorageTask::Read), jobs));
+        self.unpolled = self.rounds.len();
     }
 
-    /// Ends the round. The jobs that got no bytes are the first of the next one.
-    fn end_round(&mut self, now: Instant) {
-        let (round, jobs) = self.round.take().expect("a round is running");
-        for (job, result) in jobs.into_iter().zip(round.finish()).rev() {
-            match (job, result) {
-                (Some(job), Some(data)) => self.done.push_front((job, data)),
-                (Some(job), None) => self.waiting.push_front(job),
-                (None, _) => {}
-            }
+    fn poll(&mut self, now: Instant, partitions: &LogTable, journal: &Journal, io: &mut Io<'_>) {
+        self.scanned_bytes = 0;
+        while self.can_begin_round() {
+            self.begin_round(partitions, io.block);
         }
 
-        let duration = now.saturating_duration_since(self.round_started_at);
-        let jobs = (self.waiting.len() + self.done.len()).min(ROUND_JOBS_MAX);
-        self.gather = Gather { jobs, deadline: now + Micros(duration.0 / GATHER_DIVISOR).min(GATHER_MAX) };
+        let mut started_bytes = 0;
+        while self.unpolled > 0 && started_bytes < READ_BYTES_PER_ITERATION {
+            self.unpolled -= 1;
+            let (mut round, jobs) = self.rounds.pop_front().expect("the rounds were counted");
+            let is_complete = round.poll_with(journal, io, |read, io| {
+                started_bytes += read.len() as usize;
+                self.ahead.handle_read(now, read, journal, io);
+            });
+            if !is_complete {
+                self.rounds.push_back((round, jobs));
+                continue;
+            }
+            for (job, data) in jobs.into_iter().zip(round.finish()) {
+                self.done.extend(job.map(|job| (job, data.unwrap_or_default())));
+            }
+        }
+        self.ahead.poll(journal, io);
     }
 }
 
@@ -155,10 +195,24 @@ impl ReadJob {
         self.stage = ReadStage::Data { position, len: read_len(&self.purpose, block), trusted: true };
     }
 
-    /// Returns the position and length of the bytes that the job wants next.
+    /// Returns the position and length of the bytes that the job wants next. In a pool, the length is its share.
     fn data_range(&self) -> (u64, u64) {
         let ReadStage::Data { position, len, .. } = self.stage else { unreachable!("only batches are in the backlog") };
-        (position, len)
+        (position, if self.pool.is_some() { self.request().1 as u64 } else { len })
+    }
+
+    /// Returns whether the job's round must return a batch for it.
+    fn needs_batch(&self) -> bool {
+        self.pool.is_none() || self.request().2
+    }
+
+    /// Finds the spans of the job's next read.
+    fn range_request(&self, partitions: &LogTable) -> RangeRequest {
+        let (position, len) = self.data_range();
+        let backlog = &partitions[self.partition].backlog;
+        let spans = backlog.spans_of(self.segment, position..position + len.max(1), JOB_SPANS_MAX);
+        let len_max = self.pool.map_or(len, |member| member.max_bytes as u64);
+        RangeRequest { spans, range: position..position + len_max.max(1) }
     }
 }
 
@@ -169,27 +223,36 @@ impl Reads {
         !self.backlog.is_idle()
     }
 
-    /// Starts or advances a round of reads from the journal.
+    /// Starts and advances the reads from the journal.
     pub(crate) fn poll_backlog(&mut self, partitions: &LogTable, journal: &Journal, cx: &mut ReadContext<'_>) {
-        let reads = &mut self.backlog;
-        let is_due = !reads.waiting.is_empty() && self.now >= reads.round_due_at();
-        if reads.round.is_none() && reads.done.is_empty() && is_due {
-            reads.begin_round(self.now, (self.limit_bytes as u64).max(4), partitions, cx.io.block);
-        }
-        if reads.round.as_mut().is_some_and(|(round, _)| round.poll(journal, &mut cx.io)) {
-            reads.end_round(self.now);
-        }
+        self.backlog.poll(self.now, partitions, journal, &mut cx.io);
     }
 
-    /// Returns the partition of the next job that has its bytes, and whether it reads for a follower.
+    /// Returns the partition of the next job that scans its bytes in this poll, and whether it reads for a follower.
     pub(crate) fn next_backlog_result(&self) -> Option<(PartitionId, bool)> {
-        self.backlog.done.front().map(|(job, _)| (job.partition, job.is_follower))
+        let (job, _) = self.backlog.done.front()?;
+        (self.backlog.scanned_bytes < READ_BYTES_PER_ITERATION).then_some((job.partition, job.is_follower))
     }
 
     /// Continues the job of [`Self::next_backlog_result`].
     pub(crate) fn handle_backlog_result(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
         let (mut job, RangeData { bytes: data, error, .. }) =
             self.backlog.done.pop_front().expect("a job has its bytes");
+        let (position, _) = job.data_range();
+        self.backlog.scanned_bytes += data.len();
+        if data.is_empty() && !job.needs_batch() {
+            return cx.events.reads.push((job.id, Ok(Fetched::empty())));
+        }
+
+        // If the bytes were copied meanwhile, their journal file may have been reused.
+        let was_copied = !p.backlog.contains(job.segment, position);
+        if job.pool.take().is_some()
+            && let Purpose::Fetch { max_bytes, .. } = &mut job.purpose
+        {
+            // The rest of its share has gone to other jobs.
+            *max_bytes = if was_copied { 0 } else { data.len().saturating_sub(position as usize % cx.io.block) };
+        }
+
         job.refresh_bound(p);
         if job.file_generation != p.compaction.file_generation {
             return self.restart(p, job, cx);
@@ -198,10 +261,8 @@ impl Reads {
             return self.handle_deleted_segment(p, job, cx);
         }
 
-        // If the bytes were copied meanwhile, their journal file may have been reused. If there were none, there may be now.
-        let (position, _) = job.data_range();
-        let is_outdated = data.is_empty() && position < flushed_len(p, job.segment);
-        if is_outdated || !p.backlog.contains(job.segment, position) {
+        // If there were no bytes, there may be now.
+        if was_copied || (data.is_empty() && position < flushed_len(p, job.segment)) {
             return self.submit(p, job, cx);
         }
 

@@ -12,8 +12,10 @@ use crate::log::aborted_search::AbortedFile;
 use crate::log::index::SegmentIndex;
 use crate::log::partition_log::PartitionLog;
 
-/// Maximum number of cached cursors.
-const CURSORS_MAX: usize = 4_096;
+/// One cursor is cached per this many bytes of the read memory limit, within the bounds below.
+const READ_BYTES_PER_CURSOR: usize = 4_096;
+const CURSORS_MIN: usize = 4_096;
+const CURSORS_MAX: usize = 65_536;
 /// The index cache gets the read memory limit divided by this, up to the maximum below.
 const INDEX_CACHE_DIVISOR: usize = 2;
 const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
@@ -26,11 +28,21 @@ fn key_range(partition: PartitionId) -> RangeInclusive<(PartitionId, Offset)> {
     (partition, Offset::MIN)..=(partition, Offset::MAX)
 }
 
+/// The batch with which a fetch starts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cursor {
+    pub(super) segment: Offset,
+    pub(super) position: u64,
+    /// Its base offset; only a lower bound in a compacted segment.
+    pub(super) offset: Offset,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
-    /// Maps a partition and the next fetch offset to a segment and byte position.
-    cursors: BTreeMap<(PartitionId, Offset), (Offset, u64)>,
+    /// Keyed by partition and the next fetch offset.
+    cursors: BTreeMap<(PartitionId, Offset), Cursor>,
     cursor_order: VecDeque<(PartitionId, Offset)>,
+    cursors_max: usize,
     /// Keyed by partition and segment base offset.
     pub(super) indexes: BTreeMap<(PartitionId, Offset), SegmentIndex>,
     index_order: VecDeque<(PartitionId, Offset)>,
@@ -42,7 +54,11 @@ pub(super) struct ReadCache {
 
 impl ReadCache {
     pub(super) fn new(read_bytes: usize) -> Self {
-        Self { index_bytes_max: (read_bytes / INDEX_CACHE_DIVISOR).min(INDEX_CACHE_BYTES_MAX), ..Self::default() }
+        Self {
+            cursors_max: (read_bytes / READ_BYTES_PER_CURSOR).clamp(CURSORS_MIN, CURSORS_MAX),
+            index_bytes_max: (read_bytes / INDEX_CACHE_DIVISOR).min(INDEX_CACHE_BYTES_MAX),
+            ..Self::default()
+        }
     }
 
     pub(super) fn insert_index(&mut self, id: PartitionId, base_offset: Offset, index: SegmentIndex) {
@@ -93,15 +109,16 @@ impl ReadCache {
         }
     }
 
-    pub(super) fn take_cursor(&mut self, partition: PartitionId, from: Offset) -> Option<(Offset, u64)> {
-        self.cursors.remove(&(partition, from))
+    /// The cursor stays, for a fetch that gets no batch and for other readers.
+    pub(super) fn cursor(&self, partition: PartitionId, from: Offset) -> Option<Cursor> {
+        self.cursors.get(&(partition, from)).copied()
     }
 
-    pub(super) fn insert_cursor(&mut self, key: (PartitionId, Offset), location: (Offset, u64)) {
+    pub(super) fn insert_cursor(&mut self, key: (PartitionId, Offset), location: Cursor) {
         if self.cursors.insert(key, location).is_none() {
             self.cursor_order.push_back(key);
         }
-        while self.cursor_order.len() > CURSORS_MAX {
+        while self.cursor_order.len() > self.cursors_max {
             if let Some(oldest) = self.cursor_order.pop_front() {
                 self.cursors.remove(&oldest);
             }
@@ -125,7 +142,7 @@ impl ReadCache {
     }
 
     fn remove_cursors(&mut self, partition: PartitionId, should_remove: impl Fn(Offset) -> bool) {
-        let keys = self.cursors.range(key_range(partition)).filter(|(_, (segment, _))| should_remove(*segment));
+        let keys = self.cursors.range(key_range(partition)).filter(|(_, cursor)| should_remove(cursor.segment));
         let keys: Vec<_> = keys.map(|(key, _)| *key).collect();
         for key in keys {
             self.cursors.remove(&key);

@@ -12,6 +12,7 @@ use corelog_base::types::Offset;
 use corelog_wire::error_code::ErrorCode;
 
 use super::ahead::{Prefetch, Target};
+use super::cache::Cursor;
 use super::search::VerifiedBatches;
 use super::verified::{self, Extent};
 use super::{
@@ -48,7 +49,7 @@ impl Gathered {
 
 impl ReadJob {
     /// Returns the offset and the size limits of a fetch.
-    fn request(&self) -> (Offset, usize, bool) {
+    pub(super) fn request(&self) -> (Offset, usize, bool) {
         let Purpose::Fetch { from, max_bytes, min_one_batch } = self.purpose else { unreachable!("not a fetch") };
         (from, max_bytes, min_one_batch)
     }
@@ -73,7 +74,7 @@ impl Reads {
         job.file = None;
 
         // The previous fetch of a sequential reader has left its end position, and may have started this read.
-        let cursor = self.cache.take_cursor(p.id(), from).filter(|(segment, _)| *segment == job.segment);
+        let cursor = self.cache.cursor(p.id(), from).filter(|cursor| cursor.segment == job.segment);
         let prefetch = self.ahead.claim(job.target(from));
         job.is_sequential |= cursor.is_some() || prefetch.is_some();
         if let Some(Prefetch { op, file, position, len, bytes, result, .. }) = prefetch {
@@ -97,9 +98,9 @@ impl Reads {
         }
 
         // A known position saves the index lookup.
-        match verified.map(|extent| extent.position).or(cursor.map(|(_, position)| position)) {
+        match cursor.map(|cursor| cursor.position).or(verified.map(|extent| extent.position)) {
             Some(position) => {
-                job.expected = cursor.is_some().then_some(from);
+                job.expected = cursor.map(|cursor| cursor.offset);
                 job.stage = ReadStage::Data { position, len: read_len(&job.purpose, cx.io.block), trusted: true };
             }
             None => self.set_first_stage(p, &mut job, cx.io.block),
@@ -168,7 +169,9 @@ impl Reads {
         }
 
         if read.len == 0 {
-            self.cache.insert_cursor((p.id(), next), (job.segment, end));
+            // The fetch will be repeated. Its offset may be within the batch that did not fit.
+            self.cache
+                .insert_cursor((p.id(), job.request().0), Cursor { segment: job.segment, position: end, offset: next });
         }
 
         // A result is either one file range or memory, so a range cannot be continued with these bytes.
@@ -196,10 +199,11 @@ impl Reads {
         let Extent { position, len, next } = extent;
         let end = position + len as u64;
         if len > 0 {
-            self.cache.insert_cursor((p.id(), next), (job.segment, end));
+            self.cache.insert_cursor((p.id(), next), Cursor { segment: job.segment, position: end, offset: next });
         }
 
         let (_, max_bytes, _) = job.request();
+        job.pool = None;
         match &mut job.gathered {
             None => job.gathered = Some(Gathered { purpose: job.purpose, records, next }),
             Some(_) if len == 0 => {}

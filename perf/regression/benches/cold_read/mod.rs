@@ -65,6 +65,7 @@ impl ColdRead {
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Request,
+            pool: None,
         };
         let mut this = Self { logs, id: ids[0], request, completions: Vec::new(), actions: Vec::new(), is_backlog };
 

@@ -135,6 +135,12 @@ impl ReplicaHandle<'_> {
         self.replicas.low_watermark(self.log)
     }
 
+    /// Returns whether a read from `offset` goes to the journal.
+    #[inline]
+    pub fn is_read_from_journal(self, offset: Offset) -> bool {
+        self.log.is_read_from_journal(offset)
+    }
+
     /// Estimates the bytes of the batches in `from..end`.
     #[inline]
     pub fn available_bytes(self, from: Offset, end: Offset) -> u64 {

@@ -322,6 +322,7 @@ impl Store {
                 min_one_batch: true,
                 zero_copy: false,
                 owner: ReadOwner::Request,
+                pool: None,
             },
             &mut self.actions,
         )
@@ -336,6 +337,7 @@ impl Store {
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Request,
+            pool: None,
         };
         match self.logs.read(id, request, &mut self.actions) {
             Read::Records { segments, .. } => Some(segments.concat()),
@@ -362,6 +364,7 @@ impl Store {
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Request,
+            pool: None,
         };
         match self.logs.read_committed(id, request, &mut self.actions) {
             (Read::Records { segments, .. }, aborted) => (segments.concat(), aborted),

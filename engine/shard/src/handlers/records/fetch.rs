@@ -23,7 +23,9 @@ use corelog_base::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_metadata::{MetadataImage, TopicImage};
-use corelog_partition::{EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadRequest, ReplicaHandle};
+use corelog_partition::{
+    EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadPool, ReadRequest, ReplicaHandle,
+};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
@@ -510,6 +512,22 @@ impl DelayedFetch {
         if needed <= even { even } else { needed.min(self.max_bytes).min(budget.free_bytes()).max(even) }
     }
 
+    /// Creates the pool of the entries from `first` on that are read from the journal, unless there is only one.
+    #[cold]
+    fn journal_pool(&self, cx: &mut Context<'_>, first: usize, bytes: usize) -> Option<ReadPool> {
+        let mut reads = 0;
+        let mut has_others = false;
+        for (requested, state) in self.partitions.iter().zip(&self.state).skip(first) {
+            let Some(id) = state.id else { continue };
+            if cx.partitions.replica(id).is_read_from_journal(requested.fetch_offset) {
+                reads += 1;
+            } else {
+                has_others |= state.available_bytes > 0;
+            }
+        }
+        (reads > 1).then(|| cx.partitions.read_pool(if has_others { bytes / 2 } else { bytes }, reads))
+    }
+
     /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and reserved memory of each
     /// disk read.
     fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, budget: ReadBudget) -> Vec<(ReadId, usize, usize)> {
@@ -522,7 +540,9 @@ impl DelayedFetch {
         let mut min_one_batch = bytes_max > 0;
         let mut reads = Vec::new();
         let zero_copy = !cx.config.listeners.protocol(self.to.listener).is_tls();
-        for (index, (requested, state)) in self.partitions.iter().zip(&mut self.state).enumerate() {
+        let mut pool = None;
+        for (index, requested) in self.partitions.iter().enumerate() {
+            let state = &self.state[index];
             let Some(id) = state.id else { continue };
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
             let from = requested.fetch_offset;
@@ -531,8 +551,23 @@ impl DelayedFetch {
                 continue;
             }
 
-            let request =
-                ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, owner: ReadOwner::Request };
+            let owner = ReadOwner::Request;
+            let mut request = ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, owner, pool: None };
+
+            // The batches of all partitions are interleaved in the journal, so reading a few at a time would repeat the work.
+            if cx.partitions.replica(id).is_read_from_journal(from)
+                && let Some(pool) = pool.get_or_insert_with(|| self.journal_pool(cx, index, remaining))
+            {
+                request.max_bytes = usize::try_from(requested.max_bytes).unwrap_or(0);
+                pool.add(&mut request);
+                request.max_bytes = request.max_bytes.min(limit);
+                if request.max_bytes == 0 && !min_one_batch {
+                    continue;
+                }
+            }
+
+            let limit = request.max_bytes;
+            let state = &mut self.state[index];
             let (read, aborted) = if self.is_read_committed {
                 cx.partitions.read_committed(id, request, cx.actions)
             } else {
@@ -545,9 +580,10 @@ impl DelayedFetch {
                     state.records = Fetched::Memory(segments).with_aborted(aborted);
                 }
                 Read::Pending(read) => {
-                    // The size is not known yet, so an estimate is reserved for it.
+                    // The size is not known yet, so an estimate is reserved for it. A pool may use a whole share elsewhere.
                     let replica = cx.partitions.replica(id);
                     let available = usize::try_from(replica.available_bytes(from, end)).unwrap_or(usize::MAX);
+                    let available = if request.pool.is_some() { available.max(limit) } else { available };
 
                     // The first batch may exceed the limit. An oversized one is dropped if there is no memory for it.
                     let batch_bytes_max = replica.config().message_bytes_max().min(limits::OVERSIZED_BYTES);

@@ -534,6 +534,45 @@ fn reads_from_disk_and_memory_are_joined() {
 }
 
 #[test]
+fn partitions_in_the_journal_advance_together_within_the_limit() {
+    const PARTITIONS: i32 = 8;
+    let mut fetcher = Fetcher::with_host(TestBroker::with(|config| {
+        config.set("corelog.write.back", "required").unwrap();
+        config.set("corelog.journal.files.max", "4").unwrap();
+    }));
+    let id = fetcher.host.create_topic("old", PARTITIONS, &[]);
+
+    // Partition 0 gets three batches for each of the others. A batch is larger than an even share of the limit.
+    let records = batch(&["a", &"x".repeat(20_000)]);
+    for _ in 0..30 {
+        [PARTITIONS, 1, 1].into_iter().for_each(|count| fetcher.host.produce("old", count, &records));
+    }
+    fetcher.host.restart();
+    fetcher.id = fetcher.host.open(1);
+    fetcher.max_bytes = 5 * records.len() as i32 + PARTITIONS;
+
+    // The consumer starts within the first batches, and moves a partition with records to the end, as Java's does.
+    let start = |partition| PartitionRequest { id, partition, offset: 1, ..Default::default() };
+    let mut requested: Vec<_> = (0..PARTITIONS).map(start).collect();
+    for _ in 0..9 {
+        fetcher.send(&requested);
+        fetcher.host.commit();
+        let (_, _, responses) = fetcher.response();
+        assert!(responses.iter().map(|it| it.bytes).sum::<usize>() <= fetcher.max_bytes as usize);
+
+        for response in responses {
+            let Some((_, last)) = response.batches.last() else { continue };
+            requested.retain(|it| it.partition != response.partition);
+            requested.push(PartitionRequest { offset: last + 1, ..start(response.partition) });
+        }
+    }
+
+    // The first fetch finds the positions and returns one batch. Each later one returns the five oldest.
+    requested.sort_by_key(|it| it.partition);
+    assert_eq!(requested.iter().map(|it| it.offset / 2).collect::<Vec<_>>(), [13, 4, 4, 4, 4, 4, 4, 4]);
+}
+
+#[test]
 fn small_grant_reserves_its_first_batch() {
     const READ_MEMORY: usize = 256 << 10;
     let mut fetcher = Fetcher::with_host(TestBroker::with(|config| {

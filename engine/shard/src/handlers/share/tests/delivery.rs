@@ -55,6 +55,7 @@ impl Fixture {
             min_one_batch: true,
             zero_copy: false,
             owner: ReadOwner::Request,
+            pool: None,
         };
         let Read::Records { segments, .. } = self.host.logs().read(log, request, &mut Vec::new()) else {
             panic!("not cached")

@@ -1,0 +1,155 @@
+//! Read-ahead of the journal into the page cache, where its readers together need most of it.
+//!
+//! The journal is divided into *regions* of 32 cells. Skipping a cell saves about as much as another operation costs, so a
+//! region is *dense*, and cheapest to read whole, once reads have touched most of its cells. They may be of different readers,
+//! such as the consumers of a group. After a run of dense regions, about as many more are read ahead.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
+
+use corelog_base::io::{FileId, OpId, OpenMode, Step, StorageTask};
+use corelog_base::types::{Instant, Micros};
+
+use crate::backlog::read::MergedRead;
+use crate::journal::Journal;
+use crate::submit::Io;
+
+const CELL_BYTES: u64 = 32 << 10;
+const REGION_CELLS: u64 = u32::BITS as u64;
+const REGION_BYTES: u64 = REGION_CELLS * CELL_BYTES;
+/// Randomly placed batches touch this many cells if they are one cell apart on average.
+const DENSE_CELLS: u32 = 20;
+/// Regions in flight. Twice as many may be while readers wait for them.
+const IN_FLIGHT_MAX: usize = 2;
+/// A region is forgotten after this long, since its pages may be evicted. All are if there are too many.
+const LIFETIME: Micros = Micros::from_secs(10);
+const REGIONS_MAX: usize = 16 << 10;
+
+#[derive(Debug, Default)]
+struct Region {
+    /// A bit for each cell that a read has touched.
+    cells: u32,
+    /// Whether it was ever queued.
+    is_requested: bool,
+    expires_at: Instant,
+}
+
+impl Region {
+    fn is_dense(&self) -> bool {
+        self.cells.count_ones() >= DENSE_CELLS
+    }
+
+    fn is_unused(&self) -> bool {
+        self.is_requested && self.cells == 0
+    }
+}
+
+/// The recently read regions of a shard's journal, which are numbered consecutively across its files.
+#[derive(Debug, Default)]
+pub(super) struct JournalReadAhead {
+    regions: BTreeMap<u64, Region>,
+    queued: VecDeque<u64>,
+    in_flight: BTreeMap<OpId, FileId>,
+    /// The most regions ahead of one run.
+    window: u64,
+    /// The requested regions that no reader has reached. The limit keeps them from evicting each other.
+    unused: usize,
+    unused_max: usize,
+}
+
+fn regions_per_file(journal: &Journal) -> u64 {
+    journal.geometry().file_len.div_ceil(REGION_BYTES)
+}
+
+impl JournalReadAhead {
+    /// Reads up to `window_bytes` ahead of each reader, and `total_bytes` ahead of all.
+    pub(super) fn new(window_bytes: u64, total_bytes: usize) -> Self {
+        Self { window: window_bytes / REGION_BYTES, unused_max: total_bytes / REGION_BYTES as usize, ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.queued.is_empty() && self.in_flight.is_empty()
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.in_flight.len() * REGION_BYTES as usize
+    }
+
+    /// Records a read that is about to start.
+    pub(super) fn handle_read(&mut self, now: Instant, read: &MergedRead, journal: &Journal, io: &mut Io<'_>) {
+        if self.regions.len() >= REGIONS_MAX {
+            self.expire(Instant::MAX);
+        }
+
+        for cell in read.range.start / CELL_BYTES..read.range.end.div_ceil(CELL_BYTES) {
+            let number = read.ordinal * regions_per_file(journal) + cell / REGION_CELLS;
+            let region = self.regions.entry(number).or_default();
+            let was_dense = region.is_dense();
+            self.unused -= usize::from(region.is_unused());
+            region.cells |= 1 << (cell % REGION_CELLS);
+            if !was_dense {
+                region.expires_at = now + LIFETIME;
+            }
+            if region.is_dense() && !was_dense {
+                self.queue_after(now, number);
+            }
+
+            // Otherwise the reader would get the region in many small operations.
+            if self.in_flight.len() < 2 * IN_FLIGHT_MAX
+                && let Some(at) = self.queued.iter().position(|queued| *queued == number)
+            {
+                self.queued.remove(at);
+                self.start(number, journal, io);
+            }
+        }
+    }
+
+    /// Queues the regions after the run that ends with region `last`.
+    fn queue_after(&mut self, now: Instant, last: u64) {
+        let is_dense = |number: &u64| self.regions.get(number).is_some_and(Region::is_dense);
+        let run = (last.saturating_sub(self.window)..last).rev().take_while(is_dense).count() as u64;
+
+        for number in last + 1..=last + run {
+            let region = self.regions.entry(number).or_default();
+            if !region.is_requested && self.unused.max(self.queued.len()) < self.unused_max {
+                region.is_requested = true;
+                region.expires_at = now + LIFETIME;
+                self.unused += usize::from(region.is_unused());
+                self.queued.push_back(number);
+            }
+        }
+    }
+
+    pub(super) fn poll(&mut self, journal: &Journal, io: &mut Io<'_>) {
+        while self.in_flight.len() < IN_FLIGHT_MAX
+            && let Some(number) = self.queued.pop_front()
+        {
+            self.start(number, journal, io);
+        }
+    }
+
+    /// Reads a region, only to discard the bytes. Unlike advice to the kernel, a read reports when the device is done.
+    fn start(&mut self, number: u64, journal: &Journal, io: &mut Io<'_>) {
+        let ordinal = number / regions_per_file(journal);
+        if journal.is_file_complete(ordinal)
+            && let Some(path) = journal.path_of(ordinal)
+        {
+            let file = io.ids.file();
+            let offset = number % regions_per_file(journal) * REGION_BYTES;
+            let open = Step::Open { file, path, mode: OpenMode::READ_BUFFERED };
+            let read = Step::Read { file, offset, len: REGION_BYTES as usize };
+            self.in_flight.insert(io.submit(StorageTask::Read, vec![open, read, Step::Close { file }]), file);
+        }
+    }
+
+    /// Ends operation `op` if it reads ahead, and returns its file.
+    pub(super) fn handle_completion(&mut self, op: OpId) -> Option<FileId> {
+        self.in_flight.remove(&op)
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.regions.retain(|_, region| now < region.expires_at);
+        self.unused = self.regions.values().filter(|region| region.is_unused()).count();
+    }
+}
