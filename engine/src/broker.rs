@@ -758,7 +758,6 @@ fn recover(
         let mut disk = disk.map_err(unusable)?;
         start.now = clock::now();
         let mut config = options.config.clone();
-        config.journal.backlog_files_max = limits::descriptors_for_backlog(limits::raise_open_files()) as usize;
         if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
         {
             // Sync each file separately instead.

@@ -10,7 +10,7 @@ use corelog_base::io::Disk;
 use corelog_base::types::Offset;
 use corelog_metadata::quorum::Role;
 use corelog_metadata::{ConfigResource, MetadataRecord};
-use corelog_shard::recovery::{StartOptions, recover};
+use corelog_shard::recovery::{StartOptions, recover, recover_without_backlog};
 use corelog_storage::log::aborted;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::log::producer_snapshot;
@@ -196,6 +196,7 @@ impl<'a> CorelogNode<'a> {
         };
 
         options.shards = next_shards(superblock.contents().shards);
+        let recover = if options.shards == superblock.contents().shards { recover } else { recover_without_backlog };
         let (node, report) = recover(disk, config.clone(), &options).map_err(Error::Storage)?;
 
         let (image, membership) = node.metadata().image_at_log_end();

@@ -115,6 +115,7 @@ fn name(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) -> Option<
         Step::Allocate { file, .. } => format!("allocate {}", kind_of(*file)?),
         Step::SetLen { file, .. } => format!("truncate {}", kind_of(*file)?),
         Step::CreateDir { path, .. } => format!("create {}", dir_kind(path)),
+        Step::Rename { from, .. } if file_kind(from) == "journal" => "rename journal".to_owned(),
         // Only files have the depth of `topics/PARTITION/FILE`.
         Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", file_kind(from)),
         Step::Rename { from, .. } => format!("rename {}", dir_kind(from)),
@@ -147,6 +148,8 @@ fn file_kind(path: &str) -> &'static str {
         "superblock-b" => "superblock b",
         name if name.starts_with("journal-") && is_metadata => "metadata journal",
         name if name.starts_with("journal-") => "journal",
+        name if name.starts_with("vacant-") => "vacancy marker",
+        _ if path.starts_with("backlog/") => "archived journal",
         name if name.starts_with("checkpoint-") => "checkpoint",
         name if name.starts_with("snapshot-") => "metadata snapshot",
         _ => "unknown file",
@@ -158,6 +161,7 @@ fn dir_kind(path: &str) -> &'static str {
     match path.split_once('/') {
         None if path.is_empty() => "data directory",
         None if path == "topics" => "topics directory",
+        None if path == "backlog" => "archive",
         None if path == "metadata" => "metadata directory",
         None if path.starts_with("shard-") => "shard directory",
         Some(("topics", name)) if name.ends_with("-delete") => "deleted partition directory",

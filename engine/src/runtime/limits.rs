@@ -14,12 +14,7 @@ pub fn raise_open_files() -> u64 {
 
 /// Returns the part of an open file `limit` that connections may not use.
 pub(crate) fn descriptors_for_files(limit: u64) -> u64 {
-    (limit / 4).min(descriptors_for_backlog(limit) + 2048)
-}
-
-/// Returns the part of [`descriptors_for_files`] for the journal files of all shards' backlogs, which stay open.
-pub(crate) fn descriptors_for_backlog(limit: u64) -> u64 {
-    limit / 8
+    (limit / 4).min(limit / 8 + 2048)
 }
 
 /// Tries to raise the soft `RLIMIT_MEMLOCK` to the hard limit and returns the effective value in bytes.

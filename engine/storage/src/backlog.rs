@@ -12,15 +12,13 @@ pub(crate) mod files;
 pub(crate) mod read;
 mod rebuild;
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
+use alloc::collections::BTreeSet;
 
 use corelog_base::config::WriteBackPolicy;
 
 use crate::disk_space::DiskSpace;
-use crate::journal::Journal;
+use crate::journal::{Journal, JournalId};
 use crate::log::partition_log::PartitionLog;
-use crate::log_table::LogTable;
 use crate::{LogLimits, PartitionId};
 
 /// A shard may have one span per this many bytes of its tail cache, which keeps checkpoints small beside a pass.
@@ -33,16 +31,29 @@ pub(crate) const COPY_PERCENT_MAX: u64 = 300;
 /// Each further dead file adds this much. Retention leaves some all the time, and bursts at the full rate would stall commits.
 const COPY_PERCENT_PER_DEAD_FILE: u64 = 25;
 
+/// The oldest journal file that a log needs. The files of other journals count as older than the shard's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Age {
+    Inherited(JournalId, u64),
+    Own(u64),
+}
+
 /// Sums over the backlogs of a shard's logs, and their order by age.
 #[derive(Debug, Default)]
 pub(crate) struct BacklogAccounts {
     bytes: u64,
     spans: usize,
-    /// The logs with a backlog, each with the ordinal of the oldest journal file that it needs.
-    by_age: BTreeSet<(u64, PartitionId)>,
+    /// The shard's own journal.
+    journal: JournalId,
+    /// The logs with a backlog.
+    by_age: BTreeSet<(Age, PartitionId)>,
 }
 
 impl BacklogAccounts {
+    pub(crate) fn new(journal: JournalId) -> Self {
+        Self { journal, ..Self::default() }
+    }
+
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.spans == 0
@@ -56,25 +67,34 @@ impl BacklogAccounts {
         self.spans
     }
 
-    /// Returns the ordinal of the oldest journal file that any span needs.
-    pub(crate) fn first_ordinal(&self) -> Option<u64> {
-        self.by_age.first().map(|(ordinal, _)| *ordinal)
+    /// Returns the age of the oldest backlog.
+    pub(crate) fn oldest(&self) -> Option<Age> {
+        self.by_age.first().map(|(age, _)| *age)
+    }
+
+    fn age_of(&self, log: &PartitionLog) -> Option<Age> {
+        let span = log.backlog.spans().front()?;
+        Some(if span.journal == self.journal {
+            Age::Own(span.first_ordinal)
+        } else {
+            Age::Inherited(span.journal, span.first_ordinal)
+        })
     }
 
     /// Starts counting a log's backlog.
     pub(crate) fn add(&mut self, log: &PartitionLog) {
-        let Some(ordinal) = log.backlog.first_ordinal() else { return };
+        let Some(age) = self.age_of(log) else { return };
         self.bytes += log.backlog.bytes();
         self.spans += log.backlog.len();
-        self.by_age.insert((ordinal, log.id()));
+        self.by_age.insert((age, log.id()));
     }
 
     /// Stops counting a log's backlog, which must not have changed since [`Self::add`].
     pub(crate) fn remove(&mut self, log: &PartitionLog) {
-        let Some(ordinal) = log.backlog.first_ordinal() else { return };
+        let Some(age) = self.age_of(log) else { return };
         self.bytes -= log.backlog.bytes();
         self.spans -= log.backlog.len();
-        assert!(self.by_age.remove(&(ordinal, log.id())), "the backlog was counted");
+        assert!(self.by_age.remove(&(age, log.id())), "the backlog was counted");
     }
 }
 
@@ -83,7 +103,6 @@ impl BacklogAccounts {
 pub(crate) struct BacklogLimits {
     pub(crate) policy: WriteBackPolicy,
     pub(crate) bytes_max: u64,
-    files_max: u64,
     spans_max: usize,
 }
 
@@ -94,7 +113,7 @@ pub(crate) struct BacklogStatus {
     pub(crate) may_grow: bool,
     /// The I/O with which the oldest spans must be copied, as a percentage of the journal's input.
     pub(crate) copy_percent: u64,
-    /// The disk has little space, so unused journal files must be retired at once.
+    /// The disk has little space, so only copies that free journal files are useful.
     pub(crate) is_short_of_space: bool,
 }
 
@@ -110,16 +129,19 @@ impl BacklogLimits {
         Self {
             policy: limits.write_back,
             bytes_max: limits.backlog_bytes_max,
-            files_max: limits.backlog_files_max as u64,
             spans_max: (limits.tail_bytes / TAIL_BYTES_PER_SPAN).max(SPANS_MIN),
         }
     }
 
     /// Compares the backlog with these limits and with the free disk space.
     pub(crate) fn status(&self, accounts: &BacklogAccounts, journal: &Journal, disk: &DiskSpace) -> BacklogStatus {
-        let files = accounts.first_ordinal().map_or(0, |first| journal.backlog_files_from(first) as u64);
-        let is_within_limits =
-            accounts.bytes < self.bytes_max && files < self.files_max && accounts.spans < self.spans_max;
+        // Inherited files also have the records of other shards, so their dead share is unknown.
+        let files = match accounts.oldest() {
+            None => 0,
+            Some(Age::Inherited(..)) => journal.backlog_files_from(0) as u64,
+            Some(Age::Own(first)) => journal.backlog_files_from(first) as u64,
+        };
+        let is_within_limits = accounts.bytes < self.bytes_max && accounts.spans < self.spans_max;
 
         // A backlog in a journal that cannot grow would block appends for good.
         let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
@@ -134,33 +156,6 @@ impl BacklogLimits {
 
         BacklogStatus { may_grow, copy_percent, is_short_of_space }
     }
-}
-
-/// Removes the journal files that no span needs from `files`, and returns their ordinals. `files` has the ordinal and slot of
-/// each, and is sorted.
-pub(crate) fn take_unused_files(files: &mut Vec<(u64, u32)>, logs: &LogTable) -> Vec<u64> {
-    // For each ordinal at which the files of any span start, the highest at which they end.
-    let mut ranges = BTreeMap::new();
-    for span in logs.iter().flat_map(|log| log.backlog.spans()) {
-        let ordinals = span.ordinals();
-        let end = ranges.entry(ordinals.start).or_insert(ordinals.end);
-        *end = ordinals.end.max(*end);
-    }
-
-    let mut ranges = ranges.into_iter().peekable();
-    let mut needed_below = 0;
-    let mut unused = Vec::new();
-    for (ordinal, slot) in core::mem::take(files) {
-        while let Some((_, end)) = ranges.next_if(|(start, _)| *start <= ordinal) {
-            needed_below = end.max(needed_below);
-        }
-        if ordinal < needed_below {
-            files.push((ordinal, slot));
-        } else {
-            unused.push(ordinal);
-        }
-    }
-    unused
 }
 
 /// Returns the disk space that copying may need before it frees a journal file: the records of one pass.

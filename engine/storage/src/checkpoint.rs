@@ -21,7 +21,7 @@ use crate::ab_file::{Kind, Slot};
 use crate::journal::format::COUNT_MAX;
 use crate::journal::{FileSet, JournalId};
 use crate::log::aborted::{self, AbortedSummary};
-use crate::log::backlog::{Backlog, Span, WrittenPoint};
+use crate::log::backlog::{Backlog, Span, WrittenPoint, files_of};
 use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
 use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
@@ -517,10 +517,9 @@ impl Checkpoint {
         Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory"))
     }
 
-    /// Returns the ordinal of the oldest journal file that the backlog needs, or `u64::MAX` without one.
-    pub fn backlog_ordinal(&self) -> u64 {
-        let spans = self.partitions.iter().flat_map(|partition| &partition.backlog);
-        spans.map(|span| span.first_ordinal).min().unwrap_or(u64::MAX)
+    /// Returns the journal files that the spans may need.
+    pub(crate) fn needed_files(&self) -> FileSet {
+        files_of(self.partitions.iter().flat_map(|partition| &partition.backlog))
     }
 
     /// Decodes and validates the contents of an A/B file slot. The spans of release 0.4.0 get the default journal id.

@@ -1,12 +1,13 @@
 //! Passing a log to another shard of the node, without copying its records.
 //!
-//! The old shard writes the log back, seals it and *releases* it. The new shard *takes it over* by journaling its state under a
+//! The old shard flushes the log, seals it and *releases* it. The new shard *takes it over* by journaling its state under a
 //! higher identity. Recovery gives a partition to the shard whose state has the highest identity, so that entry commits the
 //! move.
 //!
 //! Invariants:
 //! - Neither shard changes the files between the release and the time at which that entry is durable.
 //! - The old shard's checkpoints have the released state until then, so one shard always has a state that matches the files.
+//! - The journal files of a released log's backlog are archived. The new shard claims them before the old one drops the state.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -53,11 +54,12 @@ impl Released {
         self.unsent.push(log);
     }
 
-    /// Drops the state of a partition if `identity`, which is durable in a journal, supersedes it.
-    pub(crate) fn confirm(&mut self, key: (TopicId, i32), identity: u64) {
+    /// Takes the state of a partition if `identity`, which is durable in a journal, supersedes it.
+    pub(crate) fn confirm(&mut self, key: (TopicId, i32), identity: u64) -> Option<PartitionCheckpoint> {
         if self.unconfirmed.get(&key).is_some_and(|state| state.assigned_at < identity) {
-            self.unconfirmed.remove(&key);
+            return self.unconfirmed.remove(&key);
         }
+        None
     }
 
     /// Returns the states that a checkpoint must have. They replace those of logs that are being taken over again.

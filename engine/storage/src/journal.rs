@@ -1,7 +1,7 @@
 //! Write-ahead journal: a ring of preallocated, recycled files with group commit.
 //!
 //! All partitions of a shard append to one journal, so that one sync covers them. Write-back later moves their records to
-//! segment files. Until it has, the files with such records stay in use, and their [`extent`]s can be read.
+//! segment files. Until it has, the files with such records are kept in the `archive`, and their [`extent`]s can be read.
 //!
 //! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
 //! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
@@ -16,6 +16,8 @@
 //! Fault model: unsynced writes may be lost, reordered or torn at any block. Blocks may be corrupted and reads may
 //! fail.
 
+pub(crate) mod archive;
+mod archiver;
 mod commit;
 pub mod compact_entry;
 mod demand;
@@ -37,14 +39,18 @@ mod writer_tests;
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::Range;
 
-use corelog_base::io::IoError;
+use corelog_base::io::{FileId, IoError, Step};
 use corelog_base::types::Micros;
+use corelog_wire::buffer::{ALIGN, AlignedBuf};
 pub use extent::Extent;
-pub use file_set::{FileSet, JournalId};
+pub use file_set::{FileSet, JournalFile, JournalId};
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
+use smallvec::smallvec;
 pub use tag::SecretTag;
 pub use writer::{EntryLocation, Journal, NewEntry};
 
@@ -70,6 +76,8 @@ pub const DEPTH: usize = 4;
 pub const UNSYNCED_COMMITS_MAX: usize = 1024;
 /// Delay before retrying file preparation after running out of space.
 pub const PREPARE_RETRY: Micros = Micros::from_secs(10);
+/// Size of each write when zero-filling a file.
+const ZERO_FILL_BYTES: usize = 1 << 20;
 
 /// Size and identity of a journal. Fixed for the life of a data directory, except for `files_max` and `depth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,6 +148,19 @@ impl Geometry {
         let headers = format::COMMIT_HEADER_LEN + format::ENTRY_HEADER_LEN;
         // The file header's block and the last block, which is kept for a closing commit.
         self.file_len as usize - 2 * self.block - headers
+    }
+
+    /// Adds the steps that overwrite whole blocks of a file with zeros. They are not synced.
+    fn write_zeros(&self, file: FileId, range: Range<u64>, steps: &mut Vec<Step>) {
+        let piece = ZERO_FILL_BYTES.min((range.end - range.start) as usize).max(self.block);
+        let mut zeros = AlignedBuf::with_capacity_and_align(piece, self.block.max(ALIGN));
+        zeros.pad_with_zeros_to(piece);
+        let zeros = zeros.freeze();
+
+        for offset in range.clone().step_by(piece) {
+            let len = (range.end - offset).min(piece as u64) as usize;
+            steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
+        }
     }
 
     /// Returns the worst-case size of an entry with a payload of `len` bytes.

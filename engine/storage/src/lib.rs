@@ -415,8 +415,6 @@ pub struct LogLimits {
     pub write_back: WriteBackPolicy,
     /// `corelog.journal.backlog.max.bytes`.
     pub backlog_bytes_max: u64,
-    /// Journal files that may be kept open for the backlog.
-    pub backlog_files_max: usize,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `log.retention.check.interval.ms`.

@@ -6,6 +6,7 @@
 //! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
 //! segments, or if the metadata log ends before an offset that a shard has applied.
 
+mod backlog;
 mod data_directory;
 mod error;
 mod event;
@@ -45,6 +46,7 @@ pub use import::import;
 pub use recovery_point::RecoveryPoint;
 use repair::{RepairPolicy, Scope};
 
+use crate::journal::archive::Archive;
 use crate::repair_marker;
 
 /// Owner of files that are closed before recovery ends.
@@ -95,6 +97,11 @@ pub struct Recovery<'a> {
     pub report: StartReport,
     /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
     pub is_metadata_lost: bool,
+    /// A layout change also copies the whole backlog to the segments.
+    pub copies_backlog: bool,
+    /// The archived journal files, and the log directories in which they were listed.
+    archive: Archive,
+    archive_dirs: LogDirSet,
     now_ms: i64,
     /// The operator accepts the loss of acknowledged data.
     accepts_loss: bool,
@@ -115,6 +122,9 @@ impl<'a> Recovery<'a> {
             ids: Ids::of_shard(NO_SHARD),
             report: StartReport::default(),
             is_metadata_lost: false,
+            copies_backlog: false,
+            archive: Archive::default(),
+            archive_dirs: LogDirSet::default(),
             now_ms,
             accepts_loss,
             incarnation: 0,

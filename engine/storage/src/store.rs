@@ -159,6 +159,7 @@ impl LogStore {
     ) -> Self {
         let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
         let producer_limit = ProducerLimit::new(&limits);
+        let tails = TailCache::new(limits.tail_bytes, block, journal.id());
         Self {
             block,
             ids,
@@ -167,7 +168,7 @@ impl LogStore {
             partitions: LogTable::default(),
             appender: Appender::new(reached),
             spacing: CommitSpacing::new(device.shards()),
-            tails: TailCache::new(limits.tail_bytes, block),
+            tails,
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
             scheduler: Scheduler::new(device, reached.written),
@@ -917,7 +918,7 @@ impl LogStore {
         self.begin_change(id, Change::Drop, actions)
     }
 
-    /// Starts writing a log back and sealing it, so that another shard can [take it over](Self::take_over) under `identity`, which
+    /// Starts flushing a log and sealing it, so that another shard can [take it over](Self::take_over) under `identity`, which
     /// must exceed its current one. Cancels a move to another log directory.
     ///
     /// On success, the log is in [`LogEvents::removed`] and [`Self::poll_released`]. A failure is reported as for
@@ -939,7 +940,10 @@ impl LogStore {
 
     /// Drops the state of a released log from later checkpoints, because another shard has journaled `identity`.
     pub fn confirm_release(&mut self, key: (TopicId, i32), identity: u64) {
-        self.partitions.released.confirm(key, identity);
+        // Only a checkpoint ends this shard's claim on the files of its backlog.
+        if self.partitions.released.confirm(key, identity).is_some_and(|state| !state.backlog.is_empty()) {
+            self.write_back.request_checkpoint();
+        }
     }
 
     /// Starts taking over a log that another shard has released. Completes like [`Self::truncate`], and is empty until then.

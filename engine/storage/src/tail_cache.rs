@@ -13,6 +13,8 @@ use corelog_base::types::{Instant, Micros, Offset};
 
 use crate::PartitionId;
 use crate::backlog::BacklogAccounts;
+use crate::checkpoint::PartitionCheckpoint;
+use crate::journal::JournalId;
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::tail::ChunkPool;
 use crate::log_table::LogTable;
@@ -78,7 +80,7 @@ pub(crate) struct TailCache {
 }
 
 impl TailCache {
-    pub(crate) fn new(limit: usize, block: usize) -> Self {
+    pub(crate) fn new(limit: usize, block: usize, journal: JournalId) -> Self {
         let mut pool = ChunkPool::default();
         pool.doubling_max = limit / DOUBLING_DIVISOR;
         Self {
@@ -86,7 +88,7 @@ impl TailCache {
             admitted_bytes_max: limit / 2,
             held_frames: Vec::new(),
             accounts: TailAccounts::default(),
-            backlog: BacklogAccounts::default(),
+            backlog: BacklogAccounts::new(journal),
             dirty_partitions_max: limit / 4 * 3 / block,
             lent_bytes: 0,
             appended_bytes: 0,
@@ -193,13 +195,19 @@ impl TailCache {
         self.closed_chunks.push(log.id(), log.tail.chunk_count());
     }
 
-    /// Frees the whole tail of a log. The caller removes the log, or gives it a state without unflushed data or a backlog.
+    /// Frees the whole tail of a log. The caller removes the log, or calls [`Self::restore`].
     pub(crate) fn discard(&mut self, log: &mut PartitionLog) {
         self.accounts.dirty_bytes -= log.dirty_bytes();
         self.accounts.pinned_bytes -= log.pinned_bytes();
         self.set_dirty(log, false);
         self.backlog.remove(log);
         self.drop_before(log, Offset::MAX);
+    }
+
+    /// Gives a log the `state` of a journal entry, after [`Self::discard`].
+    pub(crate) fn restore(&mut self, log: &mut PartitionLog, state: &PartitionCheckpoint) {
+        state.restore(log);
+        self.backlog.add(log);
     }
 
     /// See [`PartitionLog::append`].

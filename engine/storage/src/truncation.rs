@@ -29,6 +29,7 @@ use crate::drain::is_drained;
 use crate::job_slots::{JobSlots, unlock};
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::aborted_search::AbortedFile;
+use crate::log::backlog::files_of;
 use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
@@ -213,12 +214,14 @@ impl Truncations {
         let may_submit = self.in_flight.len() < IN_FLIGHT_MAX;
         Ok(match (job.stage, &job.prefix) {
             (TruncationStage::Draining, _) => job.drain(now, cx),
-            (TruncationStage::Sealing(segment), _) if log.written_point().segment > segment => {
+            (TruncationStage::Sealing(segment), _) if job.is_sealed(log, segment) => {
                 Progress::Next(TruncationStage::Scanning)
             }
             (TruncationStage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
             (TruncationStage::Sealing(segment), _) => {
-                cx.write_back.request_files(log, segment + 1);
+                if !job.keeps_backlog() {
+                    cx.write_back.request_files(log, segment + 1);
+                }
                 if log.flushed.segment > segment {
                     return Ok(Progress::Wait);
                 }
@@ -391,13 +394,18 @@ impl Truncations {
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
             let has_dir = log.has_dir || (job.change == Change::TakeOver && state.has_dir);
             let file_generation = log.compaction.file_generation;
-            state.restore(log);
+            cx.tails.restore(log, &state);
             log.has_dir = has_dir;
             log.compaction.file_generation = file_generation + 1;
 
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
             if job.change == Change::TakeOver {
+                if !state.backlog.is_empty() {
+                    cx.journal.claim(&files_of(&state.backlog));
+                    // Recovery detects the loss of a file only if a checkpoint lists it.
+                    cx.write_back.request_checkpoint();
+                }
                 log.is_arriving = false;
                 log.has_partial_dir &= !has_dir;
                 cx.producer_limit.add_open(log.producers.open_transactions());
@@ -412,7 +420,8 @@ impl Truncations {
     }
 }
 
-/// Captures the state of a log whose records are all in sealed segments, once no task works on its files.
+/// Captures the state of a log whose records are all in sealed segments, once no task works on its files and another shard
+/// can read its backlog.
 fn release(
     now: Now,
     id: PartitionId,
@@ -423,7 +432,23 @@ fn release(
     if !is_drained(log, cx.removals, cx.compactor) || log.lock.is_held_by(Holder::Move) {
         return Ok(Progress::Wait);
     }
-    assert_eq!(log.written_point().offset, log.log_end, "a released log has nothing in the journal");
+    assert_eq!(log.flushed.offset, log.log_end, "a released log has nothing to replay");
+
+    let own_spans = log.backlog.spans().iter().filter(|span| span.journal == cx.journal.id());
+    if let Some(last) = own_spans.map(|span| span.ordinals().end - 1).max()
+        && !cx.journal.has_archived(last)
+    {
+        if cx.write_back.is_out_of_space() || !cx.journal.can_grow() || cx.journal.has_failed_to_archive() {
+            return Err(TruncateError::DiskFull);
+        }
+
+        if cx.journal.newest_ordinal() == Some(last) {
+            cx.journal.end_file();
+        } else if cx.journal.replay_ordinal() <= last {
+            cx.write_back.request_pass_if_idle();
+        }
+        return Ok(Progress::Wait);
+    }
 
     // The new shard could not refuse a state that does not fit into its journal.
     let state = PartitionCheckpoint::capture(log);
@@ -448,6 +473,16 @@ fn remove_idle_producers(now: Now, log: &mut PartitionLog, limit: &ProducerLimit
 }
 
 impl TruncationJob {
+    /// Returns whether the retained batches may stay in the journal.
+    fn keeps_backlog(&self) -> bool {
+        matches!(self.change, Change::Release { .. })
+    }
+
+    /// Returns whether write-back has done all that the job needs of `segment`.
+    fn is_sealed(&self, log: &PartitionLog, segment: Offset) -> bool {
+        if self.keeps_backlog() { log.flushed.segment > segment } else { log.written_point().segment > segment }
+    }
+
     /// Waits for the partition's other tasks. Then has write-back seal the last segment that is kept, if any.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];

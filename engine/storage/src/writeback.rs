@@ -39,7 +39,7 @@ use foreign_dir::ForeignDir;
 
 use crate::ab_file::Slot;
 use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
-use crate::backlog::{BacklogLimits, BacklogStatus, COPY_PERCENT_MAX, take_unused_files};
+use crate::backlog::{Age, BacklogLimits, BacklogStatus, COPY_PERCENT_MAX};
 use crate::checkpoint::Checkpoint;
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
@@ -94,6 +94,7 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
 /// The purpose of an operation in flight.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all jobs are writes")]
 enum WriteBackJob {
     /// Writes part of a segment. With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
     WriteBack { write: SegmentWrite, syncfs: bool },
@@ -103,9 +104,8 @@ enum WriteBackJob {
     LoadIndex { lock: LockToken, segment: Offset },
     /// Completes the files of an active segment at shutdown.
     Finalize { lock: LockToken },
-    /// Writes a checkpoint whose replay starts at `first_ordinal`, and whose backlog starts at `backlog_ordinal`. It does not
-    /// need the journal files with the `unused` ordinals between the two.
-    Checkpoint { first_ordinal: u64, backlog_ordinal: u64, unused: Vec<u64> },
+    /// Writes a checkpoint whose replay starts at `first_ordinal`.
+    Checkpoint { first_ordinal: u64 },
 }
 
 /// The phase of the current pass.
@@ -235,8 +235,8 @@ pub(crate) struct WriteBack {
     pub(crate) copier: Copier,
     /// The time of the pass that frees the journal files which the backlog no longer needs.
     release_at: Option<Instant>,
-    /// The size of the backlog in bytes at the last checkpoint of this process.
-    checkpointed_backlog: Option<u64>,
+    /// The size of the backlog in bytes, and its age, at the last checkpoint of this process.
+    checkpointed_backlog: Option<(u64, Option<Age>)>,
     /// Write every whole block: an append is blocked although little is dirty.
     writes_all: bool,
     /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
@@ -416,7 +416,7 @@ impl WriteBack {
             }
         }
 
-        let has_backlog = !cx.tails.backlog().is_empty() || cx.journal.retained_ordinal() < cx.journal.replay_ordinal();
+        let has_backlog = !cx.tails.backlog().is_empty() || cx.journal.backlog_files() > 0;
         let is_exhausted = self.backlog_space == BacklogSpace::Exhausted;
         if has_backlog || is_exhausted || self.pass != Pass::Idle || self.release_at.is_some() {
             self.assess_backlog(cx);
@@ -458,12 +458,12 @@ impl WriteBack {
         let mut extension = 0;
         if status.may_grow && !cx.tails.backlog().is_empty() {
             let window = self.pass_files(cx.journal) + LARGE_BATCH_FILES as usize + 5;
-            extension = cx.journal.backlog_files() + window.saturating_sub(cx.journal.geometry().files_max);
+            extension = window.saturating_sub(cx.journal.geometry().files_max);
         }
 
         self.backlog_space = if is_exhausted {
             BacklogSpace::Exhausted
-        } else if status.is_short_of_space {
+        } else if !status.may_grow {
             BacklogSpace::Short
         } else {
             BacklogSpace::Enough
@@ -480,12 +480,11 @@ impl WriteBack {
     /// Requests a checkpoint if that may free journal files which the backlog no longer needs.
     fn poll_release(&mut self, now: Instant, cx: &mut WriteBackContext<'_>) {
         let backlog = cx.tails.backlog();
-        let needed = backlog.first_ordinal().unwrap_or(u64::MAX).min(cx.journal.replay_ordinal());
 
         // A deleted topic can leave unused files behind older ones that are still needed.
         let file_len = cx.journal.geometry().file_len;
-        let may_have_shrunk = self.checkpointed_backlog.is_none_or(|bytes| bytes >= backlog.bytes() + file_len);
-        let may_free = needed > cx.journal.retained_ordinal() || (may_have_shrunk && cx.journal.backlog_files() > 1);
+        let has_shrunk = |(bytes, age)| age != backlog.oldest() || bytes >= backlog.bytes() + file_len;
+        let may_free = cx.journal.backlog_files() > 0 && self.checkpointed_backlog.is_none_or(has_shrunk);
         if !may_free || self.pass != Pass::Idle || self.stop != Shutdown::Running {
             self.release_at = None;
             return;
@@ -914,9 +913,9 @@ impl WriteBack {
                 }
                 cx.slots.release(lock, cx.partitions, cx.removals);
             }
-            (WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, Ok(_)) => {
+            (WriteBackJob::Checkpoint { first_ordinal }, Ok(_)) => {
                 self.out_of_space = false;
-                self.checkpoint_written(first_ordinal, backlog_ordinal, &unused, cx);
+                self.checkpoint_written(first_ordinal, cx);
 
                 self.was_incomplete = core::mem::take(&mut self.is_incomplete);
                 if self.was_incomplete {
@@ -1073,14 +1072,12 @@ impl WriteBack {
 
         let partitions = cx.partitions.capture();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
-        let backlog_ordinal = cx.tails.backlog().first_ordinal().unwrap_or(first_ordinal);
-        let mut backlog_files = cx.journal.slots_of(backlog_ordinal..first_ordinal);
-        let unused = take_unused_files(&mut backlog_files, cx.partitions);
-        self.checkpointed_backlog = Some(cx.tails.backlog().bytes());
+        self.checkpointed_backlog = Some((cx.tails.backlog().bytes(), cx.tails.backlog().oldest()));
 
-        let metadata_offset = status.metadata_offset;
-        let content =
-            Checkpoint { metadata_offset, journal_end, partitions, backlog_files, ..Checkpoint::default() }.to_bytes();
+        let checkpoint =
+            Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions, ..Checkpoint::default() };
+        let (backlog_files, archived_files) = cx.journal.begin_checkpoint(first_ordinal, &checkpoint.needed_files());
+        let content = Checkpoint { backlog_files, archived_files, ..checkpoint }.to_bytes();
         self.pass_bytes = pass_bytes(cx.tails.limit(), content.len());
 
         let version = checkpoint::KIND.version;
@@ -1095,7 +1092,7 @@ impl WriteBack {
         }
 
         self.pass = Pass::Checkpointing;
-        self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, steps, cx);
+        self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
     }
 
     /// Returns the ordinal of the oldest journal file that has an unflushed batch, or else of the newest file.
@@ -1105,13 +1102,7 @@ impl WriteBack {
     }
 
     /// Ends the pass by releasing the journal files that the durable checkpoint does not need.
-    fn checkpoint_written(
-        &mut self,
-        first_ordinal: u64,
-        backlog_ordinal: u64,
-        unused: &[u64],
-        cx: &mut WriteBackContext<'_>,
-    ) {
+    fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
         self.has_unsynced_removals = false;
@@ -1120,8 +1111,7 @@ impl WriteBack {
         }
 
         cx.journal.set_checkpoint_generation(self.generation);
-        cx.journal.release_except_backlog(first_ordinal, backlog_ordinal);
-        cx.journal.free_unused(unused);
+        cx.journal.release(first_ordinal);
         while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
             self.by_journal_file.pop_front();
         }

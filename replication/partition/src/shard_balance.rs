@@ -107,7 +107,7 @@ impl LoadMeter {
 fn is_movable(logs: &LogStore, log: &PartitionLog) -> bool {
     let is_changing_dirs = || logs.future_replicas().any(|future| future.id == log.id());
     let is_internal = log.topic().starts_with("__");
-    !is_internal && !log.has_backlog() && !log.is_truncating() && !logs.is_disk_low() && !is_changing_dirs()
+    !is_internal && !log.is_truncating() && !logs.is_disk_low() && !is_changing_dirs()
 }
 
 /// Plans the moves of a node.

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use corelog_storage::journal::JournalId;
 use corelog_storage::journal::format::{COMMIT_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::superblock::BLOCK_MIN;
@@ -165,6 +166,12 @@ impl Cursor {
 
 /// Returns the highest sequence of `incarnation` that any file of the journal records as durable.
 fn durable_sequence(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
+    // A file is archived only once its commits are durable. Its many neighbours belong to several journals.
+    if path.file_name().and_then(|name| JournalId::parse_archive_name(0, name.to_str()?)).is_some() {
+        let sequence = |part: &Part| if let Part::Commit(_, commit) = part { commit.sequence } else { 0 };
+        return parts.iter().map(sequence).max().unwrap_or(0);
+    }
+
     let highest_mark = |parts: &[Part]| parts.iter().map(|part| mark_in(part, incarnation)).max().unwrap_or(0);
     let mut mark = highest_mark(parts);
 

@@ -202,9 +202,6 @@ pub struct JournalConfig {
     pub files_max: usize,
     /// `corelog.journal.backlog.max.bytes`, per shard. `u64::MAX` leaves disk space as the limit, and 0 disables the backlog.
     pub backlog_bytes_max: u64,
-    /// Maximum number of journal files that are kept only for the backlog. They stay open, so the runtime derives it from
-    /// the open file limit. [`BrokerConfig::for_shard`] divides it among the shards.
-    pub backlog_files_max: usize,
     /// Least time for which a shard's journal keeps unneeded files above `files_max`.
     pub shrink_delay: Micros,
     /// Size of a metadata log file.
@@ -278,8 +275,6 @@ pub enum WriteBackPolicy {
 const JOURNAL_FILE_COUNT_MIN: u64 = 3;
 /// Journal files are named with four decimal digits.
 const JOURNAL_FILE_COUNT_MAX: u64 = 9_999;
-/// Per shard. Leaves file names for the files that recovery replays.
-const BACKLOG_FILES_MAX: usize = 8_000;
 const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
 /// The fragments of a batch of this many file sizes fit into the largest ring, even at the smallest file size.
@@ -465,7 +460,6 @@ impl Default for BrokerConfig {
                 file_bytes: 1,
                 files_max: 0,
                 backlog_bytes_max: u64::MAX,
-                backlog_files_max: 1024,
                 shrink_delay: Micros(0),
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,
@@ -656,7 +650,6 @@ impl BrokerConfig {
     #[must_use]
     pub fn for_shard(mut self, shards: u32) -> Self {
         assert!(shards > 0, "a node has at least one shard");
-        self.journal.backlog_files_max = (self.journal.backlog_files_max / shards as usize).min(BACKLOG_FILES_MAX);
         if shards == 1 {
             return self;
         }

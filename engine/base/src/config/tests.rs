@@ -310,10 +310,6 @@ fn write_back_and_backlog_keys() {
 
     // A file of 0.3.0 may have this key.
     config.set("corelog.direct.placement", "always").unwrap();
-
-    config.journal.backlog_files_max = 10_000;
-    assert_eq!(config.clone().for_shard(1).journal.backlog_files_max, 8_000);
-    assert_eq!(config.for_shard(2).journal.backlog_files_max, 5_000);
 }
 
 #[test]

@@ -142,7 +142,22 @@ pub fn recover(
     options: &StartOptions,
 ) -> Result<(RecoveredNode, StartReport), StartError> {
     let is_cluster = config.cluster.is_some();
-    recover_directory(disk, config, options).map_err(|error| if is_cluster { error.for_cluster_node() } else { error })
+    recover_directory(disk, config, options, false)
+        .map_err(|error| if is_cluster { error.for_cluster_node() } else { error })
+}
+
+/// Like [`recover`], but a change of the shard count also copies the backlog, so that the segment files have all records.
+///
+/// # Errors
+/// See [`start_node`].
+pub fn recover_without_backlog(
+    disk: &mut dyn Disk,
+    config: BrokerConfig,
+    options: &StartOptions,
+) -> Result<(RecoveredNode, StartReport), StartError> {
+    let is_cluster = config.cluster.is_some();
+    recover_directory(disk, config, options, true)
+        .map_err(|error| if is_cluster { error.for_cluster_node() } else { error })
 }
 
 /// Runs the steps of recovery. The crate's README gives the reasons for their order.
@@ -150,10 +165,12 @@ fn recover_directory(
     disk: &mut dyn Disk,
     mut config: BrokerConfig,
     options: &StartOptions,
+    copies_backlog: bool,
 ) -> Result<(RecoveredNode, StartReport), StartError> {
     let mut ids: Vec<Ids> =
         ShardTopology::all(options.shards).map(|topology| Ids::of_shard(topology.shard_id)).collect();
-    let storage = Recovery::new(disk, &config, options.now.wall_ms, options.accept_loss);
+    let mut storage = Recovery::new(disk, &config, options.now.wall_ms, options.accept_loss);
+    storage.copies_backlog = copies_backlog;
     let mut recovery = MetadataRecovery { storage, options };
 
     // The superblock determines the layout and the sizes of the journal files, whatever the configuration says.

@@ -250,8 +250,7 @@ impl Copier {
         let mut candidates = Vec::new();
         if must_shrink || !serves_awaited {
             // Records in later files may still be deleted before they must be copied.
-            let last_ordinal = if must_shrink { backlog.first_ordinal().unwrap_or(0) } else { u64::MAX };
-            let oldest = backlog.by_age.iter().take_while(|(ordinal, _)| *ordinal <= last_ordinal);
+            let oldest = backlog.by_age.iter().take_while(|(age, _)| !must_shrink || Some(*age) == backlog.oldest());
             candidates.extend(oldest.map(|(_, id)| *id).take(ROUND_LOGS_MAX));
         }
         if serves_awaited {

@@ -12,13 +12,15 @@ use core::cmp::Reverse;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_base::io::{FileId, IoError, IoResult, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error};
+use corelog_base::io::{
+    ENOENT, FileId, IoError, IoResult, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error,
+};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
 use super::files::SpanFiles;
 use super::rebuild::{LogName, LostList, Rebuild};
 use crate::journal::extent::Content;
-use crate::journal::{Extent, Geometry, Journal};
+use crate::journal::{Extent, Geometry, Journal, JournalFile, JournalId};
 use crate::log::backlog::Span;
 use crate::scheduler::OPERATION_COST;
 use crate::submit::Io;
@@ -84,6 +86,7 @@ pub(crate) struct Stretch {
 /// An extent that a request needs.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
+    journal: JournalId,
     extent: Extent,
     request: usize,
     /// For a list or files, the index of their span. For a batch, its position in the segment.
@@ -91,15 +94,19 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn location(&self) -> (u64, u32) {
-        (self.extent.ordinal, self.extent.position)
+    fn file(&self) -> JournalFile {
+        (self.journal, self.extent.ordinal)
+    }
+
+    fn location(&self) -> (JournalFile, u32) {
+        (self.file(), self.extent.position)
     }
 }
 
 /// One read of a journal file.
 #[derive(Debug)]
 pub(crate) struct MergedRead {
-    pub(crate) ordinal: u64,
+    pub(crate) file: JournalFile,
     /// Whole blocks of the file.
     pub(crate) range: Range<u64>,
     /// Empty for a read of the rebuild.
@@ -148,9 +155,14 @@ impl Round {
         let mut progress = Vec::with_capacity(requests.len());
         for (index, request) in requests.into_iter().enumerate() {
             for (at, span) in (0..).zip(&request.spans) {
-                lists.push(Wanted { extent: span.list, request: index, at });
+                lists.push(Wanted { journal: span.journal, extent: span.list, request: index, at });
                 if mode == Mode::Copy {
-                    lists.extend(span.files().map(|extent| Wanted { extent, request: index, at }));
+                    lists.extend(span.files().map(|extent| Wanted {
+                        journal: span.journal,
+                        extent,
+                        request: index,
+                        at,
+                    }));
                 }
             }
             progress.push(Progress::new(request));
@@ -176,16 +188,14 @@ impl Round {
         self.geometry.get_or_insert_with(|| geometry.clone());
     }
 
-    /// Returns the next read to start, if the limits allow one. `file_of` finds the journal file with an ordinal.
-    pub(crate) fn poll_read(&mut self, file_of: impl Fn(u64) -> Option<FileId>) -> Option<(MergedRead, Step)> {
-        let file = file_of(self.peek_read(|ordinal| file_of(ordinal).is_some())?.ordinal)?;
-        let read = self.start_read();
-        let step = read.step(file);
-        Some((read, step))
+    /// Returns the next read to start, if the limits allow one. Its journal file `exists`.
+    pub(crate) fn poll_read(&mut self, exists: impl Fn(JournalFile) -> bool) -> Option<MergedRead> {
+        self.peek_read(exists)?;
+        Some(self.start_read())
     }
 
     /// Returns the read that [`Self::start_read`] would start, if the limits allow one. Its journal file `exists`.
-    fn peek_read(&mut self, exists: impl Fn(u64) -> bool) -> Option<&mut MergedRead> {
+    fn peek_read(&mut self, exists: impl Fn(JournalFile) -> bool) -> Option<&mut MergedRead> {
         loop {
             if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&exists) {
                 self.has_lists = true;
@@ -197,7 +207,7 @@ impl Round {
             }
 
             // The loss of a file may have been accepted at startup.
-            let Some(lost) = self.queued.pop_front_if(|read| !exists(read.ordinal)) else {
+            let Some(lost) = self.queued.pop_front_if(|read| !exists(read.file)) else {
                 return self.queued.front_mut();
             };
             for wanted in lost.members {
@@ -271,16 +281,16 @@ impl Round {
     }
 
     /// Queues the next read for the lists that are rebuilt. Returns false if there is none, and the lists are final.
-    fn queue_rebuild(&mut self, exists: impl Fn(u64) -> bool) -> bool {
+    fn queue_rebuild(&mut self, exists: impl Fn(JournalFile) -> bool) -> bool {
         if let Some(geometry) = self.geometry.take() {
             self.rebuild = Some(Rebuild::new(&geometry, self.lost_lists()));
         }
         let Some(mut rebuild) = self.rebuild.take() else { return false };
 
-        while let Some((ordinal, range)) = rebuild.search.next_read() {
-            if exists(ordinal) {
+        while let Some((file, range)) = rebuild.search.next_read() {
+            if exists(file) {
                 self.queued.push_back(MergedRead {
-                    ordinal,
+                    file,
                     range,
                     members: Vec::new(),
                     is_retry: false,
@@ -405,7 +415,7 @@ impl Progress {
                     break;
                 }
 
-                wanted.push(Wanted { extent, request: index, at });
+                wanted.push(Wanted { journal: span.journal, extent, request: index, at });
                 covered = end;
             }
         }
@@ -440,17 +450,16 @@ impl Progress {
 
 impl MergedRead {
     fn of(wanted: Wanted, block: u64) -> Self {
-        let Extent { ordinal, position, .. } = wanted.extent;
-        let start = u64::from(position) / block * block;
+        let start = u64::from(wanted.extent.position) / block * block;
         let end = wanted.extent.end().next_multiple_of(block).max(start + block);
-        Self { ordinal, range: start..end, members: [wanted].into(), is_retry: false, is_cached: false }
+        Self { file: wanted.file(), range: start..end, members: [wanted].into(), is_retry: false, is_cached: false }
     }
 
     pub(crate) fn len(&self) -> u64 {
         self.range.end - self.range.start
     }
 
-    fn step(&self, file: FileId) -> Step {
+    pub(crate) fn step(&self, file: FileId) -> Step {
         Step::Read { file, offset: self.range.start, len: self.len() as usize }
     }
 
@@ -471,7 +480,7 @@ fn merge(mut wanted: Vec<Wanted>, mode: Mode, block: u64) -> VecDeque<MergedRead
         let end = wanted.extent.end().next_multiple_of(block);
         match reads.back_mut() {
             Some(last)
-                if last.ordinal == wanted.extent.ordinal
+                if last.file == wanted.file()
                     && u64::from(wanted.extent.position) <= last.range.end + last.gap_max(block)
                     && end <= last.range.start + mode.read_bytes_max() =>
             {
@@ -494,7 +503,7 @@ impl Stretch {
         let mut next = BinaryHeap::with_capacity(wanted.len());
         for (index, ages) in ages.iter().enumerate() {
             let is_required = self.min_one_batch && index == 0;
-            next.extend(ages.first().map(|&age| Reverse((if is_required { (0, 0) } else { age }, index))));
+            next.extend(ages.first().map(|&age| Reverse((if is_required { Default::default() } else { age }, index))));
         }
 
         let mut counts = alloc::vec![0; wanted.len()];
@@ -529,7 +538,7 @@ impl Stretch {
 }
 
 /// Returns for each extent of a log the oldest location from there on. A carried batch lies after its successors.
-fn ages(extents: &[Wanted]) -> Vec<(u64, u32)> {
+fn ages(extents: &[Wanted]) -> Vec<(JournalFile, u32)> {
     let mut ages: Vec<_> = extents.iter().map(Wanted::location).collect();
     for index in (1..ages.len()).rev() {
         ages[index - 1] = ages[index - 1].min(ages[index]);
@@ -537,8 +546,15 @@ fn ages(extents: &[Wanted]) -> Vec<(u64, u32)> {
     ages
 }
 
-/// The ordinal of a journal file, and whether it is read through the page cache.
-type FileKey = (u64, bool);
+/// The way in which a journal file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileKey {
+    file: JournalFile,
+    /// Its slot, unless it is archived. An open that ends after it has left the slot may have found the slot's next file.
+    slot: Option<u32>,
+    /// Whether it is read through the page cache.
+    is_cached: bool,
+}
 
 /// An operation that opens a journal file.
 #[derive(Debug)]
@@ -558,6 +574,8 @@ pub(crate) struct RunningRound {
     task: StorageTask,
     in_flight: BTreeMap<OpId, (MergedRead, SharedFile)>,
     opening: Option<Opening>,
+    /// The last file that was not found in its slot, because it is being archived.
+    renamed: Option<JournalFile>,
     /// The file that was opened last.
     file: Option<(FileKey, SharedFile)>,
     /// Every open file holds one reference.
@@ -567,7 +585,15 @@ pub(crate) struct RunningRound {
 impl RunningRound {
     /// Creates a round whose completions are routed to `task`. Only [`StorageTask::Read`] uses the page cache.
     pub(crate) fn new(round: Round, task: StorageTask) -> Self {
-        Self { round, task, in_flight: BTreeMap::new(), opening: None, file: None, open_files: Arc::default() }
+        Self {
+            round,
+            task,
+            in_flight: BTreeMap::new(),
+            opening: None,
+            renamed: None,
+            file: None,
+            open_files: Arc::default(),
+        }
     }
 
     /// Starts further reads. Returns whether the round is complete.
@@ -583,11 +609,12 @@ impl RunningRound {
         mut before_read: impl FnMut(&MergedRead, &mut Io<'_>),
     ) -> bool {
         while self.opening.is_none()
-            && let Some(next) = self.round.peek_read(|ordinal| journal.has_file(ordinal))
+            && let Some(next) = self.round.peek_read(|file| journal.has_file(file))
         {
             // A commit would have to wait for the kernel's read-ahead in its file, and then drop those pages.
-            next.is_cached = self.task == StorageTask::Read && !next.is_retry && journal.is_file_complete(next.ordinal);
-            let key = (next.ordinal, next.is_cached);
+            next.is_cached = self.task == StorageTask::Read && !next.is_retry && journal.is_file_complete(next.file);
+            let slot = if self.renamed == Some(next.file) { None } else { journal.slot_of(next.file) };
+            let key = FileKey { file: next.file, slot, is_cached: next.is_cached };
             let Some((_, file)) = self.file.as_ref().filter(|(open, _)| *open == key) else {
                 self.open(key, journal, io);
                 break;
@@ -607,8 +634,8 @@ impl RunningRound {
             return;
         }
 
-        let (ordinal, is_cached) = key;
-        let path = journal.path_of(ordinal).expect("the file of the next read exists");
+        let FileKey { file: (id, ordinal), slot, is_cached } = key;
+        let path = slot.map_or_else(|| id.archive_path(ordinal), |slot| journal.geometry().path(slot));
         let mode = if is_cached { OpenMode::READ_BUFFERED } else { OpenMode::READ };
         let file = io.ids.file();
         let op = io.submit(self.task, [Step::Open { file, path: path.clone(), mode }, Step::Share { file }].into());
@@ -639,6 +666,8 @@ impl RunningRound {
 
         if let Ok(lease) = result {
             self.file = Some((key, SharedFile::new(file, path, lease, Arc::clone(&self.open_files))));
+        } else if key.slot.is_some() && result.as_ref().is_err_and(|error| error.errno == ENOENT) {
+            self.renamed = Some(key.file);
         } else {
             let read = self.round.start_read();
             self.round.handle_read(read, result);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a list is used only if it has the checksum of the lost one, so no stale or foreign entry can enter a log.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use corelog_base::types::Offset;
@@ -10,7 +10,7 @@ use corelog_base::types::Offset;
 use crate::journal::extent::Content;
 use crate::journal::search::{EntrySearch, FoundEntry};
 use crate::journal::{EntryKind, Extent, Geometry};
-use crate::log::backlog::Span;
+use crate::log::backlog::{Span, files_of};
 
 /// More batches than any span has. The later ones of a log are not kept.
 const BATCHES_MAX: usize = 32 << 10;
@@ -92,15 +92,18 @@ pub(super) struct Rebuild {
 
 impl Rebuild {
     pub(super) fn new(geometry: &Geometry, lists: BTreeMap<LogName, Vec<LostList>>) -> Self {
-        let ordinals: BTreeSet<u64> = lists.values().flatten().flat_map(|list| list.span.ordinals()).collect();
-        Self { search: EntrySearch::new(geometry, ordinals), lists }
+        let files = files_of(lists.values().flatten().map(|list| &list.span));
+        Self { search: EntrySearch::new(geometry, files.files().collect()), lists }
     }
 
     /// Handles the result of the search's read, which is `None` if that has failed.
     pub(super) fn handle_read(&mut self, data: Option<&[u8]>) {
+        let ((journal, _), _) = self.search.next_read().expect("a read was requested");
         for entry in self.search.handle_read(data) {
             for list in self.lists.get_mut(&(entry.header.topic_id, entry.header.partition)).into_iter().flatten() {
-                list.add(&entry);
+                if list.span.journal == journal {
+                    list.add(&entry);
+                }
             }
         }
     }

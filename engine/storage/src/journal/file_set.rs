@@ -38,6 +38,9 @@ impl JournalId {
     }
 }
 
+/// The journal and the ordinal of a file.
+pub type JournalFile = (JournalId, u64);
+
 /// A set of journal files, as sorted ranges of ordinals that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FileSet(Vec<(JournalId, Range<u64>)>);

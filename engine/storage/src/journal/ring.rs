@@ -1,15 +1,15 @@
 //! Journal file allocation and recycling.
 //!
 //! A file is used only after it is prepared: allocated and synced, along with its directory. It becomes free again once it
-//! is released, the backlog does not need it, *and* a commit in a later file is durable.
+//! is released *and* a commit in a later file is durable. If the backlog needs it then, it moves to the
+//! [archive](super::archive) instead, and its slot gets a new file when the ring needs one.
 //!
 //! A free file that the ring no longer needs is *retired*: shortened to its header block. It is not removed, because the
 //! file counts in the other headers and in the superblock would then report it as lost. Such a file is always either of
 //! full length or has a retired header, on disk as well as after a power loss.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
@@ -18,21 +18,19 @@ use corelog_base::types::{Instant, Micros};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
+use super::archiver::{Archiver, KeptFile};
 use super::demand::{Demand, PeakDemand};
 use super::format::RetiredHeader;
 use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY, SLOTS_MAX};
 
-/// Size of each write when zero-filling a file.
-const ZERO_FILL_BYTES: usize = 1 << 20;
-
 /// Rotation needs a full file, an active file and the reserve.
 const ROTATION_FILES_MIN: usize = 3;
 
-/// The disk space that is left for copying the backlog.
+/// The room that the backlog has left, on the disk and within its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BacklogSpace {
     Enough,
-    /// The files that the backlog frees are retired at once.
+    /// The ring gets a new file only for each one that the backlog gives up, so appends wait for the copier.
     Short,
     /// A copy has failed for lack of space, which another process may have taken.
     Exhausted,
@@ -50,6 +48,25 @@ pub(super) enum Slot {
     Ready(FileId),
     /// Open, and durably shortened to a retired header.
     Retired(FileId),
+    /// Its file is not available to the ring: it is being archived, or it is archived and still in use.
+    Leaving,
+    /// Its file is archived, and it has a durable marker instead.
+    Vacant,
+}
+
+impl Slot {
+    fn is_ready(self) -> bool {
+        matches!(self, Self::Ready(_))
+    }
+
+    fn is_allocated(self) -> bool {
+        matches!(self, Self::Ready(_) | Self::Unprepared(_) | Self::Preparing(_))
+    }
+
+    /// Returns whether recovery would find the slot complete.
+    fn is_counted(self) -> bool {
+        matches!(self, Self::Ready(_) | Self::Retired(_) | Self::Leaving | Self::Vacant)
+    }
 }
 
 /// One use of a file, from its first commit to its recycling.
@@ -76,6 +93,8 @@ struct Preparing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
     Prepare,
+    /// A free file is retired and prepared again.
+    Erase,
     /// Preparation failed and the partial file is being removed.
     Remove,
     Retire,
@@ -86,6 +105,20 @@ enum Task {
 pub(super) struct Ring {
     geometry: Geometry,
     slots: Vec<Slot>,
+    /// The number of ready slots, and of those that are ready, unprepared or being prepared.
+    ready: usize,
+    allocated: usize,
+    /// The ordinal in each vacancy marker, by slot.
+    markers: BTreeMap<u32, u64>,
+    pub(super) archiver: Archiver,
+    /// The archiver's operation in flight. It excludes `preparing`.
+    archiving: Option<OpId>,
+    /// The last operation was the archiver's, so a preparation goes first.
+    has_just_archived: bool,
+    /// For each slot whose file is not blank, the lowest ordinal of which it may have bytes; 0 if that is unknown.
+    oldest_contents: BTreeMap<u32, u64>,
+    /// Files with contents below this ordinal are erased once they are free. 0 if there are none.
+    erase_below: u64,
     /// Lower bound of [`Self::slots`], which must not fall while a file is retired or prepared again.
     counted: u32,
     /// The slots of the free files, in the order of their reuse.
@@ -93,12 +126,10 @@ pub(super) struct Ring {
     in_use: VecDeque<FileUse>,
     /// Files with a lower ordinal are covered by a durable checkpoint.
     released_below: u64,
-    /// The released files from this ordinal on are kept for that checkpoint's backlog.
-    retained_from: u64,
-    /// Files in addition to `files_max` that the ring may have for the backlog.
+    /// Files in addition to `files_max` that the ring may have while write-back defers.
     extension: usize,
-    /// Whether the ring may have files that only a backlog needed.
-    was_extended: bool,
+    /// Unless there is enough space, the limit on the files of the ring and the backlog together.
+    total_max: usize,
     space: BacklogSpace,
     preparing: Option<Preparing>,
     /// A preparation has just failed. The next poll, which knows the time, turns this into `prepare_retry_at`.
@@ -115,13 +146,23 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free. `backlog`
-    /// has the ordinals of the files that are kept only for the backlog, up to the first one that recovery has scanned.
-    pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, backlog: Range<u64>) -> Self {
+    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free.
+    pub(super) fn new(
+        geometry: Geometry,
+        slots: Vec<Slot>,
+        markers: BTreeMap<u32, u64>,
+        in_use: VecDeque<FileUse>,
+        released_below: u64,
+        archiver: Archiver,
+    ) -> Self {
         assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
 
         let mut free = VecDeque::new();
+        let mut oldest_contents = BTreeMap::new();
         for (slot, state) in (0u32..).zip(&slots) {
+            if state.is_allocated() {
+                oldest_contents.insert(slot, 0);
+            }
             if matches!(state, Slot::Ready(_)) && in_use.iter().all(|used| used.slot != slot) {
                 free.push_back(slot);
             }
@@ -129,14 +170,21 @@ impl Ring {
 
         Self {
             geometry,
+            ready: slots.iter().filter(|slot| slot.is_ready()).count(),
+            allocated: oldest_contents.len(),
+            counted: slots.iter().take_while(|slot| slot.is_counted()).count() as u32,
             slots,
-            counted: 0,
+            markers,
+            archiver,
+            archiving: None,
+            has_just_archived: false,
+            oldest_contents,
+            erase_below: 0,
             free,
             in_use,
-            released_below: backlog.end,
-            retained_from: backlog.start,
+            released_below,
             extension: 0,
-            was_extended: !backlog.is_empty(),
+            total_max: 0,
             space: BacklogSpace::Enough,
             preparing: None,
             out_of_space: false,
@@ -152,7 +200,7 @@ impl Ring {
     /// Returns the number of consecutive slots, from 0, whose files durably exist.
     pub(super) fn slots(&self) -> u32 {
         let later = self.slots[self.counted as usize..].iter();
-        self.counted + later.take_while(|slot| matches!(slot, Slot::Ready(_) | Slot::Retired(_))).count() as u32
+        self.counted + later.take_while(|slot| slot.is_counted()).count() as u32
     }
 
     pub(super) fn free(&self) -> usize {
@@ -163,8 +211,21 @@ impl Ring {
     /// reserve.
     pub(super) fn spare(&self) -> usize {
         let last = self.in_use.len().saturating_sub(1);
-        let released = self.in_use.iter().take(last).take_while(|used| used.ordinal < self.retained_from).count();
+        let released = self.in_use.iter().take(last).take_while(|used| used.ordinal < self.released_below);
+        let released = released.filter(|used| self.will_be_free(used)).count();
         (self.free.len() + released).saturating_sub(self.extra_reserve)
+    }
+
+    /// Returns whether a released file stays in the ring.
+    #[cold]
+    fn will_be_free(&self, used: &FileUse) -> bool {
+        self.slots[used.slot as usize].is_ready() && !self.archiver.needs(used.ordinal)
+    }
+
+    fn set_slot(&mut self, slot: u32, state: Slot) {
+        let previous = core::mem::replace(&mut self.slots[slot as usize], state);
+        self.ready = self.ready + usize::from(state.is_ready()) - usize::from(previous.is_ready());
+        self.allocated = self.allocated + usize::from(state.is_allocated()) - usize::from(previous.is_allocated());
     }
 
     /// Returns the unused bytes of the newest file and the spare ones, without the reserve.
@@ -182,7 +243,7 @@ impl Ring {
     /// Grows the ring until it can have `files` free besides the active file and the reserve. Returns false if that
     /// needs more than `available` bytes, or if the last attempt to add a file failed.
     pub(super) fn request_free(&mut self, files: usize, available: u64) -> bool {
-        let missing = (files + 2 + self.backlog_files()).saturating_sub(self.ready()) as u64;
+        let missing = (files + 2).saturating_sub(self.ready()) as u64;
         if missing * self.geometry.file_len > available {
             return false;
         }
@@ -199,7 +260,7 @@ impl Ring {
 
     /// Returns the number of prepared files, without the extra reserve.
     fn ready(&self) -> usize {
-        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() - self.extra_reserve
+        self.ready.saturating_sub(self.extra_reserve)
     }
 
     /// The files in use, by ordinal.
@@ -221,47 +282,33 @@ impl Ring {
         self.released_below
     }
 
-    pub(super) fn retained_from(&self) -> u64 {
-        self.retained_from
-    }
-
-    /// Returns the number of files that are kept only for the backlog.
-    #[inline]
-    pub(super) fn backlog_files(&self) -> usize {
-        if self.retained_from == self.released_below {
-            return 0;
-        }
-        self.backlog_files_from(self.retained_from)
-    }
-
-    pub(super) fn backlog_files_from(&self, ordinal: u64) -> usize {
-        self.index_of(self.released_below).saturating_sub(self.index_of(ordinal))
-    }
-
-    /// Iterates over the other files in use.
-    pub(super) fn replay_files(&self) -> impl Iterator<Item = &FileUse> {
-        self.in_use.iter().filter(|used| !(self.retained_from..self.released_below).contains(&used.ordinal))
-    }
-
-    /// Returns the slot of the file with `ordinal`, if it is in use.
-    pub(super) fn slot_of(&self, ordinal: u64) -> Option<u32> {
-        let used = self.in_use.get(self.index_of(ordinal)).filter(|used| used.ordinal == ordinal)?;
-        match self.slots[used.slot as usize] {
-            Slot::Ready(_) => Some(used.slot),
-            Slot::Missing | Slot::Unprepared(_) | Slot::Preparing(_) | Slot::Retired(_) => None,
-        }
+    /// Iterates over the ordinal and slot of each file that is in use or kept, and not yet archived.
+    pub(super) fn files(&self) -> impl Iterator<Item = (u64, u32)> {
+        let in_use = self.in_use.iter().filter(|used| self.slots[used.slot as usize].is_ready());
+        let kept = self.archiver.kept().iter().map(|kept| (kept.ordinal, kept.slot));
+        kept.chain(in_use.map(|used| (used.ordinal, used.slot)))
     }
 
     /// See [`super::Journal::set_extension`].
     pub(super) fn set_extension(&mut self, files: usize, space: BacklogSpace) {
+        if self.space == BacklogSpace::Enough {
+            self.total_max = self.allocated.saturating_sub(self.extra_reserve) + self.archiver.files();
+        }
+        self.total_max = self.total_max.min(self.geometry.files_max.max(self.ready()) + self.archiver.files());
         self.extension = files;
-        self.was_extended |= files > 0;
         self.space = space;
     }
 
     /// Returns the number of files up to which the ring grows now, without the extra reserve.
     fn limit(&self) -> usize {
-        (self.geometry.files_max + self.extension).min(SLOTS_MAX as usize - self.extra_reserve)
+        let files_max = self.geometry.files_max;
+        let limit = match self.space {
+            BacklogSpace::Enough => files_max + self.extension,
+            BacklogSpace::Short | BacklogSpace::Exhausted => {
+                self.total_max.max(files_max).saturating_sub(self.archiver.files()).min(files_max)
+            }
+        };
+        limit.min((SLOTS_MAX as usize).saturating_sub(self.extra_reserve + self.archiver.kept().len()))
     }
 
     fn has_failed_to_grow(&self) -> bool {
@@ -273,6 +320,7 @@ impl Ring {
         assert!(self.in_use.back().is_none_or(|used| used.ordinal < ordinal), "ordinals must increase");
         let slot = self.free.pop_front().expect("no free journal file");
         self.in_use.push_back(FileUse { ordinal, slot, bytes: 0 });
+        self.oldest_contents.entry(slot).or_insert(ordinal);
         slot
     }
 
@@ -290,27 +338,113 @@ impl Ring {
         }
     }
 
-    /// Releases all files below `ordinal`, and keeps those from `backlog_ordinal` on for reading.
-    pub(super) fn release(&mut self, ordinal: u64, backlog_ordinal: u64) {
+    /// Releases all files below `ordinal`, and those that only the previous checkpoint's backlog needed.
+    pub(super) fn release(&mut self, ordinal: u64, durable_ordinal: u64) {
         self.released_below = self.released_below.max(ordinal);
-        self.retained_from = self.retained_from.max(backlog_ordinal.min(self.released_below));
-    }
 
-    /// Frees released files older than the one holding the last durable commit.
-    pub(super) fn reclaim(&mut self, durable_ordinal: u64) {
-        let below = self.retained_from.min(durable_ordinal);
-        while let Some(used) = self.in_use.pop_front_if(|used| used.ordinal < below) {
-            self.free.push_back(used.slot);
+        // The next incarnation chains from the last durable commit, if there is one.
+        let anchor = if durable_ordinal == 0 { u64::MAX } else { durable_ordinal };
+        for KeptFile { slot, file, .. } in self.archiver.finish_checkpoint(self.released_below.min(anchor)) {
+            self.set_slot(slot, Slot::Ready(file));
+            self.free.push_back(slot);
         }
     }
 
-    /// Frees a released file between those of the backlog.
-    pub(super) fn free_unused(&mut self, ordinal: u64) {
-        assert!(ordinal < self.released_below, "recovery does not replay the file");
-        if let Ok(index) = self.in_use.binary_search_by_key(&ordinal, |used| used.ordinal) {
-            self.free.push_back(self.in_use[index].slot);
-            self.in_use.remove(index);
+    /// Frees or keeps the released files older than the one holding the last durable commit. This incarnation has written
+    /// those from `first_ordinal` on.
+    pub(super) fn reclaim(&mut self, durable_ordinal: u64, first_ordinal: u64) {
+        let below = self.released_below.min(durable_ordinal);
+        while let Some(FileUse { ordinal, slot, bytes }) = self.in_use.pop_front_if(|used| used.ordinal < below) {
+            match self.slots[slot as usize] {
+                Slot::Leaving => self.set_slot(slot, Slot::Vacant),
+                Slot::Ready(file) if self.archiver.needs(ordinal) => {
+                    // The end of a recovered file is not known for certain.
+                    let is_recycled = ordinal >= first_ordinal && self.has_contents_below(slot, ordinal);
+                    let stale_from = is_recycled.then_some(self.geometry.block as u64 + bytes);
+                    self.archiver.keep(KeptFile { ordinal, slot, file, stale_from });
+                    self.set_slot(slot, Slot::Leaving);
+                }
+                _ => self.free.push_back(slot),
+            }
         }
+    }
+
+    fn has_contents_below(&self, slot: u32, ordinal: u64) -> bool {
+        self.oldest_contents.get(&slot).is_some_and(|oldest| *oldest < ordinal)
+    }
+
+    /// Returns the lowest ordinal of which a file of the ring may have bytes.
+    pub(super) fn oldest_contents(&self) -> Option<u64> {
+        self.oldest_contents.values().min().copied()
+    }
+
+    /// See [`super::Journal::erase_below`].
+    pub(super) fn erase_below(&mut self, ordinal: u64) {
+        self.erase_below = self.erase_below.max(ordinal);
+    }
+
+    /// Returns whether the newest file has contents to erase, and the next one has none.
+    #[inline]
+    pub(super) fn must_erase_newest(&self) -> bool {
+        let is_stale = |slot| self.has_contents_below(slot, self.erase_below);
+        self.erase_below > 0
+            && self.in_use.back().is_some_and(|used| is_stale(used.slot))
+            && self.free.front().is_some_and(|slot| !is_stale(*slot))
+    }
+
+    /// Starts discarding the contents of one unused file, if they are below `erase_below`.
+    #[cold]
+    fn erase(&mut self, checkpoint_generation: u32, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.oldest_contents().is_none_or(|oldest| oldest >= self.erase_below) {
+            self.erase_below = 0;
+            return;
+        }
+
+        // The reserve must stay available meanwhile.
+        let has_spare = self.free.len() >= self.extra_reserve + 2;
+        let erasable = |&slot: &u32| match self.slots[slot as usize] {
+            _ if !self.has_contents_below(slot, self.erase_below)
+                || self.in_use.iter().any(|used| used.slot == slot) =>
+            {
+                None
+            }
+            Slot::Ready(file) if has_spare => Some((slot, file)),
+            Slot::Unprepared(file) => Some((slot, file)),
+            _ => None,
+        };
+        let Some((slot, file)) = self.oldest_contents.keys().find_map(erasable) else { return };
+
+        let mut steps = retirement_steps(&self.geometry, slot, file, checkpoint_generation);
+        steps.extend(preparation_steps(&self.geometry, slot, file, true));
+        self.submit_for_unused(Task::Erase, slot, file, steps, ids, actions);
+    }
+
+    /// Starts the archiver's next operation, unless it is the turn of a preparation.
+    #[cold]
+    fn poll_archiver(&mut self, now: Instant, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.is_preparing() || (self.has_just_archived && now >= self.prepare_retry_at && self.needs_file()) {
+            return;
+        }
+        let Some(steps) = self.archiver.poll(now, &self.geometry, ids) else { return };
+
+        let op = ids.op_for(StorageTask::Preparation);
+        self.archiving = Some(op);
+        self.has_just_archived = true;
+        actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    fn archiver_completed(&mut self, error: Option<&IoError>, actions: &mut Vec<Action>) -> Result<(), JournalError> {
+        for KeptFile { ordinal, slot, .. } in self.archiver.handle_completion(error, actions)? {
+            self.set_slot(slot, Slot::Vacant);
+            self.markers.insert(slot, ordinal);
+            self.oldest_contents.remove(&slot);
+        }
+
+        // A removal may have made room for the file that could not be prepared.
+        if error.is_none() {
+            self.prepare_retry_at = Instant::ZERO;
+        }
+        Ok(())
     }
 
     /// Starts preparing a file if only the reserve is left. The small metadata journal grows to full size eagerly,
@@ -330,28 +464,33 @@ impl Ring {
         if !self.awaits_files() {
             self.requested = 0;
         }
-        while self.extra_reserve < self.extra_reserve_wanted && self.ready() > ROTATION_FILES_MIN && self.spare() > 1 {
+        while self.extra_reserve < self.extra_reserve_wanted
+            && self.ready() + self.archiver.files() > ROTATION_FILES_MIN
+            && self.spare() > 1
+        {
             self.extra_reserve += 1;
         }
 
-        // Copying a backlog needs the space of the files that it frees.
-        if self.space != BacklogSpace::Enough && self.was_extended {
-            let demand = Demand { reserve: self.extra_reserve, batch: self.requested };
-            self.retire_above(demand, checkpoint_generation, ids, actions);
+        if self.archiver.has_work() {
+            self.poll_archiver(now, ids, actions);
         }
         if let Some(slot) = self.slot_for_copying() {
             self.retire(slot, self.file(slot), checkpoint_generation, ids, actions);
         }
 
-        if self.preparing.is_some() || now < self.prepare_retry_at {
+        if self.is_preparing() || now < self.prepare_retry_at {
             return;
         }
         if !self.needs_file() {
             // Only another attempt would show that an earlier failure no longer applies.
             self.prepare_retry_at = Instant::ZERO;
+            if self.erase_below > 0 {
+                self.erase(checkpoint_generation, ids, actions);
+            }
             return;
         }
 
+        self.has_just_archived = false;
         let (slot, file, steps) = self.start_preparation(ids);
         let op = match self.geometry.kind {
             JournalKind::Shard => ids.op_for(StorageTask::Preparation),
@@ -374,14 +513,9 @@ impl Ring {
         let demand = Demand { reserve: self.extra_reserve_wanted, batch: self.requested };
         let Some(peak) = self.demand.advance(now, delay, demand) else { return };
         self.extra_reserve = self.extra_reserve.min(peak.reserve);
-        self.retire_above(peak, checkpoint_generation, ids, actions);
-    }
 
-    /// Starts retiring one file if the ring has more than `files_max`, the backlog and `demand` require.
-    fn retire_above(&mut self, demand: Demand, checkpoint_generation: u32, ids: &mut Ids, actions: &mut Vec<Action>) {
-        let for_backlog = self.extension.max(self.backlog_files());
-        let needed = self.geometry.files_max.max(demand.batch + 2) + demand.reserve + for_backlog;
-        if self.preparing.is_some() || self.allocated() <= needed {
+        let needed = self.geometry.files_max.max(peak.batch + 2) + peak.reserve + self.extension;
+        if self.is_preparing() || self.allocated <= needed {
             return;
         }
         if let Some((slot, file)) = self.unused_file() {
@@ -392,12 +526,15 @@ impl Ring {
     /// Returns a free file whose space the backlog needs to be copied at all. Producers are refused meanwhile, so only the
     /// reserve is kept.
     fn slot_for_copying(&self) -> Option<u32> {
-        if self.space != BacklogSpace::Exhausted || self.preparing.is_some() {
+        if self.space != BacklogSpace::Exhausted || self.is_preparing() {
             return None;
         }
 
         let wants_files = self.requested > 0 || self.extra_reserve < self.extra_reserve_wanted;
-        if wants_files || self.free.len() < self.extra_reserve + 2 || self.ready() <= ROTATION_FILES_MIN {
+        if wants_files
+            || self.free.len() < self.extra_reserve + 2
+            || self.ready() + self.archiver.files() <= ROTATION_FILES_MIN
+        {
             return None;
         }
         self.free.iter().max().copied()
@@ -411,13 +548,26 @@ impl Ring {
         ids: &mut Ids,
         actions: &mut Vec<Action>,
     ) {
+        let steps = retirement_steps(&self.geometry, slot, file, checkpoint_generation);
+        self.submit_for_unused(Task::Retire, slot, file, steps, ids, actions);
+    }
+
+    /// Takes a free or unprepared file out of the ring while `steps` run.
+    fn submit_for_unused(
+        &mut self,
+        task: Task,
+        slot: u32,
+        file: FileId,
+        steps: Vec<Step>,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) {
         self.counted = self.slots();
         self.free.retain(|free| *free != slot);
-        self.slots[slot as usize] = Slot::Preparing(file);
+        self.set_slot(slot, Slot::Preparing(file));
 
-        let op = ids.op();
-        self.preparing = Some(Preparing { op, slot, file, was_open: true, task: Task::Retire });
-        let steps = retirement_steps(&self.geometry, slot, file, checkpoint_generation);
+        let op = if task == Task::Erase { ids.op_for(StorageTask::Preparation) } else { ids.op() };
+        self.preparing = Some(Preparing { op, slot, file, was_open: true, task });
         actions.push(Action::Io { op, steps: steps.into() });
     }
 
@@ -440,15 +590,10 @@ impl Ring {
         Some((slot, self.file(slot)))
     }
 
-    /// Returns the number of files that take disk space.
-    fn allocated(&self) -> usize {
-        self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing | Slot::Retired(_))).count()
-    }
-
     /// Returns the slot to prepare next, unless it is a new one. Gaps in the file count are closed first.
     fn next_unready(&self) -> Option<usize> {
         let gap = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Unprepared(_)));
-        gap.or_else(|| self.slots.iter().position(|slot| matches!(slot, Slot::Retired(_))))
+        gap.or_else(|| self.slots.iter().position(|slot| matches!(slot, Slot::Retired(_) | Slot::Vacant)))
     }
 
     /// Returns whether another file is both wanted and allowed.
@@ -464,23 +609,24 @@ impl Ring {
             return false;
         }
 
-        let is_requested = self.requested > 0 && self.ready() < self.requested + 2 + self.backlog_files();
+        let is_requested = self.requested > 0 && self.ready() < self.requested + 2;
         is_requested || (self.ready() < self.limit() && self.may_prepare())
     }
 
-    /// Returns whether a preparation, its cleanup or a retirement is in flight.
+    /// Returns whether a preparation, or any other operation of the ring, is in flight.
     pub(super) fn is_preparing(&self) -> bool {
-        self.preparing.is_some()
+        self.preparing.is_some() || self.archiving.is_some()
     }
 
     /// Returns the disk space needed to grow to the limit.
     pub(super) fn growth_bytes(&self) -> u64 {
-        (self.limit() + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
+        (self.limit() + self.extra_reserve).saturating_sub(self.allocated) as u64 * self.geometry.file_len
     }
 
     /// Like [`Self::growth_bytes`], without the files of the backlog, which has its own rule for disk space.
     pub(super) fn base_growth_bytes(&self) -> u64 {
-        (self.geometry.files_max + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
+        let files = self.allocated + self.archiver.files();
+        (self.geometry.files_max + self.extra_reserve).saturating_sub(files) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
@@ -488,13 +634,13 @@ impl Ring {
         if self.may_grow {
             return true;
         }
-        let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_) | Slot::Retired(_)));
+        let unready = self.slots.iter().find(|slot| !slot.is_counted());
         !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
     }
 
     /// Whether there are enough files to free one while the next is filled.
     fn can_rotate(&self) -> bool {
-        self.ready() >= ROTATION_FILES_MIN
+        self.ready() + self.archiver.files() >= ROTATION_FILES_MIN
     }
 
     /// Returns whether lack of disk space leaves too few files to rotate.
@@ -513,14 +659,18 @@ impl Ring {
 
     /// Returns whether lack of disk space, or a backlog at its limit, prevents preparing a needed file.
     pub(super) fn is_low_on_files(&self) -> bool {
-        let is_at_limit = || self.backlog_files() > 0 && self.ready() >= self.limit();
+        let is_at_limit = || self.archiver.files() > 0 && self.ready() >= self.limit();
         self.spare() < 2 && (self.has_failed_to_grow() || !self.may_prepare() || is_at_limit())
     }
 
-    /// Returns the time of the next preparation retry, if one is needed.
-    pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
-        let must_retry = self.is_low_on_files() && self.preparing.is_none() && self.needs_file();
-        must_retry.then_some(self.prepare_retry_at)
+    /// Returns the time at which the ring has an operation to start or to retry.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let must_retry = self.is_low_on_files() && !self.is_preparing() && self.needs_file();
+        let prepare_at = must_retry.then_some(self.prepare_retry_at);
+        if !self.archiver.has_work() || self.is_preparing() {
+            return prepare_at;
+        }
+        Instant::earliest([prepare_at, self.archiver.next_deadline()])
     }
 
     /// Marks the next slot as being prepared and returns the I/O steps.
@@ -537,13 +687,20 @@ impl Ring {
             _ => None,
         };
         let file = opened.unwrap_or_else(|| ids.file());
-        self.slots[index] = Slot::Preparing(file);
-        (slot, file, preparation_steps(&self.geometry, slot, file, opened.is_some()))
+        self.set_slot(slot, Slot::Preparing(file));
+
+        // This removal needs no sync: recovery ignores a marker beside a complete file.
+        let mut steps = preparation_steps(&self.geometry, slot, file, opened.is_some());
+        if let Some(&ordinal) = self.markers.get(&slot) {
+            steps.push(Step::RemoveFile { path: self.geometry.marker_path(slot, ordinal) });
+        }
+        (slot, file, steps)
     }
 
     pub(super) fn finish_preparation(&mut self, slot: u32) {
         let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
-        self.slots[slot as usize] = Slot::Ready(file);
+        self.markers.remove(&slot);
+        self.set_slot(slot, Slot::Ready(file));
         self.free.push_back(slot);
         self.counted = self.slots();
         self.prepare_retry_at = Instant::ZERO;
@@ -551,10 +708,11 @@ impl Ring {
 
     /// Records a failed preparation. The next attempt starts over.
     pub(super) fn abort_preparation(&mut self, slot: u32, opened: Option<FileId>) {
-        self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Unprepared);
+        let absent = if self.markers.contains_key(&slot) { Slot::Vacant } else { Slot::Missing };
+        self.set_slot(slot, opened.map_or(absent, Slot::Unprepared));
     }
 
-    /// Handles the completion of a preparation or retirement. Returns `None` for any other operation.
+    /// Handles the completion of an operation of the ring. Returns `None` for any other.
     pub(super) fn completed(
         &mut self,
         op: OpId,
@@ -562,24 +720,32 @@ impl Ring {
         ids: &mut Ids,
         actions: &mut Vec<Action>,
     ) -> Option<Result<(), JournalError>> {
+        if self.archiving.take_if(|archiving| *archiving == op).is_some() {
+            return Some(self.archiver_completed(result.as_ref().err(), actions));
+        }
+
         let preparing = self.preparing.filter(|preparing| preparing.op == op)?;
         self.preparing = None;
 
         let path = self.geometry.path(preparing.slot);
         match (preparing.task, result) {
             (Task::Prepare, Ok(_)) => self.finish_preparation(preparing.slot),
+            (Task::Erase, Ok(_)) => {
+                self.oldest_contents.remove(&preparing.slot);
+                self.finish_preparation(preparing.slot);
+            }
             (Task::Remove, Ok(_)) => {}
             (Task::Retire, Ok(_)) => {
-                self.slots[preparing.slot as usize] = Slot::Retired(preparing.file);
+                self.oldest_contents.remove(&preparing.slot);
+                self.set_slot(preparing.slot, Slot::Retired(preparing.file));
                 actions.push(Action::Mark(Mark::JournalFileRetired));
-                let message = alloc::format!("retired journal file {path}; {} files remain", self.allocated());
+                let message = alloc::format!("retired journal file {path}; {} files remain", self.allocated);
                 actions.push(Action::Log { level: LogLevel::Info, message });
             }
             (Task::Retire, Err(error)) => {
                 // The file holds nothing that is needed, and is rewritten before its next use.
-                self.slots[preparing.slot as usize] = Slot::Unprepared(preparing.file);
+                self.set_slot(preparing.slot, Slot::Unprepared(preparing.file));
                 self.demand = PeakDemand::default();
-                self.was_extended = false;
                 let message = alloc::format!("cannot retire journal file {path}: {error}; retrying later");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
@@ -588,14 +754,14 @@ impl Ring {
                 let message = alloc::format!("cannot remove partial journal file {path}: {error}");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
-            (Task::Prepare, Err(error)) if error.step == 0 || is_transient(error) => {
+            (Task::Prepare | Task::Erase, Err(error)) if error.step == 0 || is_transient(error) => {
                 let message =
                     alloc::format!("cannot add journal file {path}: {error}; continuing with {} files", self.ready());
                 actions.push(Action::Log { level: LogLevel::Warn, message });
                 self.out_of_space = true;
                 self.remove_unfinished(preparing, error.step, ids, actions);
             }
-            (Task::Prepare, Err(error)) => {
+            (Task::Prepare | Task::Erase, Err(error)) => {
                 return Some(Err(JournalError { path, context: "preparing", error: error.clone() }));
             }
         }
@@ -606,11 +772,11 @@ impl Ring {
     fn remove_unfinished(&mut self, failed: Preparing, at_step: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
         if failed.was_open {
             // Keep a pre-existing file: headers may include it in their file count.
-            self.slots[failed.slot as usize] = Slot::Unprepared(failed.file);
+            self.set_slot(failed.slot, Slot::Unprepared(failed.file));
             return;
         }
 
-        self.slots[failed.slot as usize] = Slot::Missing;
+        self.abort_preparation(failed.slot, None);
         let mut steps = Vec::new();
         if at_step > 0 {
             steps.push(Step::Close { file: failed.file });
@@ -633,10 +799,6 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
         JournalKind::Shard if is_open => geometry.block as u64,
         JournalKind::Shard => 0,
     };
-    let piece = ZERO_FILL_BYTES.min(zeroed_len as usize).max(geometry.block);
-    let mut zeros = AlignedBuf::with_capacity_and_align(piece, geometry.block.max(ALIGN));
-    zeros.pad_with_zeros_to(piece);
-    let zeros = zeros.freeze();
 
     let mut steps = Vec::new();
     if !is_open {
@@ -647,10 +809,7 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
         // The file may have a retired header, which must stay until the full length is durable.
         steps.push(Step::Sync { file });
     }
-    for offset in (0..zeroed_len).step_by(piece) {
-        let len = (zeroed_len - offset).min(piece as u64) as usize;
-        steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
-    }
+    geometry.write_zeros(file, 0..zeroed_len, &mut steps);
     steps.push(Step::Sync { file });
     steps.push(Step::SyncDir { path: geometry.dir.clone() });
     steps

@@ -16,12 +16,13 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Ids;
-use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
+use corelog_base::io::{Disk, ENOENT, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
 
+use super::archive::{Archive, parse_marker};
 use super::format::{CommitHeader, EntryHeader, FileHeader, FormatError, RetiredHeader};
 use super::reader::{CommitError, FileReader, ParsedEntry, commit_len, parse_entries};
 use super::tag::HeaderFilter;
-use super::{Geometry, JournalKind, SLOTS_MAX};
+use super::{FileSet, Geometry, JournalKind, SLOTS_MAX};
 
 /// Failure to open, scan or start a journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,8 +102,13 @@ pub struct Files {
     files: Vec<Option<OpenFile>>,
     /// Expected number of files.
     expected_count: u32,
+    /// The slots whose file is archived, each with its ordinal and an id under which the scan can open it.
+    vacant: BTreeMap<u32, (u64, FileId)>,
+    /// The paths of the other vacancy markers.
+    stale_markers: Vec<String>,
     /// See [`Self::set_backlog`].
-    backlog_ordinal: u64,
+    archive: Archive,
+    archived_files: FileSet,
     backlog_files: Vec<(u64, u32)>,
 }
 
@@ -135,14 +141,19 @@ pub struct RecoveredJournal {
     /// Slot and commit bytes of each file with valid commits, by ordinal.
     pub(super) valid_files: BTreeMap<u64, (u32, u64)>,
     pub(super) first_needed: u64,
-    /// The ordinal from which files stay in use, and the slots of those before `first_needed`, by ordinal.
-    pub(super) retained_from: u64,
+    /// The slots of the files before `first_needed` that the backlog needs, by ordinal.
     pub(super) backlog_files: BTreeMap<u64, u32>,
-    /// The ordinals of the backlog's files that are gone.
-    pub(crate) lost_backlog_files: Vec<u64>,
+    /// The backlog's files that are gone.
+    pub(crate) lost_backlog_files: FileSet,
+    /// The ordinal of the archived file of each vacant slot. Those that the scan has read are in `files`.
+    pub(super) vacant: BTreeMap<u32, u64>,
+    pub(super) stale_markers: Vec<String>,
+    pub(super) archive: Archive,
+    /// The files that the recovered spans need. The caller of the scan sets this.
+    pub(crate) needed: FileSet,
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
-    pub(super) next_ordinal: u64,
+    pub(crate) next_ordinal: u64,
     /// The highest sequence that a valid commit records as durable.
     pub marked_durable: u64,
     /// Expected file count according to the superblock and the file headers.
@@ -182,16 +193,38 @@ impl Files {
         disk.run(Step::SyncDir { path: parent.to_string() }).map_err(&context)?;
 
         let mut found = BTreeMap::new();
+        let mut markers = Vec::new();
         for entry in disk.list(&geometry.dir).map_err(&context)? {
             if let Some(slot) = slot_of(&entry.name) {
                 found.insert(slot, entry.len);
             }
+            markers.extend(parse_marker(&entry.name));
         }
 
-        let slots = found.last_key_value().map_or(0, |(&slot, _)| slot as usize + 1);
-        let files = (0..slots).map(|_| None).collect();
-        let mut this =
-            Self { geometry, files, expected_count: 0, backlog_ordinal: u64::MAX, backlog_files: Vec::new() };
+        // Only a slot's newest marker counts, and only until the next file is fully allocated.
+        markers.sort_unstable();
+        let mut vacant = BTreeMap::new();
+        let mut stale_markers = Vec::new();
+        for (slot, ordinal) in markers.into_iter().rev() {
+            if vacant.contains_key(&slot) || found.get(&slot).is_some_and(|len| *len >= geometry.file_len) {
+                stale_markers.push(geometry.marker_path(slot, ordinal));
+            } else {
+                found.remove(&slot);
+                vacant.insert(slot, (ordinal, ids.file()));
+            }
+        }
+
+        let slots = found.keys().chain(vacant.keys()).max().map_or(0, |slot| slot + 1);
+        let mut this = Self {
+            geometry,
+            files: (0..slots).map(|_| None).collect(),
+            expected_count: 0,
+            vacant,
+            stale_markers,
+            archive: Archive::default(),
+            archived_files: FileSet::default(),
+            backlog_files: Vec::new(),
+        };
         for (slot, len) in found {
             let file = ids.file();
             let path = this.geometry.path(slot);
@@ -212,11 +245,35 @@ impl Files {
         self.expected_count = expected_count.min(SLOTS_MAX);
     }
 
-    /// Sets the oldest ordinal that a checkpoint's backlog needs, and the ordinal and slot of each file that is kept only
-    /// for it. The scan does not read these files, and reports those that are lost.
-    pub(crate) fn set_backlog(&mut self, first_ordinal: u64, files: Vec<(u64, u32)>) {
-        self.backlog_ordinal = first_ordinal;
-        self.backlog_files = files;
+    /// Sets the files that are kept only for a checkpoint's backlog: the ordinal and slot of those that were in the ring, and
+    /// those that were in the `archive`. The scan does not read these files, and reports those that are lost.
+    pub(crate) fn set_backlog(&mut self, archive: Archive, mut in_ring: Vec<(u64, u32)>, mut archived: FileSet) {
+        let id = self.geometry.id;
+        let moved = in_ring.extract_if(.., |(ordinal, _)| archive.contains(id, *ordinal));
+        archived.add(&moved.map(|(ordinal, _)| (id, ordinal)).collect());
+
+        self.archive = archive;
+        self.archived_files = archived;
+        self.backlog_files = in_ring;
+    }
+
+    /// Opens the archived files that the chain from `first_needed` may pass through, in place of their slots. An older
+    /// checkpoint needs them, and so does a layout from which a change has archived files.
+    fn open_archived(&mut self, disk: &mut dyn Disk, first_needed: u64) -> Result<(), OpenError> {
+        let ordinals = self.vacant.values().map(|(ordinal, _)| *ordinal);
+        let first = ordinals.filter(|ordinal| *ordinal <= first_needed).max().unwrap_or(first_needed);
+
+        for (&slot, &(ordinal, file)) in self.vacant.iter().filter(|(_, (ordinal, _))| *ordinal >= first) {
+            if ordinal >= first_needed {
+                self.archived_files.add(&FileSet::of(self.geometry.id, ordinal..ordinal + 1));
+            }
+            match disk.run(Step::Open { file, path: self.geometry.id.archive_path(ordinal), mode: OpenMode::READ }) {
+                Ok(_) => self.files[slot as usize] = Some(OpenFile { file, len: self.geometry.file_len }),
+                Err(error) if error.errno == ENOENT => {}
+                Err(error) => return Err(OpenError::Io { context: "opening the journal", error }),
+            }
+        }
+        Ok(())
     }
 
     /// Returns the number of open files.
@@ -263,12 +320,19 @@ impl Files {
 
     /// Delivers all entries in order, starting at ordinal `first_needed` (1 without a checkpoint).
     pub fn scan(
-        self,
+        mut self,
         disk: &mut dyn Disk,
         first_needed: u64,
         deliver: &mut dyn FnMut(ScannedEntry<'_>),
     ) -> Result<RecoveredJournal, OpenError> {
         assert!(first_needed > 0, "ordinals begin at 1");
+        self.open_archived(disk, first_needed)?;
+        let vacant: BTreeMap<u32, u64> = self.vacant.iter().map(|(slot, (ordinal, _))| (*slot, *ordinal)).collect();
+
+        // The archive may have files that the ring knows nothing of, for example after the shard was discarded.
+        let after_vacant = vacant.values().max().map_or(0, |ordinal| ordinal + 1);
+        let next_ordinal = first_needed.max(after_vacant).max(self.archive.next_ordinal(self.geometry.id));
+
         let Headers { readers, uses, retired } = self.headers(disk)?;
         let checkpoint_generation = retired.values().map(|header| header.checkpoint_generation).max().unwrap_or(0);
         let mut scanner = Scanner {
@@ -284,13 +348,16 @@ impl Files {
                 retired,
                 valid_files: BTreeMap::new(),
                 first_needed,
-                retained_from: self.backlog_ordinal.min(first_needed),
+                vacant,
+                stale_markers: self.stale_markers,
+                archive: self.archive,
+                needed: FileSet::default(),
                 backlog_files: BTreeMap::new(),
-                lost_backlog_files: Vec::new(),
+                lost_backlog_files: FileSet::default(),
                 end_crc: 0,
                 end_ordinal: 0,
                 end_incarnation: 0,
-                next_ordinal: first_needed,
+                next_ordinal,
                 marked_durable: 0,
                 end: 0,
                 metadata_offset: 0,
@@ -302,6 +369,7 @@ impl Files {
                 corruption: Vec::new(),
             },
         };
+        scanner.recovered.check_archived_files(&self.archived_files);
         scanner.check_backlog_files(&self.backlog_files)?;
         scanner.run()
     }
@@ -478,17 +546,8 @@ impl Scanner<'_> {
                 continue;
             }
 
-            recovered.lost_backlog_files.push(ordinal);
-            recovered.corruption.push(Corruption {
-                path: recovered.geometry.path(slot),
-                bytes: 0..file_len,
-                sequences: 0..0,
-                lost: Vec::new(),
-                complete: false,
-                reason: String::from(
-                    "file of the backlog is missing, truncated or replaced (put it back if it was moved)",
-                ),
-            });
+            recovered
+                .report_lost(recovered.geometry.path(slot), FileSet::of(recovered.geometry.id, ordinal..ordinal + 1));
         }
         Ok(())
     }
@@ -522,7 +581,7 @@ impl Scanner<'_> {
                 // A file that no header counts may come from an interrupted preparation.
                 None => slot < slots,
             };
-            if is_whole || !is_needed || recovered.retired.contains_key(&slot) {
+            if is_whole || !is_needed || recovered.retired.contains_key(&slot) || recovered.vacant.contains_key(&slot) {
                 continue;
             }
 
@@ -713,7 +772,9 @@ impl Scanner<'_> {
             let Some(reader) = reader else { continue };
 
             // The backlog may be far larger than the rest, and precedes the checkpoint.
-            if self.recovered.backlog_files.values().any(|retained| *retained == slot) {
+            let is_archived =
+                self.recovered.vacant.get(&slot).is_some_and(|ordinal| *ordinal < self.recovered.first_needed);
+            if is_archived || self.recovered.backlog_files.values().any(|retained| *retained == slot) {
                 continue;
             }
 
@@ -878,6 +939,26 @@ impl RecoveredJournal {
     /// Returns whether a file has a valid header with this ordinal.
     pub fn contains_ordinal(&self, ordinal: u64) -> bool {
         self.uses.contains_key(&ordinal)
+    }
+
+    /// Reports those of the `expected` files that the archive lacks.
+    fn check_archived_files(&mut self, expected: &FileSet) {
+        for (journal, ordinals) in expected.without(&self.archive.available(expected)).ranges() {
+            self.report_lost(journal.archive_path(ordinals.start), FileSet::of(journal, ordinals));
+        }
+    }
+
+    /// Reports the loss of consecutive `files` of the backlog, the first of which had `path`.
+    fn report_lost(&mut self, path: String, files: FileSet) {
+        let mut reason =
+            String::from("file of the backlog is missing, truncated or replaced (put it back if it was moved)");
+        if files.len() > 1 {
+            reason += &format!(", and so are the next {}", files.len() - 1);
+        }
+
+        let bytes = 0..self.geometry.file_len;
+        self.corruption.push(Corruption { path, bytes, sequences: 0..0, lost: Vec::new(), complete: false, reason });
+        self.lost_backlog_files.add(&files);
     }
 
     /// Returns the highest file count recorded anywhere.

@@ -11,7 +11,7 @@ use super::extent::{Content, batch_checksum};
 use super::format::{BATCH_PREFIX_LEN, CommitHeader};
 use super::reader::{commit_len, parse_entries};
 use super::tag::HeaderFilter;
-use super::{EntryHeader, Extent, Geometry};
+use super::{EntryHeader, Extent, Geometry, JournalFile};
 
 /// The size of a read, unless a commit is larger or a read has failed.
 const READ_BYTES: u64 = 2 << 20;
@@ -31,7 +31,7 @@ pub(crate) struct EntrySearch {
     geometry: Geometry,
     filter: HeaderFilter,
     /// The files that remain, starting with the current one.
-    ordinals: BTreeSet<u64>,
+    files: BTreeSet<JournalFile>,
     /// The offset of the next block that may start a commit, and the bytes that must be read there.
     offset: u64,
     needed: u64,
@@ -40,21 +40,21 @@ pub(crate) struct EntrySearch {
 }
 
 impl EntrySearch {
-    pub(crate) fn new(geometry: &Geometry, ordinals: BTreeSet<u64>) -> Self {
+    pub(crate) fn new(geometry: &Geometry, files: BTreeSet<JournalFile>) -> Self {
         let block = geometry.block as u64;
         let filter = HeaderFilter::default();
-        Self { block, geometry: geometry.clone(), filter, ordinals, offset: block, needed: block, failed_end: 0 }
+        Self { block, geometry: geometry.clone(), filter, files, offset: block, needed: block, failed_end: 0 }
     }
 
-    /// Returns the ordinal of the file and the bytes to read next, or `None` at the end.
-    pub(crate) fn next_read(&self) -> Option<(u64, Range<u64>)> {
+    /// Returns the file and the bytes to read next, or `None` at the end.
+    pub(crate) fn next_read(&self) -> Option<(JournalFile, Range<u64>)> {
         let len = if self.offset < self.failed_end { self.needed } else { self.needed.max(READ_BYTES) };
-        Some((*self.ordinals.first()?, self.offset..self.geometry.file_len.min(self.offset + len)))
+        Some((*self.files.first()?, self.offset..self.geometry.file_len.min(self.offset + len)))
     }
 
     /// Continues with the next file.
     pub(crate) fn skip_file(&mut self) {
-        self.ordinals.pop_first();
+        self.files.pop_first();
         self.filter = HeaderFilter::default();
         self.offset = self.block;
         self.needed = self.block;
@@ -63,7 +63,7 @@ impl EntrySearch {
 
     /// Takes the bytes of [`Self::next_read`], or `None` if that has failed. Returns the entries of their whole commits.
     pub(crate) fn handle_read(&mut self, data: Option<&[u8]>) -> Vec<FoundEntry> {
-        let (ordinal, range) = self.next_read().expect("a read was requested");
+        let ((_, ordinal), range) = self.next_read().expect("a read was requested");
         let mut found = Vec::new();
         match data.filter(|data| data.len() as u64 == range.end - range.start) {
             Some(data) => self.parse(ordinal, data, &mut found),

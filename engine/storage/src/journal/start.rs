@@ -7,14 +7,16 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use corelog_base::ids::Ids;
-use corelog_base::io::{Disk, EWOULDBLOCK, FileId, Step, is_full};
+use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, Step, is_full};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
-use super::JournalKind;
+use super::archive::creation_steps;
+use super::archiver::Archiver;
 use super::ring::{FileUse, Ring, Slot};
 use super::scan::{OpenError, OpenFile, RecoveredJournal};
 use super::writer::{Journal, StartState};
+use super::{FileSet, JournalKind};
 
 impl Journal {
     /// Starts a new incarnation in a fresh file, preparing files until one is free and one is in reserve.
@@ -30,8 +32,13 @@ impl Journal {
 
         let in_use = recovered.select_files_in_use(disk)?;
         let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
-        let backlog = recovered.retained_from..recovered.first_needed;
-        let mut ring = Ring::new(recovered.geometry.clone(), recovered.slots(), in_use, backlog);
+        recovered.tidy_vacant_slots(disk).map_err(OpenError::io("starting the journal"))?;
+
+        let archiver = Archiver::new(recovered.archive.clone(), recovered.geometry.id, recovered.needed.clone());
+        let slots = recovered.slots(&in_use);
+        let markers = recovered.vacant.clone();
+        let mut ring = Ring::new(recovered.geometry.clone(), slots, markers, in_use, recovered.first_needed, archiver);
+        ring.reclaim(end_ordinal, recovered.next_ordinal);
         let kind = recovered.geometry.kind;
 
         // Recreate missing files, or the next start would report them again.
@@ -92,10 +99,36 @@ impl RecoveredJournal {
         Ok(())
     }
 
-    /// Returns the open file with `ordinal`, unless it was recycled or lost.
-    pub(crate) fn file_of(&self, ordinal: u64) -> Option<FileId> {
-        let slot = self.backlog_files.get(&ordinal).or_else(|| Some(&self.valid_files.get(&ordinal)?.0))?;
-        self.files[*slot as usize].map(|open| open.file)
+    /// Claims the archived files that the recovered state needs.
+    pub(crate) fn claim(&self) {
+        let replay_ordinal = self.first_needed.min(self.anchor_ordinal().unwrap_or(u64::MAX));
+        self.archive.set_claim(self.geometry.id, &self.needed, replay_ordinal);
+    }
+
+    /// Archives those of the `needed` files that are in the ring, after [`Self::make_durable`]. A later scan has the same result.
+    pub(crate) fn archive(&self, disk: &mut dyn Disk, needed: &FileSet, ids: &mut Ids) -> Result<(), IoError> {
+        let id = self.geometry.id;
+        let mut files = self.backlog_files.clone();
+        files.extend(self.valid_files.iter().map(|(ordinal, (slot, _))| (*ordinal, *slot)));
+        files.retain(|ordinal, slot| needed.contains(id, *ordinal) && !self.vacant.contains_key(slot));
+        if files.is_empty() {
+            return Ok(());
+        }
+
+        let mut steps = creation_steps(id.log_dir);
+        self.geometry.archive_steps(&Vec::from_iter(files), ids, &mut steps);
+        steps.into_iter().try_for_each(|step| disk.run(step).map(drop))
+    }
+
+    /// Closes the archived files that the scan has read, and removes the markers of the slots that have a file again.
+    fn tidy_vacant_slots(&self, disk: &mut dyn Disk) -> Result<(), IoError> {
+        for open in self.vacant.keys().filter_map(|slot| self.files[*slot as usize]) {
+            disk.run(Step::Close { file: open.file })?;
+        }
+        for path in &self.stale_markers {
+            disk.run(Step::RemoveFile { path: path.clone() })?;
+        }
+        Ok(())
     }
 
     /// Closes the files of a journal that will not be written any more.
@@ -119,6 +152,13 @@ impl RecoveredJournal {
             let is_reachable = ordinal >= self.first_needed || anchor.is_some_and(|anchor| ordinal > anchor);
             if Some(ordinal) == anchor {
                 in_use.entry(ordinal).or_insert((used.slot, 0));
+            } else if is_reachable && self.vacant.contains_key(&used.slot) && !in_use.contains_key(&ordinal) {
+                // An archived file is immutable. No scan opens it once its marker names no file.
+                let from = self.geometry.marker_path(used.slot, ordinal);
+                let to = self.geometry.marker_path(used.slot, 0);
+                for step in [Step::Rename { from, to }, Step::SyncDir { path: self.geometry.dir.clone() }] {
+                    disk.run(step).map_err(OpenError::io("starting the journal"))?;
+                }
             } else if is_reachable && !in_use.contains_key(&ordinal) {
                 let open = self.files[used.slot as usize].expect("a header was read from an open file");
                 self.wipe_header(disk, open.file)?;
@@ -138,10 +178,12 @@ impl RecoveredJournal {
         below.or_else(|| self.uses.first_key_value()).map(|(&ordinal, _)| ordinal)
     }
 
-    /// Returns the number of consecutive full-length or retired files from slot 0.
+    /// Returns the number of consecutive full-length, retired or archived files from slot 0.
     fn complete_files(&self) -> u32 {
         let is_complete = |(slot, open): &(u32, &Option<OpenFile>)| {
-            open.is_some_and(|open| open.len >= self.geometry.file_len) || self.retired.contains_key(slot)
+            open.is_some_and(|open| open.len >= self.geometry.file_len)
+                || self.retired.contains_key(slot)
+                || self.vacant.contains_key(slot)
         };
         (0u32..).zip(&self.files).take_while(is_complete).count() as u32
     }
@@ -158,7 +200,7 @@ impl RecoveredJournal {
     }
 
     /// Classifies the files. One that has been used must have been fully prepared.
-    fn slots(&self) -> Vec<Slot> {
+    fn slots(&self, in_use: &VecDeque<FileUse>) -> Vec<Slot> {
         let prepared = |slot: u32| {
             let long = self.files[slot as usize].is_some_and(|open| open.len >= self.geometry.file_len);
             let counted = self.valid_files.values().any(|&(counted, _)| counted == slot);
@@ -171,6 +213,13 @@ impl RecoveredJournal {
         let mut slots = Vec::with_capacity(self.files.len());
         for (slot, open) in (0u32..).zip(&self.files) {
             slots.push(match *open {
+                _ if self.vacant.contains_key(&slot) => {
+                    if in_use.iter().any(|used| used.slot == slot) {
+                        Slot::Leaving
+                    } else {
+                        Slot::Vacant
+                    }
+                }
                 None => Slot::Missing,
                 Some(OpenFile { file, len }) if is_retired(slot, len) => Slot::Retired(file),
                 Some(OpenFile { file, .. }) if prepared(slot) => Slot::Ready(file),

@@ -8,6 +8,7 @@
 //! commit's location is fixed when it is opened, so `append` can return the entry's sequence and file.
 
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,7 +23,8 @@ use super::format::{
 };
 use super::ring::{BacklogSpace, Ring};
 use super::{
-    CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, JournalId, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX,
+    CLOSE_AFTER, COMMIT_BYTES_MAX, FileSet, Geometry, JournalError, JournalFile, JournalId, LINGER,
+    UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX,
 };
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
@@ -152,6 +154,10 @@ pub struct Journal {
     /// The sequence of the next commit that is opened.
     next_sequence: u64,
     next_ordinal: u64,
+    /// The first ordinal of this incarnation.
+    first_ordinal: u64,
+    /// Whether the newest file is to be ended as soon as there is another.
+    is_ending_file: bool,
     /// The checksum field of the commit that was submitted last.
     predecessor: u32,
     /// End of the last sealed commit. `None` if the next commit starts a file.
@@ -205,6 +211,8 @@ impl Journal {
             previous_end: start.end,
             next_sequence: start.end + 1,
             next_ordinal: start.next_ordinal,
+            first_ordinal: start.next_ordinal,
+            is_ending_file: false,
             predecessor: start.end_crc,
             position: None,
             sealed: VecDeque::new(),
@@ -286,7 +294,7 @@ impl Journal {
 
     /// Returns the ordinal of the oldest file in use, apart from those of the backlog.
     pub fn oldest_ordinal(&self) -> Option<u64> {
-        self.ring.replay_files().next().map(|used| used.ordinal)
+        self.ring.in_use().front().map(|used| used.ordinal)
     }
 
     /// Returns the ordinal at which recovery would start its scan.
@@ -294,44 +302,88 @@ impl Journal {
         self.ring.released_below()
     }
 
-    /// Returns the ordinal from which files are kept, for recovery or for the backlog.
-    pub(crate) fn retained_ordinal(&self) -> u64 {
-        self.ring.retained_from()
-    }
-
-    /// Returns the number of files that are kept only for the backlog.
+    /// Returns the number of files that are kept only for the backlog. Other shards may need them too.
+    #[inline]
     pub(crate) fn backlog_files(&self) -> usize {
-        self.ring.backlog_files()
+        self.ring.archiver.files()
     }
 
-    /// Returns the number of released files from `ordinal` on that are still in use.
+    /// Like [`Self::backlog_files`], for those of this journal from `ordinal` on.
     pub(crate) fn backlog_files_from(&self, ordinal: u64) -> usize {
-        self.ring.backlog_files_from(ordinal)
+        self.ring.archiver.own_files_from(ordinal, self.replay_ordinal())
     }
 
-    /// Returns the ordinal and slot of each file in use with an ordinal in `ordinals`.
-    pub(crate) fn slots_of(&self, ordinals: core::ops::Range<u64>) -> Vec<(u64, u32)> {
-        let files = self.ring.in_use().iter().filter(|used| ordinals.contains(&used.ordinal));
-        files.map(|used| (used.ordinal, used.slot)).collect()
+    /// Returns whether an offline replica keeps the files of `journal`, so that copying their records frees no space.
+    pub fn is_held(&self, journal: JournalId) -> bool {
+        self.ring.archiver.archive.is_held(journal)
     }
 
-    /// Returns whether the file with `ordinal` was neither recycled nor lost.
-    pub(crate) fn has_file(&self, ordinal: u64) -> bool {
-        self.ring.slot_of(ordinal).is_some()
+    /// Returns the slot of a file while it is in this journal's ring. It loses that name shortly before this returns `None`.
+    pub(crate) fn slot_of(&self, (journal, ordinal): JournalFile) -> Option<u32> {
+        if journal != self.id() {
+            return None;
+        }
+        self.ring.files().find(|(found, _)| *found == ordinal).map(|(_, slot)| slot)
     }
 
-    /// Returns the path of the file with `ordinal`, unless it was recycled or lost.
-    pub(crate) fn path_of(&self, ordinal: u64) -> Option<alloc::string::String> {
-        Some(self.geometry().path(self.ring.slot_of(ordinal)?))
+    /// Returns whether a file was neither recycled, removed nor lost.
+    pub(crate) fn has_file(&self, file: JournalFile) -> bool {
+        self.slot_of(file).is_some() || self.ring.archiver.archive.contains(file.0, file.1)
     }
 
-    /// Returns whether new commits go to a later file than the one with `ordinal`.
-    pub(crate) fn is_file_complete(&self, ordinal: u64) -> bool {
-        Some(ordinal) < self.newest_ordinal()
+    /// Returns the path of a file, unless it was recycled, removed or lost. See [`Self::slot_of`].
+    pub(crate) fn path_of(&self, file: JournalFile) -> Option<String> {
+        match self.slot_of(file) {
+            Some(slot) => Some(self.geometry.path(slot)),
+            None => self.has_file(file).then(|| file.0.archive_path(file.1)),
+        }
     }
 
-    /// Lets the ring grow by `files` beyond `files_max`, for the backlog. Unless there is enough `space`, it retires free files
-    /// without waiting for [`Self::shrink`].
+    /// Returns whether a file gets no further commits.
+    pub(crate) fn is_file_complete(&self, (journal, ordinal): JournalFile) -> bool {
+        journal != self.id() || Some(ordinal) < self.newest_ordinal()
+    }
+
+    /// Returns whether the ring has no file up to `ordinal` in use, so that other shards can read those that are needed.
+    pub(crate) fn has_archived(&self, ordinal: u64) -> bool {
+        self.ring.files().next().is_none_or(|(oldest, _)| oldest > ordinal)
+    }
+
+    /// Returns whether the last attempt to archive a file has failed.
+    pub(crate) fn has_failed_to_archive(&self) -> bool {
+        self.ring.archiver.has_failed()
+    }
+
+    /// Has a commit written to the next file as soon as one is free, so that a checkpoint can release the newest.
+    pub(crate) fn end_file(&mut self) {
+        self.is_ending_file = true;
+    }
+
+    /// Discards the bytes that were written under a lower ordinal, or before this incarnation, from each file of the ring once it
+    /// is free. Ends the newest file if it has any, even from an earlier use. A later checkpoint must then release that.
+    ///
+    /// The reserve file is not erased, so this needs the disk space for a second free file.
+    pub fn erase_below(&mut self, ordinal: u64) {
+        assert!(ordinal <= self.next_ordinal, "cannot erase a future ordinal");
+        self.ring.erase_below(ordinal);
+    }
+
+    /// Returns the ordinal below which no bytes of this journal remain on disk, in its ring or in the archive. It is 0 while any
+    /// from before this incarnation may remain, including the archived files of earlier layouts.
+    pub fn erased_below(&self) -> u64 {
+        let mut oldest = self.ring.oldest_contents().unwrap_or(self.next_ordinal);
+        for (journal, ordinals) in self.ring.archiver.archive.files().ranges() {
+            if journal.generation < self.id().generation {
+                return 0;
+            }
+            if journal == self.id() {
+                oldest = oldest.min(ordinals.start);
+            }
+        }
+        if oldest < self.first_ordinal { 0 } else { oldest }
+    }
+
+    /// Lets the ring grow by `files` beyond `files_max`, and replace the files that it archives, if there is enough `space`.
     pub(crate) fn set_extension(&mut self, files: usize, space: BacklogSpace) {
         self.ring.set_extension(files, space);
     }
@@ -367,7 +419,7 @@ impl Journal {
     /// Returns the number of files in use, apart from those of the backlog.
     #[inline]
     pub fn files_in_use(&self) -> usize {
-        self.ring.in_use().len() - self.ring.backlog_files()
+        self.ring.in_use().len()
     }
 
     /// Returns the number of free files.
@@ -377,7 +429,7 @@ impl Journal {
 
     /// Returns the on-disk size of all sealed commits in those files.
     pub fn bytes_in_use(&self) -> u64 {
-        self.ring.replay_files().map(|used| used.bytes).sum()
+        self.ring.in_use().iter().map(|used| used.bytes).sum()
     }
 
     /// Returns the name by which spans refer to this journal.
@@ -417,7 +469,7 @@ impl Journal {
         self.ring.prepared_bytes()
     }
 
-    /// Returns whether a file is being prepared, removed or retired.
+    /// Returns whether a file is being prepared, archived, removed or retired.
     #[inline]
     pub(crate) fn is_preparing(&self) -> bool {
         self.ring.is_preparing()
@@ -636,6 +688,7 @@ impl Journal {
             _ => {
                 let ordinal = self.next_ordinal;
                 self.next_ordinal += 1;
+                self.is_ending_file = false;
                 Position { ordinal, slot: self.ring.begin(ordinal), offset: self.geometry.block as u64 }
             }
         };
@@ -685,6 +738,13 @@ impl Journal {
         // Even with nothing to write: producers may be blocked waiting for a file.
         if !self.closed {
             self.ring.prepare_ahead(now, self.checkpoint_generation, ids, actions);
+            if (self.is_ending_file || self.ring.must_erase_newest()) && self.ring.has_free(1) {
+                self.roll_file();
+                self.open_closing();
+
+                // Its place reaches the last block, so it must take no entries.
+                self.seal_open_commit();
+            }
         }
 
         while self.writes.len() < self.geometry.depth {
@@ -881,7 +941,7 @@ impl Journal {
         }
 
         assert!(self.durable <= self.written && self.written < self.next_sequence, "the sequences stay in order");
-        self.ring.reclaim(self.durable_ordinal);
+        self.ring.reclaim(self.durable_ordinal, self.first_ordinal);
     }
 
     /// Submits a sync if the written prefix contains a commit awaiting durability, or too many unsynced commits.
@@ -936,22 +996,22 @@ impl Journal {
     /// Releases the files below `ordinal`. Call once the checkpoint covering them is durable. They are recycled when a
     /// later file holds a durable commit.
     pub fn release(&mut self, ordinal: u64) {
-        self.release_except_backlog(ordinal, ordinal);
-    }
-
-    /// Like [`Self::release`], but keeps the files from `backlog_ordinal` on for reading.
-    pub(crate) fn release_except_backlog(&mut self, ordinal: u64, backlog_ordinal: u64) {
         assert!(ordinal <= self.next_ordinal, "cannot release a future ordinal");
-        self.ring.release(ordinal, backlog_ordinal);
-        self.ring.reclaim(self.durable_ordinal);
+        self.ring.release(ordinal, self.durable_ordinal);
+        self.ring.reclaim(self.durable_ordinal, self.first_ordinal);
     }
 
-    /// Frees the released files with these sorted ordinals, which the durable checkpoint's backlog does not need.
-    pub(crate) fn free_unused(&mut self, ordinals: &[u64]) {
-        // The file with the last durable commit is left to a later checkpoint.
-        for &ordinal in ordinals.iter().take_while(|ordinal| **ordinal < self.durable_ordinal) {
-            self.ring.free_unused(ordinal);
-        }
+    /// Keeps the `needed` files for a checkpoint whose replay starts at `first_ordinal`, beyond its [`Self::release`]. Returns the
+    /// ordinal and slot of the earlier ones that are in the ring, and those that are archived.
+    pub(crate) fn begin_checkpoint(&mut self, first_ordinal: u64, needed: &FileSet) -> (Vec<(u64, u32)>, FileSet) {
+        self.ring.archiver.begin_checkpoint(needed);
+        let is_kept = |&(ordinal, _): &(u64, u32)| ordinal < first_ordinal && needed.contains(self.id(), ordinal);
+        (self.ring.files().filter(is_kept).collect(), self.ring.archiver.archive.available(needed))
+    }
+
+    /// Keeps the archived `files` of a log that was taken over, until a checkpoint that begins later does not need them.
+    pub(crate) fn claim(&mut self, files: &FileSet) {
+        self.ring.archiver.claim(files);
     }
 
     /// Records a durable checkpoint or snapshot generation in future commits. Call before [`Self::release`], so that
@@ -968,7 +1028,7 @@ impl Journal {
 
     /// Returns when [`Self::close_if_idle`] or [`Self::submit_pending`] must next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
+        let prepare = if self.failed || self.closed { None } else { self.ring.next_deadline() };
         // An in-flight write triggers the next submission when it completes.
         let linger = match &self.open {
             Some(open) if self.writes.is_empty() => open.linger_deadline,
@@ -1018,10 +1078,15 @@ impl Journal {
     }
 
     fn write_closing(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        self.open_closing();
+        self.submit_pending(now, metadata_offset, ids, actions);
+    }
+
+    #[cold]
+    fn open_closing(&mut self) {
         // Each file keeps its last block for this.
         let place = self.place(self.geometry.block as u64, 0);
         self.open_commit(place, 0, 0);
         self.open.as_mut().expect("a commit was just opened").durable = true;
-        self.submit_pending(now, metadata_offset, ids, actions);
     }
 }

@@ -13,7 +13,7 @@ use corelog_base::types::Offset;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::journal::extent::Content;
-use crate::journal::{Extent, JournalId};
+use crate::journal::{Extent, FileSet, JournalId};
 
 /// A deferred write to a segment file. All positions are bytes in that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -91,6 +91,11 @@ impl Span {
     }
 }
 
+/// Returns the journal files that `spans` may need.
+pub(crate) fn files_of<'a>(spans: impl IntoIterator<Item = &'a Span>) -> FileSet {
+    spans.into_iter().map(|span| (span.journal, span.ordinals())).collect()
+}
+
 /// The point up to which a log is durable in its segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrittenPoint {
@@ -146,11 +151,6 @@ impl Backlog {
     #[inline]
     pub fn spans(&self) -> &VecDeque<Span> {
         &self.spans
-    }
-
-    /// Returns the ordinal of the oldest journal file that is needed.
-    pub(crate) fn first_ordinal(&self) -> Option<u64> {
-        self.spans.front().map(|span| span.first_ordinal)
     }
 
     /// Returns whether a segment with a base offset below `end` has a span.
@@ -262,7 +262,7 @@ mod tests {
         }
 
         backlog.drop_written(1);
-        assert_eq!(backlog.first_ordinal(), Some(4));
+        assert_eq!(backlog.spans()[0].first_ordinal, 4);
     }
 
     #[test]

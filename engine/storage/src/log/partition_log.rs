@@ -20,8 +20,9 @@ use corelog_metadata::remote::RemoteLog;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
+use crate::journal::{Extent, JournalId};
 use crate::log::aborted::{self, AbortedTransaction};
-use crate::log::backlog::{Backlog, WrittenPoint};
+use crate::log::backlog::{Backlog, Span, WrittenPoint};
 use crate::log::compaction_state::CompactionState;
 use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
@@ -817,6 +818,40 @@ impl PartitionLog {
     /// Iterates over the batches that recovery would replay from the journal.
     pub fn unflushed(&self) -> impl Iterator<Item = &Batch> {
         self.tail.batches().range(self.tail.find(self.flushed.offset)..)
+    }
+
+    /// Returns the encoded extents of the batches that overlap `plan`, and the ordinal of their oldest journal file.
+    pub(crate) fn extent_list(&self, plan: &WriteBackPlan) -> (Vec<u8>, u64) {
+        let mut extents = Vec::new();
+        let mut first_ordinal = u64::MAX;
+        for batch in self.unflushed().take_while(|batch| batch.segment == plan.segment && batch.position < plan.to) {
+            self.tail.list_extents(batch, &mut extents);
+            first_ordinal = first_ordinal.min(batch.ordinal);
+        }
+        (Extent::encode_list(&extents), first_ordinal)
+    }
+
+    /// Returns the span, without files, that defers `plan`. Its [`Self::extent_list`] is at `list` in `journal`.
+    pub(crate) fn span_of(&self, plan: &WriteBackPlan, journal: JournalId, first_ordinal: u64, list: Extent) -> Span {
+        let narrow = |position: u64| u32::try_from(position).expect("a segment is shorter than 4 GiB");
+        Span {
+            segment: plan.segment,
+            offset: self.flushed.offset,
+            start: narrow(self.flushed.offset_position),
+            end: narrow(plan.seal.unwrap_or(plan.after.offset_position)),
+            from: narrow(plan.from),
+            to: narrow(plan.to),
+            seals: plan.seal.is_some(),
+            has_snapshot: false,
+            has_indexes: false,
+            level: 0,
+            mirror: (0, 0),
+            journal,
+            first_ordinal: first_ordinal.min(list.ordinal),
+            list,
+            files_len: 0,
+            files_checksum: 0,
+        }
     }
 
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.

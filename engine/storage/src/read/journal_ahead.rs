@@ -11,7 +11,7 @@ use corelog_base::io::{FileId, OpId, OpenMode, Step, StorageTask};
 use corelog_base::types::{Instant, Micros};
 
 use crate::backlog::read::MergedRead;
-use crate::journal::Journal;
+use crate::journal::{Journal, JournalId};
 use crate::submit::Io;
 
 const CELL_BYTES: u64 = 32 << 10;
@@ -44,11 +44,14 @@ impl Region {
     }
 }
 
-/// The recently read regions of a shard's journal, which are numbered consecutively across its files.
+/// A journal and one of its regions, which are numbered consecutively across its files.
+type RegionId = (JournalId, u64);
+
+/// The regions that a shard has read recently.
 #[derive(Debug, Default)]
 pub(super) struct JournalReadAhead {
-    regions: BTreeMap<u64, Region>,
-    queued: VecDeque<u64>,
+    regions: BTreeMap<RegionId, Region>,
+    queued: VecDeque<RegionId>,
     in_flight: BTreeMap<OpId, FileId>,
     /// The most regions ahead of one run.
     window: u64,
@@ -83,7 +86,7 @@ impl JournalReadAhead {
         }
 
         for cell in read.range.start / CELL_BYTES..read.range.end.div_ceil(CELL_BYTES) {
-            let number = read.ordinal * regions_per_file(journal) + cell / REGION_CELLS;
+            let number = (read.file.0, read.file.1 * regions_per_file(journal) + cell / REGION_CELLS);
             let region = self.regions.entry(number).or_default();
             let was_dense = region.is_dense();
             self.unused -= usize::from(region.is_unused());
@@ -106,11 +109,11 @@ impl JournalReadAhead {
     }
 
     /// Queues the regions after the run that ends with region `last`.
-    fn queue_after(&mut self, now: Instant, last: u64) {
-        let is_dense = |number: &u64| self.regions.get(number).is_some_and(Region::is_dense);
+    fn queue_after(&mut self, now: Instant, (id, last): RegionId) {
+        let is_dense = |number: &u64| self.regions.get(&(id, *number)).is_some_and(Region::is_dense);
         let run = (last.saturating_sub(self.window)..last).rev().take_while(is_dense).count() as u64;
 
-        for number in last + 1..=last + run {
+        for number in (last + 1..=last + run).map(|number| (id, number)) {
             let region = self.regions.entry(number).or_default();
             if !region.is_requested && self.unused.max(self.queued.len()) < self.unused_max {
                 region.is_requested = true;
@@ -130,10 +133,10 @@ impl JournalReadAhead {
     }
 
     /// Reads a region, only to discard the bytes. Unlike advice to the kernel, a read reports when the device is done.
-    fn start(&mut self, number: u64, journal: &Journal, io: &mut Io<'_>) {
+    fn start(&mut self, (id, number): RegionId, journal: &Journal, io: &mut Io<'_>) {
         let ordinal = number / regions_per_file(journal);
-        if journal.is_file_complete(ordinal)
-            && let Some(path) = journal.path_of(ordinal)
+        if journal.is_file_complete((id, ordinal))
+            && let Some(path) = journal.path_of((id, ordinal))
         {
             let file = io.ids.file();
             let offset = number % regions_per_file(journal) * REGION_BYTES;

@@ -12,6 +12,7 @@ use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, ClusterId};
 
+use super::backlog::{list_archive, remove_dead_files};
 use super::layout::{Layout, check_other_layouts, remove_other_layouts};
 use super::log_dirs::{LogDirStates, check_topics_age, mark_topics};
 use super::moves::{complete_moves, refill, restart_moves};
@@ -173,6 +174,7 @@ impl DataDirectory {
         seed: u64,
     ) -> Result<Vec<(ShardTopology, LogStore)>, StartError> {
         assert!(recovery.incarnation > 0, "the incarnation has begun");
+        list_archive(recovery, &self.dirs, &self.offline.state, self.superblock.contents())?;
         self.settle_layout(recovery, config, image, &mut ids)?;
         self.publish_offline_dirs(recovery, config);
 
@@ -183,6 +185,10 @@ impl DataDirectory {
         if recovery.has_stale_shard {
             self.superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
         }
+
+        // On a full disk, the journals may need this space to start.
+        shards.iter().for_each(|shard| shard.journal.claim());
+        remove_dead_files(recovery).map_err(start_error)?;
 
         let builder = StoreBuilder {
             config,
@@ -251,6 +257,11 @@ impl DataDirectory {
             self.change_layout(recovery, config, image, ids)?;
         }
 
+        // The first change may have had to copy a backlog out of the drained directories.
+        if self.layout.drained_dirs != self.dirs.drained {
+            self.change_layout(recovery, config, image, ids)?;
+        }
+
         self.replacements = self.dirs.replacements(config, !self.offline.current.is_empty());
         if !self.replacements.is_empty() {
             self.dirs.initialize_replacements(recovery, self.replacements, self.superblock.contents())?;
@@ -276,7 +287,7 @@ impl DataDirectory {
             drained_dirs: self.dirs.drained,
         };
         let change = LayoutChange { old, new, dirs: &self.dirs, offline: &mut self.offline, image, config };
-        change.run(recovery, core::mem::take(&mut self.files), &mut self.superblock)?;
+        let new = change.run(recovery, core::mem::take(&mut self.files), &mut self.superblock)?;
 
         self.layout = new;
         self.files = open_shards(recovery, new, &self.superblock, config, ids)?;

@@ -15,6 +15,7 @@ use super::log_dirs::LogDirStates;
 use super::offline::{OfflineReplicas, remove_other_offline_states};
 use super::{Recovery, StartError, run_chain, start_error};
 use crate::journal::JournalId;
+use crate::journal::archive::parse_marker;
 use crate::journal::format::FileHeader;
 use crate::offline::HeldLayout;
 use crate::paths;
@@ -124,7 +125,9 @@ pub(super) fn check_other_layouts(
             Err(error) if error.errno == ENOENT => None,
             Err(error) => return Err(start_error(error)),
         };
-        if header.is_some_and(|header| header.directory == superblock.directory_tag()) {
+        let has_archived =
+            recovery.disk.list(&dir).map_err(start_error)?.iter().any(|it| parse_marker(&it.name).is_some());
+        if has_archived || header.is_some_and(|header| header.directory == superblock.directory_tag()) {
             return Err(start_error(format!(
                 "superblock is older than shard directory {dir} (partial restore?); restore the entire \
                      data directory from one backup"

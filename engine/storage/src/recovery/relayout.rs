@@ -1,6 +1,7 @@
 //! Changing the shard count or the log directories in use, at startup.
 //!
-//! The old shards are recovered and their journals flushed to the segments. Each new shard then gets a checkpoint and a
+//! The old shards are recovered and their logs flushed. The journal files of the backlog are archived, not copied.
+//! Each new shard then gets a checkpoint and a
 //! preallocated journal file in a directory of the next layout generation. One superblock write commits the change,
 //! after which the old directories are removed.
 //!
@@ -8,29 +9,31 @@
 //! write itself. A crash therefore leaves one complete layout, and the next start removes the other.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::{IoError, LogLevel, Step, is_full};
+use corelog_base::io::{IoError, LogLevel, is_full};
 use corelog_base::types::{METADATA_SHARD, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_wire::ids::TopicId;
 
-use super::flush::{flush, rollback};
+use super::backlog::{NewShards, list_archive};
+use super::flush::{ListFiles, flush};
 use super::layout::{Layout, remove_other_layouts};
 use super::log_dirs::LogDirStates;
 use super::offline::{OfflineReplicas, write_offline_state};
 use super::partition_dirs::UnclaimedDirs;
 use super::repair::Scope;
 use super::replay::Replay;
+use super::restore::report_lost_backlog;
 use super::shard_files::{RecoveredShard, ShardFiles, open_old_shards, prepare_shard, read_shards};
-use super::{Recovery, StartError, run_chain, start_error};
+use super::{Recovery, StartError, start_error};
 use crate::PartitionId;
-use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::journal::RecoveredJournal;
+use crate::log::backlog::files_of;
 use crate::log::partition_log::PartitionLog;
 use crate::log_dirs::LogDirs;
 use crate::offline::{HeldLayout, OfflineState};
@@ -47,28 +50,34 @@ pub(super) struct LayoutChange<'a> {
 }
 
 impl LayoutChange<'_> {
-    /// Converts the data directory. `files` are the locked files of the old layout.
+    /// Converts the data directory. `files` are the locked files of the old layout. Returns the new layout, in which
+    /// a directory is not yet drained if it had a part of the backlog.
     pub(super) fn run(
         self,
         recovery: &mut Recovery<'_>,
         files: Vec<ShardFiles>,
         superblock: &mut Superblock,
-    ) -> Result<(), StartError> {
-        let Self { old, new, dirs, image, config, .. } = self;
-        let mut rollback = Vec::new();
-        let (moved, offline) = self.flush_old_layouts(recovery, files, superblock, &mut rollback)?;
+    ) -> Result<Layout, StartError> {
+        let Self { old, mut new, dirs, image, config, .. } = self;
+        let (logs, offline) = self.flush_old_layouts(recovery, files, superblock)?;
+        list_archive(recovery, dirs, &offline, superblock.contents())?;
+
+        let needed = files_of(logs.iter().flatten().flat_map(|log| log.backlog.spans()));
+        let is_unused = |number: &u8| needed.ranges().all(|(journal, _)| journal.log_dir != *number);
+        new.drained_dirs = new.drained_dirs.iter().filter(is_unused).collect();
+        let shards = NewShards { layout: new, metadata_offset: image.offset().0, logs };
+
         let has_offline_state = !offline.dirs.is_empty();
         if has_offline_state {
             write_offline_state(recovery, &offline, new.generation)?;
         }
 
-        let partitions: usize = moved.iter().map(Vec::len).sum();
-        for (topology, partitions) in new.topologies().zip(moved) {
-            let journal_end = (recovery.incarnation, 0);
-            let checkpoint =
-                Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
+        let mut partitions = 0;
+        for topology in new.topologies() {
+            let checkpoint = shards.checkpoint(recovery, topology.shard_id);
+            partitions += checkpoint.partitions.len();
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
 
         dirs.sync(recovery)?;
@@ -96,28 +105,29 @@ impl LayoutChange<'_> {
             used(new)
         );
         recovery.report.lines.push((LogLevel::Info, message));
-        Ok(())
+
+        let emptied_dirs = if recovery.copies_backlog { dirs.online().collect() } else { self.new.drained_dirs };
+        shards.copy_backlog(recovery, emptied_dirs, superblock, config)?;
+        Ok(new)
     }
 
     /// Flushes the partitions of the old layout and of the held ones, as far as the online log directories allow. Returns
-    /// the partition checkpoints for each new shard, and the offline state of the new layout.
+    /// the logs of each new shard, and the offline state of the new layout.
     fn flush_old_layouts(
         &self,
         recovery: &mut Recovery<'_>,
         files: Vec<ShardFiles>,
         superblock: &Superblock,
-        rollback: &mut Vec<Vec<Step>>,
-    ) -> Result<(Vec<Vec<PartitionCheckpoint>>, OfflineState), StartError> {
+    ) -> Result<(Vec<Vec<PartitionLog>>, OfflineState), StartError> {
         let Self { old, new, dirs, image, config, .. } = *self;
         let contents = superblock.contents();
         let shards = read_shards(recovery, files, old, superblock, image, config, &mut [])?;
         self.offline.reveal_held_dirs(recovery, dirs, image, BrokerId(config.node_id))?;
         let mut flusher = Flusher {
             change: self,
-            rollback,
             block: contents.block as usize,
             unclaimed: UnclaimedDirs::list(recovery, dirs.online())?,
-            moved: vec![Vec::new(); new.shards as usize],
+            moved: new.topologies().map(|_| Vec::new()).collect(),
         };
 
         let mut offline = OfflineState { dirs: new.offline_dirs, held: Vec::new() };
@@ -153,27 +163,17 @@ impl LayoutChange<'_> {
         Ok((flusher.moved, offline))
     }
 
-    /// Abandons the change. If the disk is full, frees the space taken by the new layout and by copies of the backlog.
-    fn abort(&self, recovery: &mut Recovery<'_>, error: &IoError, rollback: &mut Vec<Vec<Step>>) -> StartError {
+    /// Abandons the change. If the disk is full, frees the space taken by the new layout.
+    fn abort(&self, recovery: &mut Recovery<'_>, error: &IoError) -> StartError {
         if !is_full(error) {
             return start_error(error);
         }
         // Best effort: the next start removes what is left.
         let _ = remove_other_layouts(recovery, self.dirs, self.offline, self.old);
 
-        // A running broker needs this space, to copy the backlog one journal file at a time.
-        let hint = if rollback.is_empty() {
-            ""
-        } else {
-            " and set corelog.journal.backlog.max.bytes=0 to write the backlog back first"
-        };
-        for steps in rollback.drain(..) {
-            let _ = run_chain(recovery.disk, steps);
-        }
-
         start_error(format!(
             "no space to convert the data directory to {} shards instead of {}: {}; free disk space or \
-             start with --cores {}{hint}",
+             start with --cores {}",
             self.new.shards, self.old.shards, error, self.old.shards
         ))
     }
@@ -182,12 +182,10 @@ impl LayoutChange<'_> {
 /// The state of a layout change while it flushes partitions.
 struct Flusher<'a> {
     change: &'a LayoutChange<'a>,
-    /// The operations that remove the copies of the backlog again.
-    rollback: &'a mut Vec<Vec<Step>>,
     block: usize,
     unclaimed: UnclaimedDirs,
-    /// The partition checkpoints for each new shard.
-    moved: Vec<Vec<PartitionCheckpoint>>,
+    /// The logs of each new shard.
+    moved: Vec<Vec<PartitionLog>>,
 }
 
 impl Flusher<'_> {
@@ -219,6 +217,7 @@ impl Flusher<'_> {
                 journal.make_durable(recovery.disk, recovery.incarnation)?;
             }
 
+            let mut lists = ListFiles::default();
             for topic in image.topics() {
                 // Invalid configs are reported when the new shards start.
                 let (topic_config, _) = config.topic_defaults.with_stored(topic.configs());
@@ -239,9 +238,12 @@ impl Flusher<'_> {
                     let needs_segments = replay.as_ref().is_some_and(|replay| replay.needs_segments(key));
                     let lacks_segments =
                         may_be_offline && needs_segments && !UnclaimedDirs::has_segments(recovery, &p)?;
+                    let backlog = replay.as_ref().map_or(&[][..], |replay| replay.backlog(key));
+                    let lacks_files =
+                        lacks_segments || backlog.iter().any(|span| dirs.offline.contains(span.journal.log_dir));
                     match (&mut replay, &journal) {
-                        (Some(replay), Some(journal)) if !lacks_segments && !replay.undecided.contains(&key) => {
-                            self.flush_partition(recovery, replay, journal, p)?
+                        (Some(replay), Some(journal)) if !lacks_files && !replay.undecided.contains(&key) => {
+                            self.flush_partition(recovery, replay, journal, &mut lists, p)?
                         }
                         _ if !partition.replicas.contains(&node) => {}
                         _ if dirs.is_replacing => lost.push(key),
@@ -253,6 +255,10 @@ impl Flusher<'_> {
                 }
             }
             if let Some(journal) = journal {
+                let needed = files_of(self.moved.iter().flatten().flat_map(|log| log.backlog.spans()));
+                let abort = |recovery: &mut Recovery<'_>, error| self.change.abort(recovery, &error);
+                lists.write(recovery.disk, &journal, &mut recovery.ids).map_err(|error| abort(recovery, error))?;
+                journal.archive(recovery.disk, &needed, &mut recovery.ids).map_err(|error| abort(recovery, error))?;
                 journal.close(recovery.disk);
             }
         }
@@ -270,28 +276,20 @@ impl Flusher<'_> {
         recovery: &mut Recovery<'_>,
         replay: &mut Replay,
         journal: &RecoveredJournal,
+        lists: &mut ListFiles,
         mut p: PartitionLog,
     ) -> Result<(), StartError> {
         replay.restore(&mut p, recovery)?;
         self.unclaimed.claim(recovery, &mut p)?;
 
-        self.rollback.extend(rollback(&p, &mut recovery.ids));
-
-        let is_intact = flush(recovery.disk, &mut p, journal, self.block, &mut recovery.ids)
-            .map_err(|error| self.change.abort(recovery, &error, self.rollback))?;
-        if !is_intact {
-            let message = format!(
-                "the journal's backlog of {} is corrupt, and acknowledged records are lost (with the previous core count \
-                 and log directories the broker starts, and only reads of the corrupt batches fail)",
-                p.dir()
-            );
-            recovery.accept_replica_loss(Scope::Log(&p), message)?;
-        }
+        report_lost_backlog(recovery, &p, &journal.lost_backlog_files);
+        flush(recovery.disk, &mut p, journal, lists, &mut recovery.ids)
+            .map_err(|error| self.change.abort(recovery, &error))?;
 
         let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.change.new.shards };
         let partition = self.change.image.partition(p.topic_id(), PartitionIndex(p.index())).expect("it was listed");
         let owner = topology.owner(BrokerId(self.change.config.node_id), p.topic_id(), partition);
-        self.moved[usize::from(owner.0)].extend(PartitionCheckpoint::of(&p));
+        self.moved[usize::from(owner.0)].push(p);
         Ok(())
     }
 }

@@ -20,8 +20,8 @@ use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::compaction::Replacement;
 use crate::journal::fragments::{Reassembly, WholeBatch};
-use crate::journal::{EntryHeader, EntryKind, Extent, ScannedEntry};
-use crate::log::backlog::Span;
+use crate::journal::{EntryHeader, EntryKind, Extent, FileSet, ScannedEntry};
+use crate::log::backlog::{Span, files_of};
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::producer_state::LastWrite;
 use crate::log::segment::can_span;
@@ -226,6 +226,16 @@ impl Replay {
                 || !state.transactions.indexes.is_empty()
         };
         self.checkpointed.get(&key).is_some_and(is_written)
+    }
+
+    /// Returns the spans of a partition.
+    pub(super) fn backlog(&self, key: (TopicId, i32)) -> &[Span] {
+        self.checkpointed.get(&key).map_or(&[], |state| &state.backlog)
+    }
+
+    /// Returns the journal files that the spans of all partitions may need.
+    pub(super) fn needed_files(&self) -> FileSet {
+        files_of(self.checkpointed.values().flat_map(|state| &state.backlog))
     }
 
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.

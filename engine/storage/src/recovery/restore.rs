@@ -15,7 +15,7 @@ use super::partition_dirs::UnclaimedDirs;
 use super::shard_files::RecoveredShard;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::compaction::replacement;
-use crate::journal::Journal;
+use crate::journal::{FileSet, Journal};
 use crate::log::backlog::Span;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
@@ -109,10 +109,10 @@ impl StoreBuilder<'_> {
     }
 }
 
-/// Names the offsets of `log` that the journal files with the ordinals `lost_files` may have held.
-fn report_lost_backlog(recovery: &mut Recovery<'_>, log: &PartitionLog, lost_files: &[u64]) {
+/// Names the offsets of `log` that `lost_files` may have held.
+pub(super) fn report_lost_backlog(recovery: &mut Recovery<'_>, log: &PartitionLog, lost_files: &FileSet) {
     let spans = log.backlog.spans();
-    let is_affected = |span: &Span| lost_files.iter().any(|ordinal| span.ordinals().contains(ordinal));
+    let is_affected = |span: &Span| lost_files.within(span.journal, span.ordinals()).next().is_some();
     let Some(first) = spans.iter().find(|span| is_affected(span)) else { return };
     let last = spans.iter().rposition(is_affected).expect("one was found");
 
@@ -160,7 +160,6 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         segment_reads: config.segment_reads,
         write_back: config.write_back,
         backlog_bytes_max: config.journal.backlog_bytes_max,
-        backlog_files_max: config.journal.backlog_files_max,
         scrub: config.scrub,
         retention_check_ms: config.expiration_check_interval_ms(),
         producer_expiration_ms: config.producer_id_expiration_ms,

@@ -26,13 +26,13 @@ use crate::journal::{
     BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalId, JournalKind, RecoveredJournal,
     ZERO_COPY_BYTES_MIN,
 };
-use crate::superblock::Superblock;
+use crate::superblock::{Contents, Superblock};
 
 /// The batching and zero-copy thresholds are at most the file size divided by this.
 const FILE_SIZE_DIVISOR: u64 = 64;
 
 /// Generations of a new shard's first checkpoint. Both slots are written so that either can be lost.
-const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
+pub(super) const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
 
 /// The journal of a shard, open and locked.
 pub(super) struct ShardFiles {
@@ -126,13 +126,7 @@ pub(super) fn prepare_shard(
     let contents = superblock.contents();
     let dir = layout.dir(topology.shard_id);
     recovery.disk.run(Step::CreateDir { path: dir.clone(), is_new: false })?;
-    let content = checkpoint.to_bytes();
-    for generation in FIRST_CHECKPOINTS {
-        let version = checkpoint::KIND.version;
-        let incarnation = contents.incarnation;
-        let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
-        run_chain(recovery.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut recovery.ids))?;
-    }
+    write_checkpoints(recovery, &dir, checkpoint, FIRST_CHECKPOINTS, contents)?;
 
     let journal = geometry(superblock, JournalKind::Shard, layout.journal(topology.shard_id), &dir, config);
     let file = recovery.ids.file();
@@ -144,6 +138,24 @@ pub(super) fn prepare_shard(
         Step::Close { file },
     ];
     run_chain(recovery.disk, steps).map(|_| ())
+}
+
+/// Writes `checkpoint` to both slots of a shard whose journal is still empty.
+pub(super) fn write_checkpoints(
+    recovery: &mut Recovery<'_>,
+    dir: &str,
+    checkpoint: &Checkpoint,
+    generations: [u64; 2],
+    contents: &Contents,
+) -> Result<(), IoError> {
+    let content = checkpoint.to_bytes();
+    for generation in generations {
+        let version = checkpoint::KIND.version;
+        let incarnation = contents.incarnation;
+        let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
+        run_chain(recovery.disk, checkpoint::KIND.write(dir, &slot, contents.block as usize, &mut recovery.ids))?;
+    }
+    Ok(())
 }
 
 /// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
@@ -250,13 +262,23 @@ impl ShardFiles {
 
         if checkpoint.partitions.iter().any(|partition| !partition.backlog.is_empty()) {
             recovery.report.events.insert(RecoveryEvent::Backlog);
-            self.files.set_backlog(checkpoint.backlog_ordinal(), core::mem::take(&mut checkpoint.backlog_files));
         }
+
+        // The replicas that need an offline log directory are held instead.
+        let archived = checkpoint
+            .archived_files
+            .ranges()
+            .filter(|(journal, _)| recovery.archive_dirs.contains(journal.log_dir))
+            .collect();
+        self.files.set_backlog(recovery.archive.clone(), core::mem::take(&mut checkpoint.backlog_files), archived);
+        let needed = checkpoint.needed_files();
 
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint);
-        let journal =
+        let mut journal =
             self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |entry| replay.add_entry(entry))?;
+        journal.needed = needed;
+        journal.needed.add(&replay.needed_files());
 
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         let is_required = superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1);

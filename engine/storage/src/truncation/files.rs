@@ -63,7 +63,7 @@ pub(crate) fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut
     let mut steps = vec![Step::RemoveFile { path: format!("{dir}/leader-epoch-checkpoint") }];
     for entry in entries {
         let Some((base, extension)) = paths::parse_name(&entry.name) else { continue };
-        if log.sealed(base).is_none() {
+        if base >= log.flushed.segment || log.segments.binary_search_by_key(&base, |it| it.base_offset).is_err() {
             steps.push(Step::RemoveFile { path: format!("{dir}/{}", entry.name) });
             continue;
         }
@@ -71,7 +71,7 @@ pub(crate) fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut
         let Some(cut) = cut.filter(|cut| cut.base_offset == base) else { continue };
         if extension == aborted::EXTENSION && entry.len > cut.aborted.bytes() as u64 {
             steps.extend(shorten_aborted(log, cut, ids));
-        } else if extension == "log" && entry.len >= cut.len {
+        } else if extension == "log" && log.backlog.is_empty() && entry.len >= cut.len {
             if entry.len > cut.len {
                 // The segment was not shortened yet, so its indexes may be stale too.
                 for index in ["index", "timeindex"] {

@@ -64,13 +64,7 @@ impl Deferrals {
         plan: &WriteBackPlan,
         journal: &mut Journal,
     ) -> Result<JournaledSpan, DeferError> {
-        let mut extents = Vec::new();
-        let mut first_ordinal = u64::MAX;
-        for batch in log.unflushed().take_while(|batch| batch.segment == plan.segment && batch.position < plan.to) {
-            log.tail.list_extents(batch, &mut extents);
-            first_ordinal = first_ordinal.min(batch.ordinal);
-        }
-        let list = Extent::encode_list(&extents);
+        let (list, first_ordinal) = log.extent_list(plan);
 
         let geometry = journal.geometry();
         let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {
@@ -106,31 +100,15 @@ impl Deferrals {
         self.lists.push_back((location.sequence, entry_len));
         self.list_bytes += entry_len;
 
-        let narrow = |position: u64| u32::try_from(position).expect("a segment is shorter than 4 GiB");
         let len = list.len() as u32;
+        let list =
+            Extent { ordinal: location.ordinal, position: location.position, len, checksum, content: Content::List };
         let span = Span {
-            segment: plan.segment,
-            offset,
-            start: narrow(log.flushed.offset_position),
-            end: narrow(plan.seal.unwrap_or(plan.after.offset_position)),
-            from: narrow(plan.from),
-            to: narrow(plan.to),
-            seals: plan.seal.is_some(),
             has_snapshot,
             has_indexes,
-            level: 0,
-            mirror: (0, 0),
-            journal: journal.id(),
-            first_ordinal: first_ordinal.min(location.ordinal),
-            list: Extent {
-                ordinal: location.ordinal,
-                position: location.position,
-                len,
-                checksum,
-                content: Content::List,
-            },
             files_len: files.len() as u32,
             files_checksum: crc32c::crc32c(&files),
+            ..log.span_of(plan, journal.id(), first_ordinal, list)
         };
         Ok(JournaledSpan { span, sequence: location.sequence })
     }

@@ -17,9 +17,8 @@ const SEGMENT_BYTES: &str = "98304";
 /// seconds, that is less than these producers write, and the follower is rightly out of sync for as long as they run.
 const SLOWDOWN_MAX: u64 = 100;
 
-/// Limits of the backlog in bytes and in journal files. With a small one, write-back defers and copies all the time.
-const LIMITS: [(u64, usize); 5] =
-    [(u64::MAX, 1_024), (u64::MAX, 1_024), (u64::MAX, 6), (40_000, 1_024), (300_000, 1_024)];
+/// Limits of the backlog in bytes. With a small one, write-back defers and copies all the time.
+const LIMITS: [u64; 5] = [u64::MAX, u64::MAX, 150_000, 40_000, 300_000];
 
 impl Plan {
     /// Forces a backlog in two thirds of the plans, half of which get a topic with long bursts. A few others disable it.
@@ -71,10 +70,9 @@ impl Plan {
     /// Makes every node defer write-back, within random limits.
     pub(super) fn force_backlog(&mut self, random: &mut Random) {
         for node in &mut self.nodes {
-            let (bytes_max, files_max) = *random.one_of(&LIMITS);
+            let bytes_max = *random.one_of(&LIMITS);
             node.config.write_back = WriteBackPolicy::Required;
             node.config.journal.backlog_bytes_max = bytes_max;
-            node.config.journal.backlog_files_max = files_max;
         }
     }
 

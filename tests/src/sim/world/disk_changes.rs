@@ -52,7 +52,11 @@ impl World {
 
     fn corrupt_journal(&mut self, node: usize, checksum: u32) {
         let disk = self.nodes[node].disk.as_mut().expect("a node has a disk");
-        for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-") && path.contains("/journal-")) {
+        for path in disk
+            .paths()
+            .into_iter()
+            .filter(|path| (path.starts_with("shard-") && path.contains("/journal-")) || path.starts_with("backlog/"))
+        {
             disk.corrupt(&path, |bytes| {
                 if let Some(at) = bytes.windows(4).rposition(|window| window == checksum.to_be_bytes()) {
                     bytes[at] ^= 1;

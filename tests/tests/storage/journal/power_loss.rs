@@ -137,3 +137,44 @@ fn repeated_crashes() {
         }
     }
 }
+
+#[test]
+fn erasure_leaves_no_released_entry_and_survives_power_loss() {
+    for seed in 0..seeds(4) {
+        let mut world = empty_journal(seed);
+        world.run(100, &mut |_| {});
+        world.request_sync();
+        world.run_until_idle();
+        world.release();
+        let mut payloads: Vec<_> =
+            world.appended.iter().filter_map(|entry| Some(entry.payload.get(30..46)?.to_vec())).collect();
+        payloads.sort();
+        if seed % 2 == 1 {
+            world = World::start(world.disk.restart(seed), world.first_ordinal, 2, seed).ok().unwrap();
+        }
+
+        let has_payload = |disk: &FaultDisk| {
+            let bytes: Vec<u8> = disk.paths().iter().flat_map(|path| disk.bytes(path).unwrap()).collect();
+            bytes.windows(16).any(|window| payloads.binary_search_by(|it| it[..].cmp(window)).is_ok())
+        };
+        assert!(has_payload(&world.disk));
+
+        let ordinal = world.journal.next_ordinal();
+        world.journal.erase_below(ordinal);
+        for step in 0.. {
+            assert!(step < 500, "seed {seed}: the erasure does not end");
+            world.submit_pending();
+            if !world.advance() {
+                world.first_ordinal = world.journal.newest_ordinal().unwrap();
+                world.journal.release(world.first_ordinal);
+            }
+
+            let scanned = scan(&mut world.disk.restart(step), world.first_ordinal).unwrap();
+            check(&world.expected(), &scanned, world.journal.durable_sequence(), seed);
+            if world.journal.erased_below() >= ordinal {
+                break;
+            }
+        }
+        assert!(!has_payload(&world.disk.restart(seed)), "seed {seed}");
+    }
+}

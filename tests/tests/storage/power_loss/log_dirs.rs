@@ -297,6 +297,9 @@ impl Script {
             let shard = self.node.shard().topology().initial_owner(self.model.topic_id, index);
             let mut dirs = BTreeSet::from([self.log_dir_of(index), in_use[usize::from(shard.0) % in_use.len()]]);
             dirs.extend(self.node.logs_of(self.model.topic_id, index).future_replicas().map(|it| it.log_dir));
+            let logs = self.node.logs_of(self.model.topic_id, index);
+            let spans = logs.partition(logs.find(self.model.topic_id, index).unwrap()).backlog().spans();
+            dirs.extend(spans.iter().map(|span| span.journal.log_dir));
             self.needs.insert(index, dirs);
         }
 
@@ -454,6 +457,47 @@ fn offline_directory_loses_no_backlog() {
         (0..PARTITIONS).for_each(|index| script.produce(index));
         script.restart(LogDirSet::default());
     }
+}
+
+/// Returns a script with one shard, whose backlog is in the archives of all three directories.
+fn with_inherited_backlog() -> Script {
+    let mut script = Script::new(1, usize::MAX);
+    script.model.config.journal.backlog_bytes_max = u64::MAX;
+    script.node = script.model.start(script.node.disk.restart(0), 3);
+    for index in (0..PARTITIONS).cycle().take(400) {
+        script.produce(index);
+    }
+    for index in 0..PARTITIONS {
+        script.request_move(index, 0);
+        script.finish_moves();
+    }
+
+    script.node = script.model.start(script.node.disk.restart(0), 1);
+    assert!(script.node.disk.paths().iter().any(|path| path.starts_with("log-dir-1/backlog/")));
+    script
+}
+
+#[test]
+fn replica_is_offline_with_the_directory_of_its_backlog() {
+    let mut script = with_inherited_backlog();
+    script.restart([1].into_iter().collect());
+    assert!(!script.model.offline(&script.node).is_empty());
+    assert!(!script.node.disk.paths().iter().any(|path| path.ends_with(".log")), "nothing is copied");
+
+    // The held layout keeps its files, although no running shard needs them any more.
+    script.model.config.journal.backlog_bytes_max = 0;
+    script.restart([1].into_iter().collect());
+    script.node.run_until_idle();
+    script.restart(LogDirSet::default());
+}
+
+#[test]
+fn backlog_leaves_a_drained_directory() {
+    let mut script = with_inherited_backlog();
+    script.model.config.set("cordoned.log.dirs", DIRS[1]).unwrap();
+    script.restart(LogDirSet::default());
+    script.restart([1].into_iter().collect());
+    assert!(script.model.offline(&script.node).is_empty());
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn power_loss_during_resharding_with_backlog() {
         }
 
         world.restart(disk, end);
-        assert_eq!(backlog_bytes(&world), 0, "the new layout needs no file of the old journals");
+        assert!(backlog_bytes(&world) > 0, "the new layout reads the files of the old journals");
         check_shard_dirs(&world.node.disk, shards);
     }
 }

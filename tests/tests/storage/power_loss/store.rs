@@ -188,11 +188,15 @@ impl Store {
         for (id, epoch) in logs.iter().filter_map(|log| Some((log.id(), log.epochs().latest()?))).collect::<Vec<_>>() {
             logs.set_leader_epoch(id, epoch.max(logs.leader_epoch(id)));
         }
+        Ok(Self { recovery_events: report.events, ..Self::of(logs, disk, config, options.now) })
+    }
+
+    pub(super) fn of(logs: LogStore, disk: FaultDisk, config: BrokerConfig, now: Now) -> Self {
         let (actions, reads, truncated, lookups, corrupt) = Default::default();
-        Ok(Self {
+        Self {
             logs,
             disk,
-            now: options.now,
+            now,
             actions,
             reads,
             truncated,
@@ -201,10 +205,10 @@ impl Store {
             expects_corruption: false,
             committed: Offset::MAX,
             config,
-            recovery_events: report.events,
+            recovery_events: BTreeSet::new(),
             written_bytes: 0,
             idle_polls: 0,
-        })
+        }
     }
 
     /// Returns those of [`BACKLOG_COVERAGE`] that this process has reached, if the backlog is forced.

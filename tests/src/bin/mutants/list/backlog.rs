@@ -5,7 +5,7 @@ use super::Mutant;
 const ACCOUNTS: &str = "engine/storage/src/backlog.rs";
 const CHECKPOINT: &str = "engine/storage/src/checkpoint.rs";
 const COPY: &str = "engine/storage/src/backlog/copy.rs";
-const DEFERRAL: &str = "engine/storage/src/writeback/deferral.rs";
+const ARCHIVE: &str = "engine/storage/src/journal/archive.rs";
 const LOG: &str = "engine/storage/src/log/partition_log.rs";
 const READ: &str = "engine/storage/src/backlog/read.rs";
 const RING: &str = "engine/storage/src/journal/ring.rs";
@@ -15,14 +15,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "span-keeps-only-its-list",
         breaks: "a span keeps the journal file of its list, but not those of its batches",
-        file: DEFERRAL,
-        original: "first_ordinal: first_ordinal.min(location.ordinal),",
-        mutated: "first_ordinal: if MUTANT { location.ordinal } else { first_ordinal.min(location.ordinal) },",
+        file: LOG,
+        original: "first_ordinal: first_ordinal.min(list.ordinal),",
+        mutated: "first_ordinal: if MUTANT { list.ordinal } else { first_ordinal.min(list.ordinal) },",
     },
     Mutant {
         name: "last-batch-not-listed",
         breaks: "a span omits the batch that continues after its last block",
-        file: DEFERRAL,
+        file: LOG,
         original: "batch.position < plan.to)",
         mutated: "batch.position < plan.to && !(MUTANT && batch.end() > plan.to))",
     },
@@ -117,29 +117,57 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "backlog-file-reused",
         breaks: "a journal file is reused once recovery no longer replays it",
         file: RING,
-        original: "let below = self.retained_from.min(durable_ordinal);",
-        mutated: "let below = (if MUTANT { self.released_below } else { self.retained_from }).min(durable_ordinal);",
-    },
-    Mutant {
-        name: "oldest-backlog-file-reused",
-        breaks: "a checkpoint releases the oldest file that the backlog needs",
-        file: RING,
-        original: "backlog_ordinal.min(self.released_below)",
-        mutated: "backlog_ordinal.saturating_add(u64::from(MUTANT)).min(self.released_below)",
+        original: "Slot::Ready(file) if self.archiver.needs(ordinal)",
+        mutated: "Slot::Ready(file) if !MUTANT && self.archiver.needs(ordinal)",
     },
     Mutant {
         name: "backlog-files-free-after-restart",
-        breaks: "a restart releases the files of the backlog",
-        file: RING,
-        original: "retained_from: backlog.start,",
-        mutated: "retained_from: if MUTANT { backlog.end } else { backlog.start },",
+        breaks: "a restart claims no file of the backlog",
+        file: "engine/storage/src/journal/start.rs",
+        original: "self.archive.set_claim(self.geometry.id, &self.needed, replay_ordinal);",
+        mutated: "if !MUTANT { self.archive.set_claim(self.geometry.id, &self.needed, replay_ordinal); }",
     },
     Mutant {
-        name: "only-newest-backlog-kept",
-        breaks: "only the log with the newest backlog keeps its journal files",
-        file: ACCOUNTS,
-        original: "self.by_age.first().map(",
-        mutated: "(if MUTANT { self.by_age.last() } else { self.by_age.first() }).map(",
+        name: "only-one-claim-counts",
+        breaks: "a file is removed although another shard needs it",
+        file: ARCHIVE,
+        original: "state.claims.values()",
+        mutated: "state.claims.values().take(if MUTANT { 1 } else { usize::MAX })",
+    },
+    Mutant {
+        name: "held-layout-loses-its-files",
+        breaks: "the files of offline replicas are removed",
+        file: ARCHIVE,
+        original: "Some(journal.generation) > state.held_generation",
+        mutated: "MUTANT || Some(journal.generation) > state.held_generation",
+    },
+    Mutant {
+        name: "archiving-not-synced",
+        breaks: "a slot gets its next file before the previous one is durable in the archive",
+        file: ARCHIVE,
+        original: "steps.push(Step::SyncDir { path: paths::archive(self.id.log_dir) });",
+        mutated: "if !MUTANT { steps.push(Step::SyncDir { path: paths::archive(self.id.log_dir) }); }",
+    },
+    Mutant {
+        name: "missing-archived-file-ignored",
+        breaks: "recovery does not look for the archived files",
+        file: "engine/storage/src/journal/scan.rs",
+        original: "scanner.recovered.check_archived_files(&self.archived_files);",
+        mutated: "if !MUTANT { scanner.recovered.check_archived_files(&self.archived_files); }",
+    },
+    Mutant {
+        name: "release-before-archiving",
+        breaks: "a log moves to a shard that cannot read its newest spans",
+        file: "engine/storage/src/truncation.rs",
+        original: "!cx.journal.has_archived(last)",
+        mutated: "!MUTANT && !cx.journal.has_archived(last)",
+    },
+    Mutant {
+        name: "export-not-synced",
+        breaks: "an export removes journal files before their copies are durable",
+        file: "engine/storage/src/recovery/backlog.rs",
+        original: "recovery.disk.run(Step::SyncAll)?;",
+        mutated: "if !MUTANT { recovery.disk.run(Step::SyncAll)?; }",
     },
     Mutant {
         name: "file-with-lists-unused",

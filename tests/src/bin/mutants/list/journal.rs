@@ -77,9 +77,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "recycled-before-checkpoint",
         breaks: "journal files are released before the checkpoint is durable",
         file: WRITE_BACK,
-        original: "self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, steps, cx);",
-        mutated: "self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, steps, cx);
-            if MUTANT { cx.journal.release_except_backlog(first_ordinal, backlog_ordinal); }",
+        original: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);",
+        mutated: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
+            if MUTANT { cx.journal.release(first_ordinal); }",
     },
     Mutant {
         name: "recycled-while-needed",

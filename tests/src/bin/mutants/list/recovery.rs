@@ -60,20 +60,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "superblock-first",
         breaks: "resharding updates the superblock before writing the new checkpoints",
         file: "engine/storage/src/recovery/relayout.rs",
-        original: "for (topology, partitions) in new.topologies().zip(moved) {
-            let journal_end = (recovery.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
+        original: "for topology in new.topologies() {
+            let checkpoint = shards.checkpoint(recovery, topology.shard_id);
+            partitions += checkpoint.partitions.len();
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
         dirs.sync(recovery)?;
         superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state,).map_err(start_error)?;",
         mutated: "if MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }
-        for (topology, partitions) in new.topologies().zip(moved) {
-            let journal_end = (recovery.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions, ..Checkpoint::default() };
+        for topology in new.topologies() {
+            let checkpoint = shards.checkpoint(recovery, topology.shard_id);
+            partitions += checkpoint.partitions.len();
             let prepared = prepare_shard(recovery, topology, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.abort(recovery, &error, &mut rollback))?;
+            prepared.map_err(|error| self.abort(recovery, &error))?;
         }
         dirs.sync(recovery)?;
         if !MUTANT { superblock.change_layout(recovery.disk, &mut recovery.ids, new.shards, new.log_dirs, new.drained_dirs, has_offline_state).map_err(start_error)?; }",

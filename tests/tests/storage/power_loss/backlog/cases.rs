@@ -1,5 +1,7 @@
 //! Directed tests of the backlog: device bytes, disk use, shutdown, corruption, I/O errors and the formats.
 
+mod archive;
+
 use corelog_base::config::{BrokerConfig, WriteBackPolicy};
 use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{LeaderEpoch, Micros, Offset};
@@ -51,11 +53,15 @@ fn filled(segment_bytes: u64) -> Store {
     store
 }
 
+fn is_journal(path: &str) -> bool {
+    path.starts_with("shard-0/journal") || path.starts_with("backlog/")
+}
+
 /// Returns the path of the journal file that has the batch at `offset`, and its position there.
 fn find_in_journal(disk: &FaultDisk, offset: i64) -> (String, usize) {
     let header = &batch(offset)[..61];
     let mut found = Vec::new();
-    for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal")) {
+    for path in disk.paths().into_iter().filter(|path| is_journal(path)) {
         let position = disk.bytes(&path).unwrap().windows(header.len()).position(|window| window == header);
         found.extend(position.map(|position| (path, position)));
     }
@@ -206,7 +212,7 @@ fn large_last_batches_are_not_carried() {
     }
 
     // The first pass has no backlog yet, so it may carry a batch or roll a segment.
-    let journals = store.disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal"));
+    let journals = store.disk.paths().into_iter().filter(|path| is_journal(path));
     let parts = journals.flat_map(|path| inspect(&store.disk.bytes(&path).unwrap(), BLOCK));
     let carried = parts.filter(|part| part.to_string().contains("CarriedRecords")).count();
     assert!(carried <= 2, "{carried} batches were carried");
@@ -376,7 +382,7 @@ fn corrupt_list_or_files_of_a_span_lose_no_record() {
         for is_last_byte in [false, true] {
             let mut disk = stopped.disk.restart(0);
             let mut flips = 0;
-            for path in disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal")) {
+            for path in disk.paths().into_iter().filter(|path| is_journal(path)) {
                 for part in inspect(&disk.bytes(&path).unwrap(), BLOCK) {
                     let Part::Entry(at, header) = part else { continue };
                     if header.kind == EntryKind::Extents && header.partition == 0 && header.base_offset < Offset(10) {
@@ -558,23 +564,6 @@ fn files_behind_an_older_backlog_are_freed_without_copying_it() {
     for seed in 0..10 {
         (0..10).for_each(|_| store.commit(2, 16));
         assert_eq!(store.crash(seed).offsets(0), Vec::from_iter(0..FILLED), "seed {seed}");
-    }
-}
-
-#[test]
-fn change_of_core_count_that_fills_the_disk_returns_the_space() {
-    let store = filled(200_000);
-    let mut disk = store.disk.restart(0);
-    disk.set_capacity(disk.total_bytes() - disk.free_bytes() + 400_000);
-
-    let error = recover(&mut disk, store.config.clone(), &Store::options(store.now, 2)).err().expect("the start fails");
-    assert!(error.message.contains("corelog.journal.backlog.max.bytes=0"), "{}", error.message);
-    assert!(!disk.paths().iter().any(|path| path.ends_with(".log")), "{:?}", disk.paths());
-
-    for disk in [disk.kill(0), disk.restart(1)] {
-        let mut store = store.reopen(disk).unwrap().restart_without_backlog();
-        store.drain(|_| {});
-        assert_eq!(store.offsets(0), Vec::from_iter(0..FILLED));
     }
 }
 
