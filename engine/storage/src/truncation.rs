@@ -1,7 +1,8 @@
 //! Truncating, resetting, assigning and dropping a replica's log (KIP-101).
 //!
 //! All four journal one entry with the partition's complete new state, which supersedes its earlier entries. Retained
-//! batches are therefore sealed in segments first. The log continues in a new segment, so no flushed block is rewritten.
+//! batches are therefore flushed and sealed first, but may stay in the backlog.
+//! The log continues in a new segment, so no flushed block is rewritten.
 //!
 //! The two halves of a handover are jobs too. A release ends before that entry, and a takeover is a
 //! truncation that discards nothing.
@@ -21,8 +22,9 @@ use alloc::vec::Vec;
 
 use corelog_base::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_transient};
 use corelog_base::types::{Instant, Micros, Now, Offset};
-use prefix::Prefix;
+use prefix::{Prefix, Source};
 
+use crate::backlog::read::{Round, RunningRound};
 use crate::checkpoint::PartitionCheckpoint;
 use crate::compaction::Compactor;
 use crate::drain::is_drained;
@@ -99,6 +101,8 @@ struct TruncationJob {
     commit_lock: Option<LockToken>,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
+    /// The read from the backlog that the prefix waits for.
+    round: Option<RunningRound>,
     /// The producers with which an emptied log begins.
     producers: ProducerState,
     /// The state that a takeover has yet to journal.
@@ -128,6 +132,8 @@ pub(crate) struct TruncationContext<'a> {
 pub(crate) struct Truncations {
     waiting: Vec<TruncationJob>,
     in_flight: BTreeMap<OpId, (TruncationJob, Vec<FileId>)>,
+    /// Number of jobs that have a round.
+    rounds: usize,
     /// Number of jobs in [`TruncationStage::Journaled`].
     journaled: usize,
     pub(crate) retry_at: Option<Instant>,
@@ -154,6 +160,7 @@ impl Truncations {
             lock: log.lock.acquire(Holder::Truncation),
             commit_lock: None,
             prefix: None,
+            round: None,
             producers: ProducerState::default(),
             arrived: None,
             state: None,
@@ -206,26 +213,35 @@ impl Truncations {
         job: &mut TruncationJob,
         cx: &mut TruncationContext<'_>,
     ) -> Result<Progress, TruncateError> {
+        // Even a cancelled job waits for its reads.
+        if job.round.as_mut().is_some_and(|round| !round.poll(cx.journal, &mut cx.io)) {
+            return Ok(Progress::Wait);
+        }
+        let read = job.round.take().map(|round| round.finish().pop().flatten().unwrap_or_default());
+        self.rounds -= usize::from(read.is_some());
+
         let log = cx.partitions.get(job.id).ok_or(TruncateError::Cancelled)?;
         if cx.slots.is_stopping && job.state.is_none() {
             return Err(TruncateError::Cancelled);
         }
 
-        let may_submit = self.in_flight.len() < IN_FLIGHT_MAX;
-        Ok(match (job.stage, &job.prefix) {
+        if let (Some(data), Some(prefix)) = (read, &mut job.prefix) {
+            if let Some(error) = data.error {
+                cx.io.log(LogLevel::Error, format!("{error}; retrying the truncation"));
+                self.retry_at = Some(now.monotonic + RETRY_DELAY);
+                return Ok(Progress::Wait);
+            }
+            prefix.handle_backlog_read(log, &data, cx.io.block)?;
+        }
+
+        let may_submit = self.in_flight.len() + self.rounds < IN_FLIGHT_MAX;
+        Ok(match (job.stage, &mut job.prefix) {
             (TruncationStage::Draining, _) => job.drain(now, cx),
-            (TruncationStage::Sealing(segment), _) if job.is_sealed(log, segment) => {
+            (TruncationStage::Sealing(segment), _) if log.flushed.segment > segment => {
                 Progress::Next(TruncationStage::Scanning)
             }
             (TruncationStage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
-            (TruncationStage::Sealing(segment), _) => {
-                if !job.keeps_backlog() {
-                    cx.write_back.request_files(log, segment + 1);
-                }
-                if log.flushed.segment > segment {
-                    return Ok(Progress::Wait);
-                }
-
+            (TruncationStage::Sealing(_), _) => {
                 // Write-back takes only batches that are durable in the journal.
                 if log.tail.batches().back().is_some_and(|last| last.sequence > cx.journal.durable_sequence()) {
                     cx.journal.request_sync(cx.io.ids, cx.io.actions);
@@ -243,7 +259,14 @@ impl Truncations {
                 Progress::Next(TruncationStage::Ready)
             }
             (TruncationStage::Scanning, Some(prefix)) => match prefix.next_read(log, &mut cx.io) {
-                Some(steps) => Progress::Submit(steps),
+                Some(Source::File(steps)) => Progress::Submit(steps),
+                Some(Source::Backlog(request, mode)) => {
+                    let round = Round::new([request].into(), mode, cx.io.block);
+                    job.round = Some(RunningRound::new(round, StorageTask::Truncation));
+                    self.rounds += 1;
+                    Progress::Next(TruncationStage::Scanning)
+                }
+                Some(Source::Copier) => await_copy(log, prefix.segment.base_offset + 1, cx.write_back)?,
                 None => Progress::Next(TruncationStage::LoadingAborted),
             },
             (TruncationStage::LoadingAborted, Some(prefix)) => {
@@ -290,9 +313,14 @@ impl Truncations {
             return Ok(Progress::Wait);
         }
 
-        let (kind, state) = job.new_state(log, cx.io.block);
+        let Some((kind, state)) = job.new_state(log, cx.io.block) else {
+            return await_copy(log, Offset::MAX, cx.write_back);
+        };
         let payload = state.encode();
         if payload.len() > cx.journal.geometry().payload_max() / 2 {
+            if !state.backlog.is_empty() {
+                return await_copy(log, state.flushed_segment, cx.write_back);
+            }
             if job.producers.remove_older_half() {
                 return Ok(Progress::Next(TruncationStage::Ready));
             }
@@ -333,6 +361,11 @@ impl Truncations {
         result: IoResult,
         cx: &mut TruncationContext<'_>,
     ) -> Result<(), StorageError> {
+        if let Some(round) = self.waiting.iter_mut().filter_map(|job| job.round.as_mut()).find(|round| round.owns(op)) {
+            round.handle_completion(op, result);
+            return Ok(());
+        }
+
         let (mut job, opened) = self.in_flight.remove(&op).expect("the operation is in flight");
         if result.is_err() {
             cx.io.close(opened);
@@ -398,14 +431,15 @@ impl Truncations {
             log.has_dir = has_dir;
             log.compaction.file_generation = file_generation + 1;
 
+            // Until a checkpoint has these spans, recovery drops the last segment's indexes, and misses the loss of inherited files.
+            if !state.backlog.is_empty() {
+                cx.write_back.request_checkpoint();
+            }
+
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
             if job.change == Change::TakeOver {
-                if !state.backlog.is_empty() {
-                    cx.journal.claim(&files_of(&state.backlog));
-                    // Recovery detects the loss of a file only if a checkpoint lists it.
-                    cx.write_back.request_checkpoint();
-                }
+                cx.journal.claim(&files_of(&state.backlog));
                 log.is_arriving = false;
                 log.has_partial_dir &= !has_dir;
                 cx.producer_limit.add_open(log.producers.open_transactions());
@@ -418,6 +452,15 @@ impl Truncations {
         let identity = log.assigned_at;
         cx.partitions.released.confirm(key, identity);
     }
+}
+
+/// Waits while the copier writes the segments of `log` below offset `end`.
+fn await_copy(log: &PartitionLog, end: Offset, write_back: &mut WriteBack) -> Result<Progress, TruncateError> {
+    if write_back.is_out_of_space() {
+        return Err(TruncateError::DiskFull);
+    }
+    write_back.request_files(log, end);
+    Ok(Progress::Wait)
 }
 
 /// Captures the state of a log whose records are all in sealed segments, once no task works on its files and another shard
@@ -473,16 +516,6 @@ fn remove_idle_producers(now: Now, log: &mut PartitionLog, limit: &ProducerLimit
 }
 
 impl TruncationJob {
-    /// Returns whether the retained batches may stay in the journal.
-    fn keeps_backlog(&self) -> bool {
-        matches!(self.change, Change::Release { .. })
-    }
-
-    /// Returns whether write-back has done all that the job needs of `segment`.
-    fn is_sealed(&self, log: &PartitionLog, segment: Offset) -> bool {
-        if self.keeps_backlog() { log.flushed.segment > segment } else { log.written_point().segment > segment }
-    }
-
     /// Waits for the partition's other tasks. Then has write-back seal the last segment that is kept, if any.
     fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
         let log = &mut cx.partitions[self.id];
@@ -537,14 +570,16 @@ impl TruncationJob {
         Ok(())
     }
 
-    /// Returns the kind of the job's journal entry, and the state of `log` after the change.
-    fn new_state(&self, log: &PartitionLog, block: usize) -> (EntryKind, PartitionCheckpoint) {
+    /// Returns the kind of the job's journal entry, and the state of `log` after the change, unless its spans cannot be cut.
+    fn new_state(&self, log: &PartitionLog, block: usize) -> Option<(EntryKind, PartitionCheckpoint)> {
         let (kind, offset, assigned_at) = match self.change {
             Change::Truncate(offset) => (EntryKind::Truncate, offset, log.assigned_at),
             Change::Reset(offset) => (EntryKind::Reset, offset, log.assigned_at),
             Change::Create { assigned_at } => (EntryKind::Create, Offset(0), assigned_at),
             Change::Drop => (EntryKind::Drop, Offset(0), 0),
-            Change::TakeOver => return (EntryKind::Truncate, self.arrived.clone().expect("a takeover has a state")),
+            Change::TakeOver => {
+                return Some((EntryKind::Truncate, self.arrived.clone().expect("a takeover has a state")));
+            }
             Change::Release { .. } => unreachable!("a release journals nothing"),
         };
 
@@ -556,6 +591,9 @@ impl TruncationJob {
         if let Some(prefix) = &self.prefix {
             prefix.copy(log, &mut new);
         }
-        (kind, PartitionCheckpoint::capture(&new))
+        if let Some(last) = new.segments.iter().nth_back(1) {
+            new.backlog = log.backlog.cut(last.base_offset, last.len, block)?;
+        }
+        Some((kind, PartitionCheckpoint::capture(&new)))
     }
 }

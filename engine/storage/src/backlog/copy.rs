@@ -87,9 +87,10 @@ impl CopyJob {
         self.spans.iter().map(Span::bytes).sum()
     }
 
-    /// Returns whether the spans are still the first of `log`. Retention or a truncation may have removed them.
+    /// Returns whether the spans are still the first of `log`. Retention or a truncation may have removed or cut them.
     fn is_current(&self, log: &PartitionLog) -> bool {
-        log.backlog.spans().front().is_some_and(|first| first.list == self.spans[0].list)
+        let key = |span: &Span| (span.list, span.end, span.seals);
+        log.backlog.spans().iter().take(self.spans.len()).map(key).eq(self.spans.iter().map(key))
     }
 }
 

@@ -68,18 +68,17 @@ impl LostList {
     /// Returns the list, unless any of its batches was not found.
     pub(super) fn finish(self) -> Option<Vec<Extent>> {
         let mut list = Vec::new();
-        let mut position = u64::from(self.span.start);
         for mut extents in self.batches.into_values() {
-            if position >= u64::from(self.span.to) {
-                break;
-            }
             if let Some(last) = extents.last_mut().filter(|last| last.content == Content::Fragment) {
                 last.content = Content::LastFragment;
             }
-            position += extents.iter().map(|extent| u64::from(extent.len)).sum::<u64>();
             list.append(&mut extents);
         }
-        self.span.list.matches(&Extent::encode_list(&list)).then_some(list)
+
+        // The length of the list tells its last batch, since a truncation may have shortened the span.
+        let mut list = Extent::encode_list(&list);
+        list.truncate(self.span.list.len as usize);
+        if self.span.list.matches(&list) { Extent::decode_list(&list) } else { None }
     }
 }
 

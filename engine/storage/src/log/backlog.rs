@@ -182,6 +182,27 @@ impl Backlog {
         self.spans.get(end.checked_sub(1)?).filter(|span| span.segment == segment)
     }
 
+    /// Returns the spans of a log that ends after `len` bytes of `segment`, and seals that. Returns `None` if the end is in a node.
+    ///
+    /// The last span keeps its list, whose further batches lie beyond its end.
+    pub(crate) fn cut(&self, segment: Offset, len: u64, block: usize) -> Option<Self> {
+        let mut kept = Self::default();
+        for span in self.spans.iter().take_while(|span| (span.segment, span.from.into()) < (segment, len.max(1))) {
+            if span.segment < segment || u64::from(span.to) < len || (span.seals && u64::from(span.end) == len) {
+                kept.push(*span);
+                continue;
+            }
+            if span.level > 0 {
+                return None;
+            }
+
+            let end = u32::try_from(len).expect("the span has this position");
+            kept.push(Span { end, to: end.next_multiple_of(block as u32), seals: true, has_indexes: false, ..*span });
+            break;
+        }
+        Some(kept)
+    }
+
     /// Adds the span that follows the last one.
     pub(crate) fn push(&mut self, span: Span) {
         if let Some(last) = self.spans.back() {

@@ -39,11 +39,14 @@ pub(super) fn steps(
     if let Some(Prefix { segment, .. }) = prefix {
         let mut new = log.empty_at(end, io.block);
         state.restore(&mut new);
-        if new.sealed(segment.base_offset).is_some() {
+        if state.sealed.last().is_some_and(|last| last.base_offset == segment.base_offset) {
             let count = (0, segment.index.times_from(0).len());
             let entries = NewEntries { index: &segment.index, count, existing: segment.index_written };
             index_files::write_steps(&dir, segment.base_offset, entries, true, io.ids, &mut steps);
-            steps.extend(shorten(log, segment, io.ids));
+            // Otherwise the copier sets the length.
+            if state.backlog.is_empty() {
+                steps.extend(shorten(log, segment, io.ids));
+            }
             steps.extend(shorten_aborted(log, segment, io.ids));
         }
         write_small_file(epoch_file, new.epochs.to_checkpoint_file(end).into_bytes(), io.ids, &mut steps);
@@ -71,6 +74,9 @@ pub(crate) fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut
         let Some(cut) = cut.filter(|cut| cut.base_offset == base) else { continue };
         if extension == aborted::EXTENSION && entry.len > cut.aborted.bytes() as u64 {
             steps.extend(shorten_aborted(log, cut, ids));
+        } else if matches!(extension, "index" | "timeindex") && !log.backlog.is_empty() {
+            // The segment's file does not show whether they are stale.
+            steps.push(Step::RemoveFile { path: paths::file(&dir, base, extension) });
         } else if extension == "log" && log.backlog.is_empty() && entry.len >= cut.len {
             if entry.len > cut.len {
                 // The segment was not shortened yet, so its indexes may be stale too.

@@ -11,6 +11,7 @@ use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
+use crate::backlog::read::{Mode, RangeData, RangeRequest, Stretch};
 use crate::log::aborted::AbortedSummary;
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::partition_log::{NewBatch, PartitionLog};
@@ -23,12 +24,23 @@ use crate::{TruncateError, paths};
 
 /// Size of one read, unless a batch is larger. Larger producer snapshots are ignored.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Limits on the spans, and on the part of the journal, of one read from the backlog.
+const CHUNK_SPANS_MAX: usize = 8;
+const CHUNK_JOURNAL_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Copy)]
 enum NextRead {
     Snapshot,
     /// This many bytes of batches.
     Batches(usize),
+}
+
+/// The source of the next bytes that the scan needs.
+pub(super) enum Source {
+    File(Vec<Step>),
+    Backlog(RangeRequest, Mode),
+    /// They are below a node of spans, and must first be copied to the segment's files.
+    Copier,
 }
 
 /// The part of a log that a truncation retains.
@@ -39,6 +51,8 @@ pub(super) struct Prefix {
     pub(super) segment: Segment,
     producers: ProducerState,
     next: Option<NextRead>,
+    /// The length up to which the segment's file was valid when the last read began.
+    written_len: u64,
 }
 
 impl Prefix {
@@ -46,8 +60,13 @@ impl Prefix {
     pub(super) fn new(log: &PartitionLog, offset: Offset) -> Self {
         let base = log.segments[log.segment_of(offset)].base_offset;
         let flushed = log.flushed;
-        let mut prefix =
-            Self { end: offset, segment: Segment::new(base, 0), producers: ProducerState::default(), next: None };
+        let mut prefix = Self {
+            end: offset,
+            segment: Segment::new(base, 0),
+            producers: ProducerState::default(),
+            next: None,
+            written_len: 0,
+        };
         if offset < flushed.offset {
             let needs_producers = offset < log.producers.transactional_end
                 || log.producers.iter().any(|(_, producer)| prefix.cuts(log, producer));
@@ -90,8 +109,36 @@ impl Prefix {
             || (producer.is_transactional() && self.end < log.producers.transactional_end)
     }
 
-    /// Returns the steps of the next read, or `None` if the prefix is complete.
-    pub(super) fn next_read(&self, log: &PartitionLog, io: &mut Io<'_>) -> Option<Vec<Step>> {
+    /// Returns the source of the next read if that is not a file.
+    fn in_backlog(&self, log: &PartitionLog) -> Option<Source> {
+        let Segment { base_offset: segment, len: position, .. } = self.segment;
+        match self.next? {
+            NextRead::Snapshot => {
+                let span = log.backlog.spans().iter().find(|span| span.segment == segment && span.has_snapshot)?;
+                let request = RangeRequest { spans: vec![*span], range: 0..0 };
+                Some(if span.level > 0 { Source::Copier } else { Source::Backlog(request, Mode::Copy) })
+            }
+            NextRead::Batches(len) if log.backlog.contains(segment, position) => {
+                let range = position..position + len as u64;
+                let spans = log.backlog.spans_of(segment, range.clone(), CHUNK_SPANS_MAX);
+                let stretch = Stretch { len_max: CHUNK_JOURNAL_BYTES_MAX, bytes_max: len as u64, min_one_batch: true };
+                Some(Source::Backlog(RangeRequest { spans, range }, Mode::Fetch(stretch)))
+            }
+            NextRead::Batches(_) => None,
+        }
+    }
+
+    /// Returns the source of the next read, or `None` if the prefix is complete.
+    pub(super) fn next_read(&mut self, log: &PartitionLog, io: &mut Io<'_>) -> Option<Source> {
+        self.written_len = u64::MAX;
+        if let Some(source) = self.in_backlog(log) {
+            return Some(source);
+        }
+
+        let written = log.written_point();
+        if written.segment == self.segment.base_offset {
+            self.written_len = written.offset_position;
+        }
         let (extension, mode, len) = match self.next? {
             NextRead::Snapshot => ("snapshot", OpenMode::READ_BUFFERED, CHUNK_BYTES),
             NextRead::Batches(len) => ("log", OpenMode::READ, len.next_multiple_of(io.block) + io.block),
@@ -99,7 +146,26 @@ impl Prefix {
         let file = io.ids.file();
         let path = paths::file(&log.dir(), self.segment.base_offset, extension);
         let offset = self.segment.len - self.segment.len % io.block as u64;
-        Some(vec![Step::Open { file, path, mode }, Step::Read { file, offset, len }, Step::Close { file }])
+        Some(Source::File(vec![
+            Step::Open { file, path, mode },
+            Step::Read { file, offset, len },
+            Step::Close { file },
+        ]))
+    }
+
+    /// Consumes the result of a read from the backlog.
+    pub(super) fn handle_backlog_read(
+        &mut self,
+        log: &PartitionLog,
+        data: &RangeData,
+        block: usize,
+    ) -> Result<(), TruncateError> {
+        match self.in_backlog(log) {
+            Some(Source::Backlog(_, Mode::Copy)) => self.handle_read(log, &data.files.snapshot, block),
+            Some(_) => self.handle_read(log, &data.bytes, block),
+            // The bytes were copied meanwhile, so their journal file may be gone.
+            None => Ok(()),
+        }
     }
 
     /// Consumes the result of [`Self::next_read`], which is empty if the read failed.
@@ -109,7 +175,9 @@ impl Prefix {
             return Ok(());
         };
         let skipped = self.segment.len as usize % block;
-        self.handle_batches(log, data.get(skipped..).unwrap_or_default(), requested)
+        let data = data.get(skipped..).unwrap_or_default();
+        let len = (self.written_len - self.segment.len).min(data.len() as u64);
+        self.handle_batches(log, &data[..len as usize], requested)
     }
 
     /// Starts the scan from the segment's producer snapshot, or tries the previous segment if that is unusable.
@@ -290,7 +358,13 @@ mod tests {
         let mut log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
         log.producers = state(0..5);
         for rebuilt in [state(2..3), ProducerState::default()] {
-            let prefix = Prefix { end: Offset(3), segment: Segment::new(Offset(3), 0), producers: rebuilt, next: None };
+            let prefix = Prefix {
+                end: Offset(3),
+                segment: Segment::new(Offset(3), 0),
+                producers: rebuilt,
+                next: None,
+                written_len: 0,
+            };
             let retained = prefix.retained(&log, 7, log.producers.get(7).unwrap());
             assert_eq!(retained.as_ref(), state(0..3).get(7));
         }

@@ -271,7 +271,7 @@ fn foreign_file_is_rejected() {
         files.scan(&mut disk, 1, &mut |_| ()).unwrap_err().to_string()
     };
     assert!(rejected(&|geometry| geometry.directory += 1).contains("another data directory"));
-    assert!(rejected(&|geometry| geometry.shard = 1).contains("remove it"));
+    assert!(rejected(&|geometry| geometry.id.shard = 1).contains("remove it"));
     assert!(rejected(&|geometry| geometry.file_len *= 2).contains("the superblock specifies 65536"));
     let mut disk = world.disk.restart(0);
     disk.corrupt("shard-0/journal-0000", |bytes| {

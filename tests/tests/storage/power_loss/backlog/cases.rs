@@ -568,6 +568,26 @@ fn files_behind_an_older_backlog_are_freed_without_copying_it() {
 }
 
 #[test]
+fn truncation_cuts_the_backlog_instead_of_copying_it() {
+    // In the tail, within a span, and at the start of a segment.
+    let stopped = filled(200_000);
+    for end in [FILLED - 1, 50, stopped.logs.partition(stopped.id(0)).segments()[1].base_offset.0] {
+        let mut store = stopped.restart();
+        store.logs.truncate(store.id(0), Offset(end), &mut store.actions).unwrap();
+        store.run_until_idle();
+        assert_eq!(store.truncated[&store.id(0)], Ok(Offset(end)));
+        assert_eq!(store.logs.stats().backlog_written_bytes, 0);
+
+        store.commit(0, 2);
+        assert_eq!(store.offsets(0), Vec::from_iter(0..end + 2));
+        let mut store = store.restart_without_backlog();
+        store.drain(|_| {});
+        store.stop();
+        assert!(store.segment_files() == Vec::from_iter((0..end + 2).flat_map(batch)), "end {end}");
+    }
+}
+
+#[test]
 fn quiet_partitions_do_not_keep_journal_files() {
     const QUIET: usize = 40;
     /// The files that recovery replays, the slack of the backlog, and the files that await a checkpoint or are free.
