@@ -144,6 +144,8 @@ struct ReadJob {
     unfiltered: Option<Box<Unfiltered>>,
     /// Set until the first read of a fetch that shares its size limit.
     pool: Option<PoolMember>,
+    /// The size of the next read from the journal, while a job that has left its pool looks for its first batch.
+    seek_bytes: Option<u64>,
 }
 
 impl ReadJob {
@@ -171,6 +173,7 @@ impl ReadJob {
             is_read_committed: false,
             unfiltered: None,
             pool: None,
+            seek_bytes: None,
         }
     }
 

@@ -23,11 +23,12 @@ use crate::log::backlog::Span;
 use crate::scheduler::OPERATION_COST;
 use crate::submit::Io;
 
-/// Limits on the reads that a round has in flight: their number, and their bytes as a multiple of [`Mode::read_bytes_max`].
-const IN_FLIGHT_MAX: usize = 32;
-const IN_FLIGHT_FULL_READS_MAX: u64 = 3;
+/// Limit on the bytes that a round has in flight, as a multiple of [`Mode::read_bytes_max`].
+const IN_FLIGHT_FULL_READS_MAX: u64 = 2;
+/// A stretch has room for about this many small batches, however far apart they are.
+const STRETCH_BATCHES_MIN: u64 = 16;
 /// The most journal files that a round has open.
-const OPEN_FILES_MAX: usize = 4;
+const OPEN_FILES_MAX: usize = 2;
 
 /// A range of a segment, and the consecutive spans that have it.
 #[derive(Debug)]
@@ -68,12 +69,20 @@ impl Mode {
             Self::Fetch(_) => 256 << 10,
         }
     }
+
+    /// Returns the most reads in flight. With more, one consumer of a large group outruns the read-ahead of the others.
+    fn in_flight_max(self) -> usize {
+        match self {
+            Self::Copy => 32,
+            Self::Fetch(_) => 8,
+        }
+    }
 }
 
 /// Limits on the part of the journal that a fetch reads, which starts at the oldest batch that any request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {
-    /// Its length in bytes. A gap between two batches counts up to the cost of an operation.
+    /// Its length in bytes, including the gaps between the batches.
     pub(crate) len_max: u64,
     /// The total size of the results.
     pub(crate) bytes_max: u64,
@@ -192,7 +201,7 @@ impl Round {
                 self.queue_batches();
             }
             let bytes_max = IN_FLIGHT_FULL_READS_MAX * self.mode.read_bytes_max();
-            if self.in_flight >= IN_FLIGHT_MAX || self.in_flight_bytes >= bytes_max {
+            if self.in_flight >= self.mode.in_flight_max() || self.in_flight_bytes >= bytes_max {
                 return None;
             }
 
@@ -519,7 +528,8 @@ impl Stretch {
             }
 
             bytes += size;
-            len += size + u64::from(batch[0].extent.position).abs_diff(previous_end).min(OPERATION_COST);
+            let gap = u64::from(batch[0].extent.position).abs_diff(previous_end);
+            len += size + gap.min(self.len_max / STRETCH_BATCHES_MIN);
             previous_end = batch[0].extent.end();
             counts[index] += batch.len();
             next.extend(ages[index].get(counts[index]).map(|&age| Reverse((age, index))));

@@ -22,20 +22,21 @@ use crate::log_table::LogTable;
 use crate::submit::Io;
 use crate::{Fetched, PartitionId};
 
-/// The most spans of one job.
+/// The most spans of one job. In a pool, later ones would be beyond the stretch.
 const JOB_SPANS_MAX: usize = 8;
+const POOLED_SPANS_MAX: usize = 2;
 /// A round takes no further job once their extent lists have this many bytes.
 const ROUND_LIST_BYTES_MAX: u64 = 2 << 20;
 /// One round may run per this many bytes of the read memory limit, within the bounds below.
-const READ_BYTES_PER_ROUND: usize = 4 << 20;
-const ROUNDS_MIN: usize = 2;
-const ROUNDS_MAX: usize = 32;
+const READ_BYTES_PER_ROUND: usize = 512 << 10;
+const ROUNDS_MIN: usize = 4;
+const ROUNDS_MAX: usize = 64;
 /// A round covers the read memory limit divided by this, within the bounds below. As much is read ahead.
 const STRETCH_DIVISOR: u64 = 4;
 const STRETCH_BYTES_MIN: u64 = 1 << 20;
 const STRETCH_BYTES_MAX: u64 = 16 << 20;
-/// The first read of a pool's job that has only an index entry: twice the default `index.interval.bytes`.
-const SEEK_BYTES: u64 = 8 << 10;
+/// The first read of a pool's job that has only an index entry: the default `index.interval.bytes`. Later ones double.
+const SEEK_BYTES: u64 = 4 << 10;
 
 /// The jobs that read from the journal.
 #[derive(Debug, Default)]
@@ -91,9 +92,13 @@ impl BacklogReads {
         // Bytes can be assigned to a job only from its first batch on. A short read finds that for the next fetch.
         if job.pool.is_some() && job.expected.is_none_or(|offset| !job.is_sequential && offset != job.request().0) {
             job.pool = None;
-            if let ReadStage::Data { len, .. } = &mut job.stage {
-                *len = SEEK_BYTES;
-            }
+            job.seek_bytes = Some(SEEK_BYTES);
+        }
+        if let Some(seek_bytes) = &mut job.seek_bytes
+            && let ReadStage::Data { len, .. } = &mut job.stage
+        {
+            *len = (*len).min(*seek_bytes);
+            *seek_bytes = 2 * *len;
         }
         self.waiting.push_back(job);
     }
@@ -210,7 +215,8 @@ impl ReadJob {
     fn range_request(&self, partitions: &LogTable) -> RangeRequest {
         let (position, len) = self.data_range();
         let backlog = &partitions[self.partition].backlog;
-        let spans = backlog.spans_of(self.segment, position..position + len.max(1), JOB_SPANS_MAX);
+        let spans_max = if self.pool.is_some() { POOLED_SPANS_MAX } else { JOB_SPANS_MAX };
+        let spans = backlog.spans_of(self.segment, position..position + len.max(1), spans_max);
         let len_max = self.pool.map_or(len, |member| member.max_bytes as u64);
         RangeRequest { spans, range: position..position + len_max.max(1) }
     }

@@ -48,13 +48,16 @@ impl Region {
 #[derive(Debug, Default)]
 pub(super) struct JournalReadAhead {
     regions: BTreeMap<u64, Region>,
+    /// The last regions that became dense. Earlier ones are forgotten, so that readers far behind get their own read-ahead.
+    dense: VecDeque<u64>,
     queued: VecDeque<u64>,
     in_flight: BTreeMap<OpId, FileId>,
     /// The most regions ahead of one run.
     window: u64,
-    /// The requested regions that no reader has reached. The limit keeps them from evicting each other.
+    /// The requested regions that no reader has reached.
     unused: usize,
-    unused_max: usize,
+    /// The regions that the page cache is assumed to hold, of both the dense and the unused ones.
+    cached_max: usize,
 }
 
 fn regions_per_file(journal: &Journal) -> u64 {
@@ -64,7 +67,7 @@ fn regions_per_file(journal: &Journal) -> u64 {
 impl JournalReadAhead {
     /// Reads up to `window_bytes` ahead of each reader, and `total_bytes` ahead of all.
     pub(super) fn new(window_bytes: u64, total_bytes: usize) -> Self {
-        Self { window: window_bytes / REGION_BYTES, unused_max: total_bytes / REGION_BYTES as usize, ..Self::default() }
+        Self { window: window_bytes / REGION_BYTES, cached_max: total_bytes / REGION_BYTES as usize, ..Self::default() }
     }
 
     #[inline]
@@ -92,7 +95,7 @@ impl JournalReadAhead {
                 region.expires_at = now + LIFETIME;
             }
             if region.is_dense() && !was_dense {
-                self.queue_after(now, number);
+                self.handle_dense(now, number, read.len() < CELL_BYTES);
             }
 
             // Otherwise the reader would get the region in many small operations.
@@ -105,14 +108,22 @@ impl JournalReadAhead {
         }
     }
 
-    /// Queues the regions after the run that ends with region `last`.
-    fn queue_after(&mut self, now: Instant, last: u64) {
+    /// Queues the regions after the run that ends with region `last`, and that one too if it `has_small_reads`.
+    fn handle_dense(&mut self, now: Instant, last: u64, has_small_reads: bool) {
+        if self.dense.len() > self.cached_max
+            && let Some(oldest) = self.dense.pop_front().and_then(|number| self.regions.remove(&number))
+        {
+            self.unused -= usize::from(oldest.is_unused());
+        }
+        self.dense.push_back(last);
+
         let is_dense = |number: &u64| self.regions.get(number).is_some_and(Region::is_dense);
         let run = (last.saturating_sub(self.window)..last).rev().take_while(is_dense).count() as u64;
 
-        for number in last + 1..=last + run {
+        let first = if has_small_reads { last } else { last + 1 };
+        for number in first..=last + run {
             let region = self.regions.entry(number).or_default();
-            if !region.is_requested && self.unused.max(self.queued.len()) < self.unused_max {
+            if !region.is_requested && self.unused.max(self.queued.len()) < self.cached_max {
                 region.is_requested = true;
                 region.expires_at = now + LIFETIME;
                 self.unused += usize::from(region.is_unused());

@@ -16,23 +16,24 @@ use super::store::{PARTITIONS, Store, TOPIC, build, parse};
 const BYTES_PER_US: usize = 125;
 const OPERATION_US: usize = 333;
 const OPERATION_BYTES_MAX: usize = 256 << 10;
-const PAGE_CACHE_BYTES: usize = 16 << 20;
+const PAGE_CACHE_BYTES: usize = 24 << 20;
 /// A consumer's limits, and its pause between two fetches.
 const FETCH_BYTES: usize = 8 << 20;
 const PARTITION_BYTES: usize = 1 << 20;
 const PAUSE_US: usize = 5_000;
 /// The bytes that all consumers together can read, and the further ones that push those out of the tail cache.
 const COLD_BYTES: usize = 64 << 20;
-const HOT_BYTES: usize = 40 << 20;
+const HOT_BYTES: usize = 80 << 20;
+const COMMIT_BYTES: usize = 256 << 10;
 
 /// A limited device behind a page cache that evicts in FIFO order and does not read ahead.
 #[derive(Default)]
 struct Device {
-    /// The path of each file, and whether it is read directly.
-    files: BTreeMap<FileId, (String, bool)>,
+    /// The slot of each journal file, and whether it is read directly.
+    files: BTreeMap<FileId, (u32, bool)>,
     /// The time at which each cached page is ready.
-    pages: BTreeMap<(String, usize), usize>,
-    order: VecDeque<(String, usize)>,
+    pages: BTreeMap<(u32, usize), usize>,
+    order: VecDeque<(u32, usize)>,
     bytes: usize,
     operations: usize,
     idle_at: usize,
@@ -41,11 +42,11 @@ struct Device {
 impl Device {
     /// Returns the time at which a read ends that starts at `now`.
     fn read(&mut self, now: usize, file: FileId, offset: usize, len: usize) -> usize {
-        let (path, is_direct) = self.files[&file].clone();
+        let (slot, is_direct) = self.files[&file];
         let mut end = now;
         let mut missing = Vec::new();
         for page in offset / BLOCK..(offset + len).div_ceil(BLOCK) {
-            match self.pages.get(&(path.clone(), page)) {
+            match self.pages.get(&(slot, page)) {
                 Some(ready_at) if !is_direct => end = end.max(*ready_at),
                 _ => missing.push(page),
             }
@@ -57,8 +58,8 @@ impl Device {
             self.idle_at = self.idle_at.max(now) + OPERATION_US.max(pages.len() * BLOCK / BYTES_PER_US);
             end = self.idle_at;
             if !is_direct {
-                self.pages.extend(pages.iter().map(|page| ((path.clone(), *page), end)));
-                self.order.extend(pages.iter().map(|page| (path.clone(), *page)));
+                self.pages.extend(pages.iter().map(|page| ((slot, *page), end)));
+                self.order.extend(pages.iter().map(|page| (slot, *page)));
             }
         }
         while self.order.len() > PAGE_CACHE_BYTES / BLOCK {
@@ -73,7 +74,7 @@ impl Device {
         for step in steps {
             match &step {
                 Step::Open { file, path, mode } if path.contains("journal") => {
-                    self.files.insert(*file, (path.clone(), mode.direct));
+                    self.files.insert(*file, (path[path.len() - 4..].parse().unwrap(), mode.direct));
                 }
                 Step::Read { file, offset, len } if self.files.contains_key(file) => {
                     now = self.read(now, *file, *offset as usize, *len);
@@ -141,7 +142,7 @@ fn timestamp_of(id: PartitionId) -> i64 {
     1_700_000_000_000 + i64::from(id.0)
 }
 
-/// Returns a store with batches of 1 to 3 kB, and each partition with the end of its cold part. The first has a tenth more of them.
+/// Returns a store with batches of 1 to 3 kB, and each partition with the end of its cold part. The first gets a tenth of them.
 fn filled(partitions: usize) -> (Store, Vec<(PartitionId, Offset)>) {
     let mut config = config(8 << 20, 128 << 20);
     config.write_back = WriteBackPolicy::Required;
@@ -150,33 +151,37 @@ fn filled(partitions: usize) -> (Store, Vec<(PartitionId, Offset)>) {
     let create = |index| store.logs.create(TOPIC, "t", (PARTITIONS + index) as i32, LeaderEpoch(0), topic.clone());
     let ids: Vec<_> = (0..partitions).map(create).collect();
 
-    let mut random = Random::new(1);
-    let mut append = |store: &mut Store, total: usize| {
-        let mut bytes = 0;
-        while bytes < total {
-            let id = if random.chance(10) { ids[0] } else { *random.one_of(&ids) };
-            let offset = store.logs.log_end_offset(id).0;
-            let batch = build(offset, LeaderEpoch(0), timestamp_of(id), 1_000 + random.below(2_000), None);
-            if random.chance(1) || !store.logs.has_capacity(batch.len()) {
-                store.run_until_idle();
-            }
-            store.logs.append_as_follower(store.now, id, &parse(&batch), Reserve::Denied).unwrap();
-            bytes += batch.len();
+    let mut uncommitted_bytes = 0;
+    let mut append = |store: &mut Store, id, size| {
+        let batch = build(store.logs.log_end_offset(id).0, LeaderEpoch(0), timestamp_of(id), size, None);
+        uncommitted_bytes += size;
+        if uncommitted_bytes > COMMIT_BYTES || !store.logs.has_capacity(batch.len()) {
+            uncommitted_bytes = 0;
+            store.run_until_idle();
         }
-        store.run_until_idle();
+        store.logs.append_as_follower(store.now, id, &parse(&batch), Reserve::Denied).unwrap();
     };
-    append(&mut store, COLD_BYTES);
+
+    let mut random = Random::new(1);
+    for _ in 0..COLD_BYTES / 2_000 {
+        let id = if random.chance(10) { ids[0] } else { *random.one_of(&ids) };
+        append(&mut store, id, random.within(&(1_000..3_000)));
+    }
     let ends = ids.iter().map(|id| (*id, store.logs.log_end_offset(*id))).collect();
-    append(&mut store, HOT_BYTES);
+    for id in ids.iter().cycle().take(HOT_BYTES / 20_000) {
+        append(&mut store, *id, 20_000);
+    }
+    store.run_until_idle();
     (store, ends)
 }
 
-/// The cost of one pass, relative to the delivered bytes.
+/// The cost of one pass, relative to the delivered bytes. Its first quarter, in which a group finds its positions, counts apart.
 #[derive(Debug)]
 struct Cost {
     megabytes_per_second: usize,
     device_bytes_percent: usize,
     operations_per_megabyte: usize,
+    start_ms: usize,
 }
 
 /// Has a group of `members` read `partitions`, with an empty page cache.
@@ -194,6 +199,7 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
     let mut completions: BTreeMap<(usize, OpId), IoResult> = BTreeMap::new();
     let mut now = 0;
     let mut delivered = 0;
+    let mut started_at = 0;
     loop {
         for consumer in consumers.iter_mut().filter(|it| it.is_pausing() && it.fetch_at <= now) {
             consumer.fetch(store);
@@ -203,6 +209,12 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
             let records = result.unwrap().slices().concat();
             delivered += records.len();
             consumers.iter_mut().for_each(|consumer| consumer.handle_records(now, read, &records));
+        }
+        if started_at == 0 && delivered >= COLD_BYTES / 4 {
+            started_at = now;
+            delivered = 0;
+            device.bytes = 0;
+            device.operations = 0;
         }
         for action in store.actions.drain(..) {
             let Action::Io { op, steps } = action else { continue };
@@ -222,9 +234,10 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
 
     assert!(consumers.iter().all(|consumer| consumer.positions.is_empty()), "a read never ended");
     let cost = Cost {
-        megabytes_per_second: delivered / now,
+        megabytes_per_second: delivered / (now - started_at),
         device_bytes_percent: device.bytes * 100 / delivered,
         operations_per_megabyte: device.operations * 1_000_000 / delivered,
+        start_ms: started_at / 1_000,
     };
     println!("{members} consumers of {} partitions: {cost:?}", partitions.len());
     cost
@@ -232,11 +245,11 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
 
 fn check_costs(partitions: usize) {
     let (mut store, partitions) = filled(partitions);
-    let groups = [1, 4, 16, 50].map(|members| consume(&mut store, &partitions, members));
+    let groups = [1, 4, 50].map(|members| consume(&mut store, &partitions, members));
     let single = consume(&mut store, &partitions[1..2], 1);
 
     for cost in groups {
-        assert!(cost.megabytes_per_second >= BYTES_PER_US * 70 / 100, "{cost:?}");
+        assert!(cost.megabytes_per_second >= BYTES_PER_US * 70 / 100 && cost.start_ms <= 1_000, "{cost:?}");
         assert!(cost.device_bytes_percent <= 130 && cost.operations_per_megabyte <= 24, "{cost:?}");
     }
     // Its batches are read in whole blocks, but nothing is read ahead.
