@@ -12,7 +12,6 @@ mod replacement;
 
 use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +30,6 @@ use corelog_metadata::ids::ClusterId;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
-use corelog_storage::paths::TOPICS;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
@@ -759,11 +757,6 @@ fn recover(
         start.now = clock::now();
         let mut config = options.config.clone();
         config.journal.backlog_files_max = limits::descriptors_for_backlog(limits::raise_open_files()) as usize;
-        if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
-        {
-            // Sync each file separately instead.
-            config.syncfs_partitions_min = usize::MAX;
-        }
         match recovery::start_node(&mut disk, config, &start) {
             Ok((shards, report)) => {
                 if report.offline_log_dirs != options.config.offline_log_dirs {
@@ -777,18 +770,6 @@ fn recover(
             Err(error) => return Err(BrokerError::Start(error)),
         }
     }
-}
-
-/// Whether a log directory and its partition directories, which may be mounts or symlinks, are on the file system of `root`.
-fn is_on_file_system_of(directory: &Path, root: &Path) -> bool {
-    let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let topics = directory.join(TOPICS);
-    let root_device = device(root);
-    let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    [directory.to_owned(), topics]
-        .into_iter()
-        .chain(partitions)
-        .all(|path| device(&path).is_none_or(|id| Some(id) == root_device))
 }
 
 /// Resolves an endpoint, preferring IPv4 as most clients do.
@@ -969,11 +950,12 @@ mod tests {
     #[test]
     fn detects_partitions_on_other_file_systems() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(is_on_file_system_of(dir.path(), dir.path()));
+        let disk = DirectDisk::open(dir.path()).unwrap();
+        assert!(disk.is_one_file_system(0));
         std::fs::create_dir_all(dir.path().join("topics/here-0")).unwrap();
-        assert!(is_on_file_system_of(dir.path(), dir.path()));
+        assert!(disk.is_one_file_system(0));
         std::os::unix::fs::symlink("/proc", dir.path().join("topics/there-0")).unwrap();
-        assert!(!is_on_file_system_of(dir.path(), dir.path()));
+        assert!(!disk.is_one_file_system(0));
     }
 
     #[test]

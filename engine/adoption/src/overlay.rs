@@ -179,7 +179,7 @@ impl Disk for Overlay<'_> {
                 self.link(&to, node)?;
             }
             Step::RemoveFile { path } | Step::RemoveDir { path } => self.unlink(&path)?,
-            Step::Sync { .. } | Step::SyncDir { .. } | Step::SyncAll => {}
+            Step::Sync { .. } | Step::SyncDir { .. } | Step::SyncAll { .. } => {}
             Step::Share { .. } => return Err(error(EIO, "a dry run cannot lease a file")),
         }
         Ok(Bytes::new())

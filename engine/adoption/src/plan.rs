@@ -154,7 +154,7 @@ impl Plan {
     /// Stores the plan. From then on, only completing it makes the directories usable again.
     pub(crate) fn store(&self, files: &mut Files<'_>) -> Result<(), Error> {
         // The plan describes files that a killed broker may have left in the page cache.
-        files.run(Step::SyncAll)?;
+        files.run(Step::SyncAll { log_dir: 0 })?;
         for dir in &self.directories {
             files.run(Step::RemoveFile { path: join(dir, DONE) })?;
         }
@@ -196,7 +196,7 @@ impl Plan {
 
     /// Makes all changes so far durable, and then the new name of the plan.
     fn advance(&self, files: &mut Files<'_>, from: &str, to: &str) -> Result<(), Error> {
-        files.run(Step::SyncAll)?;
+        files.run(Step::SyncAll { log_dir: 0 })?;
         files.rename(&self.path(from), &self.path(to))?;
         Ok(files.run(Step::SyncDir { path: parent(&self.path(to)).to_owned() })?)
     }

@@ -43,7 +43,7 @@ pub use broker::{
 pub use broker::{
     CLUSTER_ID_KEY, ClusterIdError, INITIAL_USERS_KEY, InitialCredential, ListenerBounds, ScramPassword, SocketOptions,
 };
-pub use broker::{ControllerDefaults, InternalListeners, LogDirSet, NodeLogin, RemoteConfig, RemoteQuota};
+pub use broker::{ControllerDefaults, DiskLimits, InternalListeners, LogDirSet, NodeLogin, RemoteConfig, RemoteQuota};
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,

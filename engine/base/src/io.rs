@@ -794,8 +794,12 @@ pub enum Step {
         /// An open file.
         file: FileId,
     },
-    /// `syncfs`: makes all completed steps durable. Also waits for other processes' writes to the file system.
-    SyncAll,
+    /// `syncfs`: makes all completed steps in a log directory durable. Also waits for other processes' writes to its file
+    /// system. After startup, it requires [`FileSystem::has_reliable_syncfs`].
+    SyncAll {
+        /// The number of the log directory.
+        log_dir: u8,
+    },
     /// `fsync` of a directory: makes the creation, renaming and removal of its entries durable.
     SyncDir {
         /// The directory; the empty path is the data directory itself.
@@ -924,6 +928,15 @@ pub struct DirEntry {
     pub len: u64,
 }
 
+/// The file system of a log directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSystem {
+    /// Equal for log directories on the same device.
+    pub device: u64,
+    /// Whether [`Step::SyncAll`] can replace a sync of each file.
+    pub has_reliable_syncfs: bool,
+}
+
 /// Blocking execution of [`Step`]s, for recovery and offline tools.
 pub trait Disk {
     /// Runs one step. `Read` returns the bytes and `Share` the lease; every other step returns an empty value.
@@ -940,4 +953,9 @@ pub trait Disk {
 
     /// Returns the file system's direct I/O alignment: a power of two, at least 512 bytes.
     fn block_size(&self) -> usize;
+
+    /// Describes the file system of a log directory. By default, all are on the same one.
+    fn file_system(&self, _log_dir: u8) -> FileSystem {
+        FileSystem { device: 0, has_reliable_syncfs: true }
+    }
 }

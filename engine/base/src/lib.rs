@@ -14,4 +14,5 @@ pub mod limits;
 pub mod metrics;
 pub mod pattern;
 pub mod store;
+pub mod token_bucket;
 pub mod types;

@@ -18,9 +18,10 @@ pub use histogram::{BUCKETS, Histogram};
 pub use load::LoadSource;
 pub use requests::{ApiStats, Received, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
-    CleanerStats, ControlStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats,
-    PartitionStats, ReadCounts, ReplicationStats, RestartStats, SchedulePartitionStats, ScheduleStats, ScrubStats,
-    ServerStats, ShareCounts, SharePartitionStats, ShareProgress, ShareRequestCounts, TieringStats, TopicStats,
+    CleanerStats, ControlStats, DeviceStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot, LogStats, MetricsSnapshot,
+    NodeStats, PartitionStats, ReadCounts, ReplicationStats, RestartStats, SchedulePartitionStats, ScheduleStats,
+    ScrubStats, ServerStats, ShareCounts, SharePartitionStats, ShareProgress, ShareRequestCounts, TieringStats,
+    TopicStats,
 };
 pub use window::{Window, WindowStats};
 

@@ -110,7 +110,7 @@ fn name(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) -> Option<
         Step::Write { file, durable: true, .. } => format!("dsync-write {}", kind_of(*file)?),
         Step::Write { file, durable: false, .. } => format!("write {}", kind_of(*file)?),
         Step::Sync { file } => format!("sync {}", kind_of(*file)?),
-        Step::SyncAll => "sync file system".to_owned(),
+        Step::SyncAll { .. } => "sync file system".to_owned(),
         Step::SyncDir { path } => format!("sync {}", dir_kind(path)),
         Step::Allocate { file, .. } => format!("allocate {}", kind_of(*file)?),
         Step::SetLen { file, .. } => format!("truncate {}", kind_of(*file)?),

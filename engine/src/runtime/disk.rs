@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use corelog_base::config::LogDirSet;
-use corelog_base::io::{DirEntry, Disk, IoError, Step};
+use corelog_base::io::{DirEntry, Disk, FileSystem, IoError, Step};
 use corelog_storage::log_dirs::MARKER;
 use corelog_storage::paths::{is_partition_dir, log_dir};
 use corelog_wire::buffer::AlignedBuf;
@@ -76,10 +76,23 @@ impl DirectDisk {
     ///
     /// Kernels before 5.17 discard some of its errors, and FUSE does not forward it to most file systems. Other file
     /// systems without `O_DIRECT` are not trusted either.
-    pub(crate) fn has_reliable_syncfs(&self) -> bool {
+    fn has_reliable_syncfs(&self, log_dir: u8) -> bool {
         self.files.direct_io
+            && self.is_one_file_system(log_dir)
             && kernel_version(&kernel_release()) >= (5, 17)
-            && fstatfs(&self.files.directory).is_ok_and(|fs| fs.filesystem_type() != FUSE_SUPER_MAGIC)
+            && fstatfs(self.files.log_dir(log_dir)).is_ok_and(|fs| fs.filesystem_type() != FUSE_SUPER_MAGIC)
+    }
+
+    /// Whether the partition directories, which may be mounts or symlinks, are on the file system of their log directory.
+    pub(crate) fn is_one_file_system(&self, log_dir: u8) -> bool {
+        let root = self.files.log_dir(log_dir);
+        let root_device = device_of(root, c".");
+        let mut paths = match entry_paths(root, c"topics") {
+            Ok(paths) => paths,
+            Err(errno) => return errno == Errno::ENOENT,
+        };
+        paths.push(c"topics".to_owned());
+        paths.iter().filter_map(|path| device_of(root, path)).all(|device| Some(device) == root_device)
     }
 
     /// Like [`DirectDisk::open`], but first creates the directory and its parents.
@@ -115,14 +128,9 @@ impl DirectDisk {
                 return read(&open.descriptor, *offset, *len, open.direct, self.files.block).map(AlignedBuf::freeze);
             }
             Step::Sync { file } => nix::unistd::fdatasync(&self.files.get(*file)?.descriptor)?,
-            Step::SyncAll => {
-                sync_all(&self.files.directory, self.files.any_direct_file())?;
-                sync_other_file_systems(&self.files.directory)?;
-                for other in self.files.other_log_dirs.iter() {
-                    let marker = nix::fcntl::openat(other, MARKER, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
-                    sync_all(other, marker.ok().as_ref())?;
-                    sync_other_file_systems(other)?;
-                }
+            Step::SyncAll { log_dir } => {
+                sync_all(self.files.log_dir(*log_dir), *log_dir)?;
+                sync_other_file_systems(self.files.log_dir(*log_dir))?;
             }
             Step::SyncDir { path } => {
                 let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -200,6 +208,15 @@ impl Disk for DirectDisk {
     fn block_size(&self) -> usize {
         self.files.block
     }
+
+    fn file_system(&self, log_dir: u8) -> FileSystem {
+        let device = device_of(self.files.log_dir(log_dir), c".").unwrap_or(0);
+        FileSystem { device, has_reliable_syncfs: self.has_reliable_syncfs(log_dir) }
+    }
+}
+
+fn device_of(directory: &OwnedFd, path: &CStr) -> Option<u64> {
+    fstatat(directory, path, AtFlags::empty()).ok().map(|status| status.st_dev)
 }
 
 /// Queries direct I/O support with `statx` on a temporary file. Without `STATX_DIOALIGN`, tries `O_DIRECT` instead.

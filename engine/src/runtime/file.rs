@@ -15,6 +15,7 @@ use std::thread;
 
 use bytes::Bytes;
 use corelog_base::io::{FileId, IoError, OpId, OpenMode, Step, Steps, StorageTask, WRITE_PIECE_BYTES};
+use corelog_storage::log_dirs::MARKER;
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
@@ -42,7 +43,7 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 pub struct DiskFiles {
     pub(crate) directory: OwnedFd,
     /// The log directories from number 1 on. Paths reach them through links in the data directory.
-    pub(crate) other_log_dirs: Arc<[OwnedFd]>,
+    pub(crate) other_log_dirs: Vec<OwnedFd>,
     pub(crate) open: HashMap<FileId, OpenFile>,
     /// The files that were moved out of `open` by [`Step::Share`].
     pub(crate) leased: HashMap<FileId, Weak<LeasedFile>>,
@@ -290,10 +291,9 @@ impl DiskFiles {
         assert!(shards > 0, "at least one shard is required");
         let block = self.block;
         let direct_io = self.direct_io;
-        let others = self.other_log_dirs;
-        let part = |directory| Self {
+        let part = |directory, other_log_dirs| Self {
             directory,
-            other_log_dirs: Arc::clone(&others),
+            other_log_dirs,
             open: HashMap::new(),
             leased: HashMap::new(),
             buffers: ReadBuffers::default(),
@@ -303,10 +303,14 @@ impl DiskFiles {
         // Reopened, not duplicated: `syncfs` reports an error once per open file description, and every shard must see
         // it.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let open = |_| nix::fcntl::openat(&self.directory, ".", flags, Mode::empty()).map(part);
-        let copies = (1..shards).map(open).collect::<Result<Vec<_>, _>>()?;
-        let mut parts = vec![part(self.directory)];
-        parts.extend(copies);
+        let reopen = |directory| nix::fcntl::openat(directory, ".", flags, Mode::empty());
+        let mut parts = Vec::new();
+        for _ in 1..shards {
+            let others = self.other_log_dirs.iter().map(reopen).collect::<Result<_, _>>()?;
+            parts.push(part(reopen(&self.directory)?, others));
+        }
+        parts.insert(0, part(self.directory, self.other_log_dirs));
+
         for (file, open) in self.open {
             let previous = parts[usize::from(file.shard().0)].open.insert(file, open);
             assert!(previous.is_none(), "duplicate file id");
@@ -342,9 +346,9 @@ impl DiskFiles {
         leased.map_or_else(|| self.get(file), |leased| Ok(leased.open()))
     }
 
-    /// A file that is open for direct I/O, if there is one.
-    pub(crate) fn any_direct_file(&self) -> Option<&OwnedFd> {
-        self.open.values().find(|open| open.direct).map(|open| &open.descriptor)
+    /// Returns the log directory with this number.
+    pub(crate) fn log_dir(&self, number: u8) -> &OwnedFd {
+        if number == 0 { &self.directory } else { &self.other_log_dirs[usize::from(number) - 1] }
     }
 
     /// Registers an opened file, locking it if `mode` says so.
@@ -387,7 +391,7 @@ fn dispatch_of(op: OpId) -> Dispatch {
 }
 
 fn is_sync(step: &Step) -> bool {
-    matches!(step, Step::Sync { .. } | Step::SyncAll | Step::SyncDir { .. } | Step::Write { durable: true, .. })
+    matches!(step, Step::Sync { .. } | Step::SyncAll { .. } | Step::SyncDir { .. } | Step::Write { durable: true, .. })
 }
 
 /// Takes an exclusive lock on the file's description without waiting.
@@ -417,7 +421,7 @@ fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Optio
         Step::Write { .. } => Call::Write { done: 0, pieces: Vec::new() },
         Step::Read { file, len, .. } => Call::Read(files.buffers.take(*len, files.block), files.leased(*file)),
         Step::Share { .. } => unreachable!("the caller changes the file table"),
-        Step::SyncAll => Call::SyncAll { event: spawn_sync_all(files)?, outcome: Box::default() },
+        Step::SyncAll { log_dir } => Call::SyncAll { event: spawn_sync_all(files, *log_dir)?, outcome: Box::default() },
         Step::SyncDir { path } => Call::OpenDirectory(checked_dir_path(path)?),
         Step::SetLen { file, len } if !truncate_on_ring => {
             nix::unistd::ftruncate(&files.get(*file)?.descriptor, to_file_offset(*len)?)?;
@@ -468,7 +472,7 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
             FileOp::Read { fd, buf: buffer.spare_mut().as_mut_ptr().cast(), len, offset }
         }
         (Step::Sync { file }, _) => FileOp::Fdatasync { fd: descriptor(file)? },
-        (Step::SyncAll, Call::SyncAll { event, outcome }) => {
+        (Step::SyncAll { .. }, Call::SyncAll { event, outcome }) => {
             FileOp::Read { fd: event.as_raw_fd(), buf: outcome.as_mut_ptr(), len: 8, offset: u64::MAX }
         }
         (Step::SyncDir { .. }, Call::OpenDirectory(path)) => {
@@ -528,7 +532,7 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
             return Ok(Progress::Done(Some(files.buffers.freeze(buffer))));
         }
-        (Step::SyncAll, Call::SyncAll { outcome: status, .. }) => {
+        (Step::SyncAll { .. }, Call::SyncAll { outcome: status, .. }) => {
             outcome?;
             match u64::from_ne_bytes(*status) - 1 {
                 0 => {}
@@ -558,23 +562,27 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
     Ok(Progress::Done(None))
 }
 
-/// Syncs the file system of the data directory.
-pub(crate) fn sync_all(directory: &OwnedFd, file: Option<&OwnedFd>) -> Result<(), Errno> {
+/// Syncs the file system of `directory`, which is the log directory with this number.
+pub(crate) fn sync_all(directory: &OwnedFd, log_dir: u8) -> Result<(), Errno> {
     nix::unistd::syncfs(directory)?;
     // On XFS, `syncfs` flushes the device cache only if it wrote something. `fdatasync` always does.
-    file.map_or(Ok(()), nix::unistd::fdatasync)
+    let name = if log_dir == 0 { "superblock-a" } else { MARKER };
+    match nix::fcntl::openat(directory, name, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()) {
+        // The directory is not initialized yet, so it has no records.
+        Err(Errno::ENOENT) => Ok(()),
+        file => nix::unistd::fdatasync(file?),
+    }
 }
 
 /// Runs [`sync_all`] on a new thread, because io_uring has no `syncfs`.
-fn spawn_sync_all(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
+fn spawn_sync_all(files: &DiskFiles, log_dir: u8) -> Result<Arc<EventFd>, Errno> {
     // Report resource exhaustion with an errno that the shard retries.
     let to_errno = |error: std::io::Error| error.raw_os_error().map_or(Errno::ENOMEM, Errno::from_raw);
     let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
-    let directory = files.directory.try_clone().map_err(to_errno)?;
-    let file = files.any_direct_file().map(OwnedFd::try_clone).transpose().map_err(to_errno)?;
+    let directory = files.log_dir(log_dir).try_clone().map_err(to_errno)?;
     let status = Arc::clone(&event);
     let sync = move || {
-        let errno = sync_all(&directory, file.as_ref()).err().map_or(0, |errno| errno as u64);
+        let errno = sync_all(&directory, log_dir).err().map_or(0, |errno| errno as u64);
         // A single write cannot overflow the counter.
         let _ = status.write(1 + errno);
     };
@@ -632,7 +640,7 @@ pub(crate) fn io_error(step: usize, errno: Errno, what: &Step, files: &DiskFiles
         }
         Step::Read { file, offset, len } => format!("read {len} bytes at {offset} of {}", name(file)),
         Step::Sync { file } => format!("sync {}", name(file)),
-        Step::SyncAll => "sync the file system".to_owned(),
+        Step::SyncAll { .. } => "sync the file system".to_owned(),
         Step::SyncDir { path } => format!("sync the directory {path:?}"),
         Step::Allocate { file, len } => format!("allocate {len} bytes for {}", name(file)),
         Step::SetLen { file, len } => format!("set the length of {} to {len}", name(file)),

@@ -138,7 +138,7 @@ impl Model {
                 return Ok(Some(Bytes::copy_from_slice(&content[from..to])));
             }
             Step::Sync { file } => drop(self.content(file)?),
-            Step::SyncAll => {}
+            Step::SyncAll { .. } => {}
             Step::SyncDir { path } => {
                 if !path.is_empty() && !self.directories.contains(&path) {
                     return Err(Errno::ENOENT);
@@ -253,7 +253,7 @@ impl StepGenerator {
             (14, _) if self.random.usize(..4) == 0 => {
                 Step::RemoveDir { path: self.random.choice(DIRECTORIES).unwrap().into() }
             }
-            (15, _) if self.random.usize(..20) == 0 => Step::SyncAll,
+            (15, _) if self.random.usize(..20) == 0 => Step::SyncAll { log_dir: 0 },
             (15, _) if self.random.usize(..4) == 0 => {
                 Step::SyncDir { path: self.random.choice(["", "d0", "d1"]).unwrap().into() }
             }

@@ -21,6 +21,7 @@ use crate::disk_space::DiskSpace;
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
 use crate::log_table::LogTable;
+use crate::scheduler::COPY_PERCENT_MAX;
 use crate::{LogLimits, PartitionId};
 
 /// A shard may have one span per this many bytes of its tail cache, which keeps checkpoints small beside a pass.
@@ -28,10 +29,8 @@ const TAIL_BYTES_PER_SPAN: usize = 4096;
 const SPANS_MIN: usize = 1024;
 /// The backlog's files may exceed its live bytes by a quarter, and by this many files.
 const DEAD_FILES_MAX: u64 = 4;
-/// The [`BacklogStatus::copy_percent`] at which copying outpaces the input. A copy reads and writes each byte.
-pub(crate) const COPY_PERCENT_MAX: u64 = 300;
-/// Each further dead file adds this much. Retention leaves some all the time, and bursts at the full rate would stall commits.
-const COPY_PERCENT_PER_DEAD_FILE: u64 = 25;
+/// Each further dead file adds this share of the device. Retention leaves some all the time, and bursts at the full rate would stall commits.
+const COPY_PERCENT_PER_DEAD_FILE: u64 = 5;
 
 /// Sums over the backlogs of a shard's logs, and their order by age.
 #[derive(Debug, Default)]
@@ -92,7 +91,7 @@ pub(crate) struct BacklogLimits {
 pub(crate) struct BacklogStatus {
     /// Writes may be deferred, and the journal may grow for them.
     pub(crate) may_grow: bool,
-    /// The I/O with which the oldest spans must be copied, as a percentage of the journal's input.
+    /// The percentage of the device with which the oldest spans must be copied.
     pub(crate) copy_percent: u64,
     /// The disk has little space, so unused journal files must be retired at once.
     pub(crate) is_short_of_space: bool,

@@ -29,6 +29,7 @@ use alloc::format;
 
 use corelog_base::config::{CleanerConfig, Ratio};
 use corelog_base::io::{IoResult, LogLevel};
+use corelog_base::token_bucket::TokenBucket;
 use corelog_base::types::{Instant, Micros, Now};
 use job::{CompactionJob, CompactionStage, StepResult};
 use offset_map::OffsetMap;
@@ -45,7 +46,6 @@ use crate::read::Reads;
 use crate::removal::Removals;
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
-use crate::throttle::Throttle;
 use crate::writeback::WriteBack;
 use crate::{LogEvents, PartitionId, StorageError};
 
@@ -91,7 +91,7 @@ pub(crate) struct Compactor {
 #[derive(Debug)]
 struct Pacer {
     config: CleanerConfig,
-    throttle: Throttle,
+    throttle: TokenBucket,
     /// Earliest retry of a failed swap.
     retry_at: Instant,
     /// Time of the next poll, if no completion will trigger one.
@@ -157,7 +157,7 @@ impl Compactor {
             job: None,
             pacer: Pacer {
                 config,
-                throttle: Throttle::default(),
+                throttle: TokenBucket::default(),
                 retry_at: Instant::ZERO,
                 wake_at: None,
                 stats: CleanerStats::default(),
@@ -171,7 +171,7 @@ impl Compactor {
     pub(crate) fn reconfigure(&mut self, config: CleanerConfig) {
         if config.bytes_per_second != self.pacer.config.bytes_per_second {
             // Discard the delay accumulated at the old rate.
-            self.pacer.throttle = Throttle::default();
+            self.pacer.throttle = TokenBucket::default();
         }
         self.pacer.config = config;
     }

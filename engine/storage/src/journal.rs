@@ -27,7 +27,6 @@ mod reader;
 mod ring;
 pub mod scan;
 pub(crate) mod search;
-pub(crate) mod spacing;
 mod start;
 mod tag;
 pub mod writer;
@@ -44,6 +43,7 @@ pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
 pub use tag::SecretTag;
+pub(crate) use writer::CommitTimes;
 pub use writer::{EntryLocation, Journal, NewEntry};
 
 /// Maximum commit size in bytes, unless a single entry is larger.

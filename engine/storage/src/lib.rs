@@ -45,7 +45,6 @@ mod store;
 mod submit;
 pub mod superblock;
 mod tail_cache;
-mod throttle;
 pub mod truncation;
 pub mod writeback;
 
@@ -65,7 +64,6 @@ pub use log::aborted::AbortedTransaction;
 pub use moves::{FutureReplica, MoveThrottle};
 pub use recompression::RecompressionBudget;
 pub use refusals::RefusedTopic;
-pub use scheduler::Device;
 use smallvec::SmallVec;
 pub use store::LogStore;
 pub use tail_cache::TailAccounts;
@@ -430,7 +428,7 @@ pub struct LogLimits {
     pub cleaner: CleanerConfig,
     /// Memory for the compaction offset map, in bytes.
     pub cleaner_bytes: u64,
-    /// `corelog.syncfs.partitions.min`.
+    /// `corelog.syncfs.partitions.min`, or `usize::MAX` if a log directory has no reliable `syncfs`.
     pub syncfs_partitions_min: usize,
     /// Secret seed for the offset map's hash.
     pub seed: u64,

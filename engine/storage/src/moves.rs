@@ -16,14 +16,14 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use alloc::{format, vec};
-use core::sync::atomic::AtomicU64;
-use core::sync::atomic::Ordering::Relaxed;
 
 use copy::{CHUNK_BYTES, FileCopier};
 use corelog_base::io::{
     Action, EWOULDBLOCK, FileId, IoResult, LogLevel, Mark, Step, StorageTask, is_full, is_transient,
 };
+use corelog_base::token_bucket::TokenBucket;
 use corelog_base::types::{Instant, Micros};
+use spin::mutex::SpinMutex;
 
 use crate::compaction::Compactor;
 use crate::drain::is_drained;
@@ -55,18 +55,8 @@ pub struct FutureReplica {
     pub offset_lag: i64,
 }
 
-/// The time until which the moves of a node have used up their rate. All shards share it.
-#[derive(Clone, Debug, Default)]
-pub struct MoveThrottle(Arc<AtomicU64>);
-
-impl MoveThrottle {
-    /// Charges `bytes`, and returns the time at which the caller may go on. Idle time earns no credit.
-    fn charge(&self, bytes: u64, bytes_per_second: u64, now: Instant) -> Instant {
-        let cost = bytes * 1_000_000 / bytes_per_second.max(1);
-        self.0.fetch_max(now.0, Relaxed);
-        Instant(self.0.fetch_add(cost, Relaxed) + cost)
-    }
-}
+/// The limit on the moves of a node. All shards share it.
+pub type MoveThrottle = Arc<SpinMutex<TokenBucket>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MoveStage {
@@ -199,7 +189,7 @@ impl Moves {
             self.bytes_per_second = bytes_per_second;
             self.throttled_until = Instant::ZERO;
             self.wake_at = None;
-            throttle.0.store(0, Relaxed);
+            throttle.lock().reset();
         }
     }
 
@@ -276,7 +266,9 @@ impl Moves {
             match job.copier.handle_completion(log, result) {
                 Ok(bytes) => {
                     if let Some(rate) = self.bytes_per_second {
-                        self.throttled_until = cx.log_dirs.move_throttle.charge(bytes, rate, now);
+                        let mut throttle = cx.log_dirs.move_throttle.lock();
+                        throttle.pace(bytes, rate, now);
+                        self.throttled_until = throttle.wait_until(now).unwrap_or(now);
                     }
                     return Ok(());
                 }

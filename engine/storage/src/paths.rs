@@ -29,6 +29,12 @@ pub fn log_dir(number: u8) -> String {
     if number == 0 { String::new() } else { format!("log-dir-{number}") }
 }
 
+/// Returns the number of the log directory that has `path`.
+pub fn log_dir_of(path: &str) -> u8 {
+    let Some(rest) = path.strip_prefix("log-dir-") else { return 0 };
+    rest.split_once('/').map_or(rest, |(number, _)| number).parse().unwrap_or(0)
+}
+
 /// Returns the path of an entry of a log directory.
 pub fn in_log_dir(number: u8, name: impl Into<String>) -> String {
     if number == 0 { name.into() } else { format!("{}/{}", log_dir(number), name.into()) }
@@ -125,6 +131,7 @@ mod tests {
     #[test]
     fn names_round_trip() {
         assert_eq!((partition_dir("a.b", 3).as_str(), topics(2).as_str()), ("topics/a.b-3", "log-dir-2/topics"));
+        assert_eq!(["topics", "log-dir-2", "log-dir-12/topics", "log-dir-1.mount"].map(log_dir_of), [0, 2, 12, 0]);
         let future = special_dir(0, TopicId([1; 16]), 3, FUTURE_SUFFIX);
         assert_eq!(parse_special_dir(&future["topics/".len()..]), Some((TopicId([1; 16]), 3, FUTURE_SUFFIX)));
         assert_eq!(

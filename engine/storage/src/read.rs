@@ -178,12 +178,6 @@ impl ReadJob {
             self.end = p.committed_end();
         }
     }
-
-    /// Whether the job is a consumer's fetch. Commits may wait for followers, and requests for loading coordinators.
-    fn is_consumer_fetch(&self) -> bool {
-        matches!(self.purpose, Purpose::Fetch { .. })
-            && matches!(self.id.owner(), ReadOwner::Request | ReadOwner::SharePartition)
-    }
 }
 
 /// The start of a scan, as suggested by the indexes.
@@ -215,8 +209,6 @@ pub(crate) struct Reads {
     claimed: VecDeque<(OpId, IoResult)>,
     /// Jobs waiting for memory or for the next iteration's budget.
     waiting: VecDeque<ReadJob>,
-    /// Fetches that the I/O scheduler has not admitted yet. They hold no memory, so they delay no other reads.
-    paced: VecDeque<ReadJob>,
     /// Jobs waiting for a compaction swap to finish.
     awaiting_swap: Vec<ReadJob>,
     backlog: BacklogReads,
@@ -298,41 +290,8 @@ impl Reads {
         job.is_follower = owner.is_copy();
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
-        if self.is_paced(&job) && !(self.paced.is_empty() && cx.io.scheduler.admits_fetch()) {
-            self.paced.push_back(job);
-        } else {
-            self.read_segment(partition, job, cx);
-        }
+        self.read_segment(partition, job, cx);
         Read::Pending(id)
-    }
-
-    /// Returns the partition of the first fetch that waits for the I/O scheduler.
-    pub(crate) fn next_paced(&self) -> Option<PartitionId> {
-        self.paced.front().map(|job| job.partition)
-    }
-
-    /// Starts the fetch of [`Self::next_paced`].
-    pub(crate) fn start_paced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let job = self.paced.pop_front().expect("a fetch is waiting");
-        if job.file_generation != p.compaction.file_generation {
-            self.restart(p, job, cx);
-        } else if is_deleted(p, job.segment) {
-            self.handle_deleted_segment(p, job, cx);
-        } else {
-            self.read_segment(p, job, cx);
-        }
-    }
-
-    /// Whether `job` waits for the I/O scheduler. A read through the page cache may not need the device at all.
-    fn is_paced(&self, job: &ReadJob) -> bool {
-        job.is_consumer_fetch() && !self.uses_page_cache
-    }
-
-    /// Reports to the I/O scheduler that `job` reads or sends `bytes`.
-    fn charge(&self, job: &ReadJob, bytes: usize, cx: &mut ReadContext<'_>) {
-        if self.is_paced(job) {
-            cx.io.scheduler.charge_read(self.now, bytes);
-        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -454,7 +413,6 @@ impl Reads {
         self.reserved_bytes += job.reserved;
         if !job.is_opening {
             self.started_bytes += job.reserved;
-            self.charge(&job, job.reserved, cx);
         }
         job.opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
@@ -804,13 +762,12 @@ impl Reads {
         for job in self.backlog.take_jobs(partition) {
             finish(&job, Err(error), cx.events);
         }
-        for job in self.waiting.iter().chain(&self.paced).chain(&self.awaiting_swap) {
+        for job in self.waiting.iter().chain(&self.awaiting_swap) {
             if job.partition == partition {
                 finish(job, Err(error), cx.events);
             }
         }
         self.waiting.retain(|job| job.partition != partition);
-        self.paced.retain(|job| job.partition != partition);
         self.awaiting_swap.retain(|job| job.partition != partition);
 
         for (id, ..) in self.lookups.iter().chain(&self.awaiting_worker).filter(|(_, of, _)| *of == partition) {
@@ -834,7 +791,6 @@ impl Reads {
             && self.ahead.is_idle()
             && self.backlog.is_idle()
             && self.waiting.is_empty()
-            && self.paced.is_empty()
             && self.awaiting_swap.is_empty()
     }
 }

@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use corelog_base::config::LogDirSet;
 use corelog_base::io::{ENOENT, IoResult, LogLevel, OpId, Step, StorageTask};
 use dirs::{DirRemovals, Removal};
 use files::FileRemovals;
@@ -31,8 +32,8 @@ pub(crate) struct Removals {
     jobs: BTreeMap<OpId, RemovalJob>,
     /// `corelog.syncfs.partitions.min`.
     syncfs_partitions_min: usize,
-    /// Whether a removal has omitted its sync since the last [`Self::take_unsynced`].
-    has_unsynced: bool,
+    /// The log directories in which a removal has omitted its sync since the last [`Self::take_unsynced`].
+    unsynced: LogDirSet,
 }
 
 impl Removals {
@@ -42,7 +43,7 @@ impl Removals {
             dirs: DirRemovals::default(),
             jobs: BTreeMap::new(),
             syncfs_partitions_min,
-            has_unsynced: false,
+            unsynced: LogDirSet::default(),
         }
     }
 
@@ -66,17 +67,17 @@ impl Removals {
 
         // On a saturated device, a sync for each of a thousand directories would delay that checkpoint for seconds.
         if self.files.partition_count() + 1 >= self.syncfs_partitions_min {
-            self.has_unsynced = true;
+            self.unsynced.insert(log.log_dir());
         } else {
             steps.push(Step::SyncDir { path: log.dir() });
         }
         self.remove_files(log.id(), steps, io);
     }
 
-    /// Returns whether the removals since the last call are durable only after a `syncfs`. None may be pending.
-    pub(crate) fn take_unsynced(&mut self) -> bool {
+    /// Returns the log directories whose removals since the last call need a `syncfs`. None may be pending.
+    pub(crate) fn take_unsynced(&mut self) -> LogDirSet {
         assert!(self.files.is_empty(), "a sync covers only completed removals");
-        core::mem::take(&mut self.has_unsynced)
+        core::mem::take(&mut self.unsynced)
     }
 
     /// Queues the directory of a deleted partition, to be removed after the jobs running in it.

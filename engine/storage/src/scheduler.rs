@@ -1,18 +1,16 @@
-//! I/O scheduler: paces background work so that it does not delay journal commits.
+//! I/O scheduler: keeps each device below its limits, so that background work does not delay journal commits.
 //!
-//! Commits are never queued. Every other [`Class`] has a token bucket with two sources:
+//! The [`estimator`] finds a device's rates, and [`device`] divides them. Commits and reads through the page cache start at
+//! once. The rest of the budget is the *spare rate*, which goes to the first [`Class`] that has work. Each class also has a
+//! guaranteed share of the device, so none starves. Nothing is paced on a device without commits.
 //!
-//! - Appends add the tokens that the class needs to keep up with them, whatever the commit latency.
-//! - Time adds a share of the *spare rate*, which follows the commit latency and has a lower bound. Write-back gets at
-//!   least the part of the device's *sustained rate* that commits leave unused.
-//!
-//! Tokens are bytes, and each device operation costs [`OPERATION_COST`] in addition. Nothing is paced while the device has
-//! no commits. A queued operation runs in pieces under its one [`OpId`], so its task sees only a slower disk.
+//! A queued operation runs in pieces under its one [`OpId`], so its task sees only a slower disk.
 
 mod chain;
+mod device;
+mod estimator;
 mod latency;
-mod spare_rate;
-mod sustained_rate;
+mod load;
 #[cfg(test)]
 mod tests;
 
@@ -20,282 +18,315 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use chain::{Chain, written_bytes};
-use corelog_base::io::{Action, IoResult, OpId, Step, StorageTask, WRITE_PIECE_BYTES};
+use chain::Chain;
+use corelog_base::config::DiskLimits;
+use corelog_base::io::{Action, FileId, IoResult, OpId, Step, StorageTask, WRITE_PIECE_BYTES};
+use corelog_base::metrics::DeviceStats;
 use corelog_base::types::{Instant, Micros};
+use device::{Device, PERIOD, Rates, Source, Usage};
 use latency::CommitLatency;
-pub use latency::Device;
-use spare_rate::SpareRate;
-use sustained_rate::{SustainedRate, Usage};
+use load::{Clock, Load, OPERATION_BYTES_MAX};
+use spin::mutex::SpinMutex;
 
-use crate::journal::Journal;
-use crate::tail_cache::TailCache;
+use crate::journal::CommitTimes;
+use crate::{JournalWatermarks, paths};
 
-/// The cost of a device operation. Network volumes allow about one operation per this many bytes.
+/// Network volumes allow about one operation per this many bytes.
 pub(crate) const OPERATION_COST: u64 = 32 << 10;
-/// The smallest piece of a large write. Network volumes count up to this size as one operation.
-const PIECE_BYTES: u64 = 256 << 10;
-/// A class with this cost in flight starts no further piece while the device has commits.
-const IN_FLIGHT_COST_MAX: u64 = 2 * WRITE_PIECE_BYTES;
-/// A bucket holds the tokens of this long at its rate, or one piece if that is more.
-const BURST: Micros = Micros::from_millis(2);
+/// The largest share of a device that copying can require. Commits then run at the rate of writing everything twice.
+pub(crate) const COPY_PERCENT_MAX: u64 = 50;
+/// A class with this many bytes in flight starts no further piece while the device has commits.
+const IN_FLIGHT_BYTES_MAX: u64 = 2 * WRITE_PIECE_BYTES;
+/// A piece takes the device about this long, within the bounds on its size.
+const PIECE_TIME: Micros = Micros::from_millis(2);
+/// Pending work makes up for a delay of up to this long, such as a late timer or CPU steal.
+const CATCH_UP: Micros = Micros::from_millis(30);
+/// The number of waiting operations of a class from which the next piece is chosen.
+const LOOKAHEAD: usize = 16;
+/// The interval between a shard's reports to a device. One per commit would contend for its lock.
+const REPORT_INTERVAL: Micros = Micros::from_millis(10);
 
-/// A kind of paced work, in descending priority.
+/// A kind of queued work, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
-    /// Fetches that bypass the page cache. They wait before they start.
+    /// Reads for clients and followers, if they bypass the page cache.
     Read,
-    /// Write-back from memory and from the backlog, and checkpoints.
-    WriteBack,
+    /// Checkpoints, and the writes that they wait for.
+    Checkpoint,
+    /// Copying from the journal to segments.
+    Copy,
     /// Compaction, scrubbing, index repair and moves.
     Maintenance,
 }
 
 impl Class {
-    const ALL: [Self; 3] = [Self::Read, Self::WriteBack, Self::Maintenance];
+    const ALL: [Self; 4] = [Self::Read, Self::Checkpoint, Self::Copy, Self::Maintenance];
 
-    /// Returns the class that queues the operations of `task`, or `None` if they start at once.
-    #[inline]
-    fn of(task: StorageTask) -> Option<Self> {
-        match task {
-            StorageTask::WriteBack | StorageTask::Backlog => Some(Self::WriteBack),
-            StorageTask::Compaction | StorageTask::IndexRepair | StorageTask::Scrub | StorageTask::Move => {
-                Some(Self::Maintenance)
-            }
-            StorageTask::Journal
-            | StorageTask::Preparation
-            | StorageTask::Read
-            | StorageTask::Removal
-            | StorageTask::Truncation
-            | StorageTask::Close => None,
+    /// Returns the percentage of a device that the class gets even if commits want all of it.
+    fn share(self, demand: Demand) -> u64 {
+        match self {
+            Self::Read => 50,
+            Self::Checkpoint => 5,
+            Self::Copy => demand.copy_percent.max(1),
+            Self::Maintenance => 2,
         }
     }
 }
 
-/// Bytes that have entered the store since startup.
+/// The background work that cannot wait for spare bandwidth.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Input {
-    pub(crate) appended: u64,
-    pub(crate) journaled: u64,
-}
-
-/// The outstanding background work, and the input that the store can take before appends may block.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pressure {
-    /// The estimated cost of the work that the next pass cannot defer.
-    write_back_cost: u64,
-    memory_headroom: u64,
-    journal_headroom: u64,
-    /// The tokens for copying the backlog, as a percentage of the journal's input.
-    copy_percent: u64,
-    /// An append, a truncation or shutdown waits for background work.
-    is_awaited: bool,
-}
-
-/// The demands of write-back on the scheduler.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WriteBackDemand {
-    /// If writes may be deferred: the dirty bytes by which the pass is to end.
-    pub(crate) ends_at: Option<u64>,
-    /// The bytes of the segment writes that have started, and so can no longer be deferred.
-    pub(crate) started_bytes: u64,
+pub(crate) struct Demand {
+    /// The share of the device that copying requires, up to [`COPY_PERCENT_MAX`].
     pub(crate) copy_percent: u64,
-    pub(crate) is_awaited: bool,
+    /// An append, a truncation or shutdown waits, so nothing is paced. Any class may hold the lock that it waits for.
+    pub(crate) is_urgent: bool,
 }
 
-impl Pressure {
-    pub(crate) fn new(journal: &Journal, tails: &TailCache, demand: WriteBackDemand) -> Self {
-        // The margins admit a large batch, and leave time for the checkpoint.
-        let journal_margin = journal.geometry().file_len / 4;
-        let dirty_max = (tails.dirty_bytes_max() as u64 / 8 * 7).min(demand.ends_at.unwrap_or(u64::MAX));
+/// The devices of a node. A lock is held only for arithmetic.
+#[derive(Debug)]
+pub(crate) struct Devices {
+    shards: u32,
+    devices: Vec<Arc<SpinMutex<Device>>>,
+    /// The index in `devices` for each log directory.
+    of_log_dir: Vec<usize>,
+}
 
-        // Records that may stay in the journal are written only at the spare rate.
-        let required_bytes = if demand.ends_at.is_some() { demand.started_bytes } else { tails.dirty_bytes() };
-
+impl Devices {
+    /// `ids` identifies the device of each log directory.
+    pub(crate) fn new(shards: u32, ids: &[u64], limits: DiskLimits) -> Self {
+        let mut distinct = ids.to_vec();
+        distinct.sort_unstable();
+        distinct.dedup();
         Self {
-            write_back_cost: required_bytes + tails.accounts().dirty_partitions as u64 * 2 * OPERATION_COST,
-            memory_headroom: dirty_max.saturating_sub(tails.dirty_bytes()),
-            journal_headroom: (journal.prepared_bytes() + journal.growth_bytes()).saturating_sub(journal_margin),
-            copy_percent: demand.copy_percent,
-            is_awaited: demand.is_awaited || journal.awaits_files() || journal.is_low_on_files(),
-        }
-    }
-
-    /// Returns whether the running pass must end as soon as it can.
-    pub(crate) fn is_pass_overdue(&self) -> bool {
-        self.is_awaited || self.memory_headroom == 0 || self.journal_headroom == 0
-    }
-
-    /// Returns whether `class` must run without waiting for tokens.
-    fn is_urgent(&self, class: Class) -> bool {
-        match class {
-            Class::Read => false,
-            // Maintenance locks partitions, for which write-back then waits.
-            Class::WriteBack | Class::Maintenance => self.is_pass_overdue(),
-        }
-    }
-
-    /// Returns the tokens that `class` needs to keep up with the new `input`.
-    fn required_tokens(&self, class: Class, input: Input) -> u64 {
-        match class {
-            Class::Read => input.appended,
-            Class::WriteBack => {
-                // Input that takes a fraction of the headroom pays for that fraction of the work.
-                let share =
-                    |bytes: u64, headroom: u64| self.write_back_cost.saturating_mul(bytes) / (headroom + bytes + 1);
-                let pass =
-                    share(input.appended, self.memory_headroom).max(share(input.journaled, self.journal_headroom));
-                pass + input.journaled * self.copy_percent / 100
-            }
-            Class::Maintenance => 0,
+            shards,
+            devices: distinct.iter().map(|_| Arc::new(SpinMutex::new(Device::new(limits)))).collect(),
+            of_log_dir: ids.iter().map(|id| distinct.partition_point(|other| other < id)).collect(),
         }
     }
 }
 
-/// The token bucket and the waiting operations of a class.
+/// The operations of one class on one device.
 #[derive(Debug, Default)]
 struct Queue {
-    /// Work starts unless this is negative, and is charged in full, so no operation is too large.
-    tokens: i64,
     waiting: VecDeque<Chain>,
-    in_flight_cost: u64,
-    /// Whether the last poll left operations waiting or running.
-    is_backlogged: bool,
+    in_flight: Load,
+    /// When the guaranteed share allows the next piece.
+    share: Clock,
 }
 
 impl Queue {
-    /// Adds `tokens`, as far as the bucket then holds at most `capacity` or one piece.
-    fn refill(&mut self, tokens: u64, capacity: u64) {
-        let capacity = capacity.max(PIECE_BYTES).cast_signed();
-        self.tokens = self.tokens.max(self.tokens.saturating_add_unsigned(tokens).min(capacity));
+    fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.in_flight.operations() > 0
     }
+}
+
+/// A shard's state for one device.
+#[derive(Debug)]
+struct DeviceQueues {
+    device: Arc<SpinMutex<Device>>,
+    rates: Rates,
+    unreported: Usage,
+    /// Indexed by [`Class`].
+    queues: [Queue; Class::ALL.len()],
+    /// When the spare rate allows the next piece.
+    spare: Clock,
+    /// Since when the queues have had work without a break.
+    pending_since: Option<Instant>,
+}
+
+/// An operation with a piece in flight.
+#[derive(Debug)]
+struct Running {
+    chain: Chain,
+    device: usize,
+    load: Load,
 }
 
 /// The I/O scheduler of one shard.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     pub(crate) commits: CommitLatency,
-    spare: SpareRate,
-    sustained: SustainedRate,
-    /// The usage that the device's totals do not have yet.
-    unreported: Usage,
-    /// Indexed by [`Class`].
-    queues: [Queue; 3],
-    /// The operations with a piece in flight, each with the cost of that piece.
-    running: BTreeMap<OpId, (Chain, u64)>,
-    /// The time and the input of the last poll.
+    devices: Vec<DeviceQueues>,
+    /// Indexes in `devices`: of each log directory, of the journal, and of the files that tasks have open.
+    of_log_dir: Vec<usize>,
+    journal_device: usize,
+    of_file: BTreeMap<FileId, usize>,
+    /// A read through the page cache may not need the device at all, so only direct reads are queued.
+    has_direct_reads: bool,
+    reads_in_flight: usize,
+    running: BTreeMap<OpId, Running>,
+    commit_times: CommitTimes,
+    /// Work that [`Self::request_spare`] has refused counts as pending until then.
+    refused_until: Instant,
     polled_at: Instant,
-    input: Input,
-    /// Whether an operation is waiting or running, or fetches have to wait.
+    report_at: Instant,
     has_work: bool,
     wake_at: Option<Instant>,
 }
 
 impl Scheduler {
-    /// Creates the scheduler of a journal that has written the commits up to `sequence`.
-    pub(crate) fn new(device: Arc<Device>, sequence: u64) -> Self {
-        Self {
-            spare: SpareRate::new(device.shards()),
-            sustained: SustainedRate::default(),
+    /// Creates the scheduler of a shard whose journal is in log directory `journal_dir`, and ends at `sequence`.
+    pub(crate) fn new(node: &Devices, journal_dir: u8, sequence: u64, has_direct_reads: bool) -> Self {
+        let queues = |device: &Arc<SpinMutex<Device>>| DeviceQueues {
+            device: Arc::clone(device),
+            rates: device.lock().report(Instant::ZERO, Usage::default()),
             unreported: Usage::default(),
-            commits: CommitLatency::new(device, sequence),
             queues: Default::default(),
+            spare: Clock::default(),
+            pending_since: None,
+        };
+        Self {
+            commits: CommitLatency::new(node.shards, sequence),
+            devices: node.devices.iter().map(queues).collect(),
+            of_log_dir: node.of_log_dir.clone(),
+            journal_device: node.of_log_dir[usize::from(journal_dir)],
+            of_file: BTreeMap::new(),
+            has_direct_reads,
+            reads_in_flight: 0,
             running: BTreeMap::new(),
+            commit_times: CommitTimes::default(),
+            refused_until: Instant::ZERO,
             polled_at: Instant::ZERO,
-            input: Input::default(),
+            report_at: Instant::ZERO,
             has_work: false,
             wake_at: None,
         }
     }
 
-    /// Returns the total time for which the device has stalled this shard's commits. It grows when a commit is written.
-    #[inline]
-    pub(crate) fn stalled(&self) -> Micros {
-        self.commits.stalled()
-    }
-
-    /// Returns the spare rate in bytes per second.
-    pub(crate) fn spare_rate(&self) -> u64 {
-        self.spare.get()
-    }
-
-    /// Returns the rate at which time adds tokens to `class`, in bytes per second.
-    fn rate(&self, class: Class) -> u64 {
-        let spare = self.spare.get();
-        match class {
-            Class::Read => spare,
-            Class::WriteBack => (spare / 2).max(self.unused_rate()),
-            Class::Maintenance => spare / 4,
+    /// Returns the rates of the journal's device.
+    pub(crate) fn stats(&self) -> DeviceStats {
+        let rates = &self.devices[self.journal_device].rates;
+        let commit_operations = 1 + u64::from(self.commits.is_synced) * load::SYNC_OPERATIONS;
+        DeviceStats {
+            bytes_per_second: rates.capacity.written_bytes(),
+            operations_per_second: rates.capacity.write_operations(),
+            spare_bytes_per_second: rates.spare.map_or(0, Load::written_bytes),
+            commit_interval_us: (commit_operations * 1_000_000).checked_div(rates.commits.operations()).unwrap_or(0),
         }
     }
 
-    /// Returns this shard's part of the sustained rate that commits leave unused.
-    fn unused_rate(&self) -> u64 {
-        self.sustained.unused() / u64::from(self.commits.device().shards())
+    /// Returns whether any shard has recently committed to the journal's device.
+    pub(crate) fn is_device_busy(&self, now: Instant) -> bool {
+        self.is_busy(self.journal_device, now)
+    }
+
+    fn is_busy(&self, device: usize, now: Instant) -> bool {
+        let awaits_commit =
+            device == self.journal_device && self.commits.in_flight.front().is_some_and(|commit| commit.at < now);
+        !self.commits.is_clock_coarse && (awaits_commit || now < self.devices[device].rates.busy_until)
+    }
+
+    /// Returns whether commits and readers leave some of the journal's device unused.
+    pub(crate) fn has_spare(&self) -> bool {
+        self.devices[self.journal_device].rates.spare.is_some()
+    }
+
+    /// Returns whether optional work may start. If not, ask again within [`PERIOD`]: lasting demand starts a probe.
+    pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
+        let is_granted = self.has_spare() || !self.is_device_busy(now);
+        self.refused_until = if is_granted { now.min(self.refused_until) } else { now + PERIOD };
+        is_granted
+    }
+
+    /// Takes the journal's totals after it has submitted commits. Returns when the next one may start.
+    #[inline]
+    pub(crate) fn handle_commits(&mut self, now: Instant, sequence: u64, bytes: u64) -> CommitTimes {
+        let commits = self.commits.handle_submitted(now, sequence, bytes);
+
+        let DeviceQueues { device, rates, .. } = &self.devices[self.journal_device];
+        if rates.commits == Load::default() || self.commits.is_clock_coarse {
+            return CommitTimes::default();
+        }
+
+        // A large commit does not wait for its turn, so charging it would run up a debt without bound.
+        let is_early = now < self.commit_times.small;
+        let operations = if is_early { 0 } else { commits.operations(self.commits.is_synced) };
+        self.commit_times = device.lock().charge_commits(now, Load::writes(commits.bytes, operations));
+        self.commit_times
+    }
+
+    /// Records that the journal has written commits.
+    #[inline]
+    pub(crate) fn handle_progress(&mut self, now: Instant, reached: JournalWatermarks) {
+        self.commits.handle_progress(now, reached, &mut self.devices[self.journal_device].unreported);
+    }
+
+    /// Returns the class that queues the operations of `task`, or `None` if they start at once.
+    #[inline]
+    fn class_of(&self, task: StorageTask) -> Option<Class> {
+        match task {
+            StorageTask::Read => self.has_direct_reads.then_some(Class::Read),
+            StorageTask::WriteBack => Some(Class::Checkpoint),
+            StorageTask::Backlog => Some(Class::Copy),
+            StorageTask::Compaction | StorageTask::IndexRepair | StorageTask::Scrub | StorageTask::Move => {
+                Some(Class::Maintenance)
+            }
+            StorageTask::Journal
+            | StorageTask::Preparation
+            | StorageTask::Removal
+            | StorageTask::Truncation
+            | StorageTask::Close => None,
+        }
+    }
+
+    /// Returns the device of the last step that names one, and keeps track of the files that `steps` open and close.
+    fn locate(&mut self, steps: &[Step]) -> usize {
+        let mut device = self.journal_device;
+        if self.devices.len() == 1 {
+            return device;
+        }
+
+        for step in steps {
+            match step {
+                Step::Open { file, path, .. } => {
+                    device = self.of_log_dir[usize::from(paths::log_dir_of(path))];
+                    self.of_file.insert(*file, device);
+                }
+                Step::Read { file, .. } | Step::Write { file, .. } | Step::Sync { file } => {
+                    device = self.of_file.get(file).copied().unwrap_or(self.journal_device);
+                }
+                // No step closes a shared file.
+                Step::Close { file } | Step::Share { file } => _ = self.of_file.remove(file),
+                Step::SyncAll { log_dir } => device = self.of_log_dir[usize::from(*log_dir)],
+                _ => {}
+            }
+        }
+        device
     }
 
     /// Starts an operation of `task`, or queues it for [`Self::poll`].
     pub(crate) fn submit(&mut self, task: StorageTask, op: OpId, steps: Vec<Step>, actions: &mut Vec<Action>) {
-        let Some(class) = Class::of(task) else {
-            return actions.push(Action::Io { op, steps: steps.into() });
-        };
-        self.queues[class as usize].waiting.push_back(Chain::new(op, steps));
-        self.has_work = true;
-        self.wake_at = Some(Instant::ZERO);
-    }
+        let device = self.locate(&steps);
+        self.reads_in_flight += usize::from(task == StorageTask::Read);
 
-    /// Returns whether any shard has committed recently.
-    pub(crate) fn is_device_busy(&self, now: Instant) -> bool {
-        self.commits.is_device_busy(now)
-    }
-
-    /// Returns whether the device has shown that it has bandwidth beyond its commits.
-    pub(crate) fn has_spare(&self) -> bool {
-        self.spare.admits_optional_work() || self.unused_rate() > self.spare.lowest() / 2
-    }
-
-    /// Returns whether the device has bandwidth for optional work. If not, the spare rate is raised to find out again.
-    pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
-        if !self.commits.is_device_busy(now) || self.has_spare() {
-            return true;
-        }
-        // A rate that no work tests must not grow far.
-        if self.spare.is_lowest() {
-            self.spare.record_demand();
-        }
-        false
-    }
-
-    /// Returns whether a consumer's fetch from a segment may start.
-    #[inline]
-    pub(crate) fn admits_fetch(&self) -> bool {
-        self.queues[Class::Read as usize].tokens >= 0
-    }
-
-    /// Charges `bytes` that are read or sent from a segment.
-    pub(crate) fn charge_read(&mut self, now: Instant, bytes: usize) {
-        if self.commits.is_device_busy(now) {
-            self.queues[Class::Read as usize].tokens -= (bytes as u64).max(OPERATION_COST).cast_signed();
+        if let Some(class) = self.class_of(task) {
+            self.devices[device].queues[class as usize].waiting.push_back(Chain::new(op, steps));
             self.has_work = true;
+            self.wake_at = Some(Instant::ZERO);
+        } else {
+            for step in &steps {
+                self.devices[device].unreported.foreground += Load::of(step);
+            }
+            actions.push(Action::Io { op, steps: steps.into() });
         }
     }
 
     /// Handles the completion of a piece. Returns the result of the whole operation once it has ended.
     #[inline]
     pub(crate) fn handle_completion(&mut self, task: StorageTask, op: OpId, result: IoResult) -> Option<IoResult> {
-        match Class::of(task) {
-            Some(class) => self.handle_piece(class, op, result),
-            None => Some(result),
-        }
+        let result = match self.class_of(task) {
+            Some(class) => self.handle_piece(class, op, result)?,
+            None => result,
+        };
+        self.reads_in_flight -= usize::from(task == StorageTask::Read);
+        Some(result)
     }
 
     fn handle_piece(&mut self, class: Class, op: OpId, result: IoResult) -> Option<IoResult> {
-        let (mut chain, cost) = self.running.remove(&op).expect("the piece is in flight");
-        let queue = &mut self.queues[class as usize];
-        queue.in_flight_cost -= cost;
-        if class == Class::WriteBack {
-            self.unreported.write_back_cost += cost;
-        }
+        let Running { mut chain, device, load } = self.running.remove(&op).expect("the piece is in flight");
+        self.devices[device].unreported.background += load;
+        let queue = &mut self.devices[device].queues[class as usize];
+        queue.in_flight = queue.in_flight.zip(load, |total, piece| total - piece);
 
         let result = chain.handle_completion(result);
         if result.is_none() {
@@ -305,90 +336,115 @@ impl Scheduler {
         result
     }
 
-    /// Returns whether [`Self::refill`] and [`Self::poll`] have anything to do.
+    /// Returns whether [`Self::poll`] has anything to do.
     #[inline]
     pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.has_work || self.spare.is_due(now)
+        self.has_work || now >= self.report_at
     }
 
-    /// Returns the time at which a waiting class has tokens again.
+    /// Returns the time at which a waiting piece is due.
     #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.wake_at
     }
 
-    /// Starts the pieces that the tokens allow. Call [`Self::refill`] first.
-    pub(crate) fn poll(&mut self, now: Instant, pressure: &Pressure, actions: &mut Vec<Action>) {
-        let is_busy = self.commits.is_device_busy(now);
-        self.wake_at = None;
-        for class in Class::ALL {
-            let is_paced = is_busy && !pressure.is_urgent(class);
-            self.dispatch(class, is_busy, is_paced, actions);
+    /// Reports to the devices, and starts the pieces that are due.
+    pub(crate) fn poll(&mut self, now: Instant, demand: Demand, actions: &mut Vec<Action>) {
+        assert!(demand.copy_percent <= COPY_PERCENT_MAX, "commits keep half of the device");
+        self.report(now, demand);
 
-            let queue = &self.queues[class as usize];
-            if queue.tokens < 0 && (class == Class::Read || !queue.waiting.is_empty()) {
-                let wait = (queue.tokens.unsigned_abs() * 1_000_000).div_ceil(self.rate(class));
-                // The device may become idle before the tokens suffice.
-                let at = now + Micros(wait).min(latency::BUSY_TIME);
-                self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
-                self.spare.record_demand();
+        self.wake_at = None;
+        for device in 0..self.devices.len() {
+            for class in Class::ALL {
+                let due = self.dispatch(now, device, class, demand, actions);
+                self.wake_at = Instant::earliest([self.wake_at, due]);
             }
         }
         self.has_work = self.wake_at.is_some() || !self.running.is_empty();
     }
 
-    /// Adds the tokens for the time and the input since the last call.
-    pub(crate) fn refill(&mut self, now: Instant, total: Input, pressure: &Pressure) {
+    fn report(&mut self, now: Instant, demand: Demand) {
         let elapsed = now.saturating_duration_since(self.polled_at);
-        let input =
-            Input { appended: total.appended - self.input.appended, journaled: total.journaled - self.input.journaled };
         self.polled_at = now;
-        self.input = total;
-
-        // The totals are shared between cores, so they are updated only once per period.
-        self.unreported.committed_bytes += input.journaled;
-        if self.spare.is_due(now) {
-            let usage = core::mem::take(&mut self.unreported);
-            self.sustained.update(self.commits.device().record_use(now, usage));
+        let is_due = now >= self.report_at;
+        if is_due {
+            self.report_at = now + REPORT_INTERVAL;
         }
-        self.spare.update(now, self.commits.device_delay());
 
-        let is_busy = self.commits.is_device_busy(now);
-        for class in Class::ALL {
-            let rate = self.rate(class);
-            let queue = &mut self.queues[class as usize];
-            let required = pressure.required_tokens(class, input);
-            // An idle class must not save up for a burst.
-            queue.refill(required, if queue.is_backlogged { 2 * required } else { 0 });
+        for (index, local) in self.devices.iter_mut().enumerate() {
+            if local.pending_since.is_some() || (index == self.journal_device && now <= self.refused_until) {
+                local.unreported.pending.0 += elapsed.0;
+            }
+            let has_work = local.queues.iter().any(Queue::has_work);
+            local.pending_since = has_work.then(|| local.pending_since.unwrap_or(now));
 
-            queue.refill(rate.saturating_mul(elapsed.0) / 1_000_000, rate * BURST.0 / 1_000_000);
-
-            if !is_busy || pressure.is_urgent(class) {
-                queue.tokens = queue.tokens.max(0);
+            if local.queues[Class::Copy as usize].has_work() {
+                local.unreported.copy_percent = demand.copy_percent;
+            }
+            if is_due {
+                local.rates = local.device.lock().report(now, core::mem::take(&mut local.unreported));
             }
         }
     }
 
-    fn dispatch(&mut self, class: Class, is_busy: bool, is_paced: bool, actions: &mut Vec<Action>) {
-        let queue = &mut self.queues[class as usize];
-        while queue.tokens >= 0
-            && (!is_busy || queue.in_flight_cost < IN_FLIGHT_COST_MAX)
-            && let Some(mut chain) = queue.waiting.pop_front()
-        {
-            // Unpaced work is split too, because commits may resume at any time.
-            let budget = if is_paced { queue.tokens.unsigned_abs() } else { WRITE_PIECE_BYTES };
-            let (steps, cost) = chain.next_piece(budget.clamp(PIECE_BYTES, WRITE_PIECE_BYTES));
-            if is_paced {
-                queue.tokens -= cost.cast_signed();
-            }
-            queue.in_flight_cost += cost;
-            if class == Class::WriteBack {
-                self.unreported.written_back_bytes += steps.iter().map(written_bytes).sum::<u64>();
+    /// Starts the pieces of one queue that are due. Returns when to try again, unless a completion comes first.
+    fn dispatch(
+        &mut self,
+        now: Instant,
+        device: usize,
+        class: Class,
+        demand: Demand,
+        actions: &mut Vec<Action>,
+    ) -> Option<Instant> {
+        let is_busy = self.is_busy(device, now);
+        let is_paced = is_busy && !demand.is_urgent;
+        let local = &mut self.devices[device];
+        let queue = &mut local.queues[class as usize];
+        let pending_since = local.pending_since?;
+        let from = pending_since.max(Instant(now.0.saturating_sub(CATCH_UP.0)));
+
+        // Unpaced work is split too, because commits may resume at any time.
+        let piece_bytes = if is_paced { local.rates.capacity.bytes() / 1_000_000 * PIECE_TIME.0 } else { u64::MAX };
+        let piece_bytes = piece_bytes.clamp(OPERATION_BYTES_MAX, WRITE_PIECE_BYTES);
+
+        while !is_busy || queue.in_flight.bytes() < IN_FLIGHT_BYTES_MAX {
+            let spare_due = |load: Load| {
+                // Where reads have a limit of their own, no commit would reveal that background work takes it from readers.
+                let yields = load.write_operations() == 0 && class != Class::Read && self.reads_in_flight > 0;
+                if local.rates.spare.is_some() && !yields { local.spare.due(load) } else { Instant::MAX }
+            };
+            let due = |load| if is_paced { spare_due(load).min(queue.share.due(load)).max(now) } else { now };
+
+            // A read may pass a write that is not due, and the other way round.
+            let loads = queue.waiting.iter().take(LOOKAHEAD).map(Chain::next_load);
+            let (index, next) = loads.enumerate().min_by_key(|(_, load)| due(*load))?;
+            if now < due(next) {
+                // The rates may change before that.
+                return Some(due(next).min(now + PERIOD));
             }
 
+            let (source, clock) = if now >= spare_due(next) {
+                (Source::Spare, &mut local.spare)
+            } else {
+                (Source::Share(class, class.share(demand)), &mut queue.share)
+            };
+
+            // Shards that get work at the same time must not all start a piece at once.
+            if is_paced && next.operations() > 0 && clock.due(next) < pending_since {
+                *clock = local.device.lock().join(now, next, source);
+                continue;
+            }
+
+            let mut chain = queue.waiting.remove(index).expect("the operation is waiting");
+            let (steps, load) = chain.next_piece(piece_bytes);
+            if is_paced {
+                *clock = local.device.lock().charge(from, load, source);
+            }
+
+            queue.in_flight += load;
             actions.push(Action::Io { op: chain.op, steps });
-            self.running.insert(chain.op, (chain, cost));
+            self.running.insert(chain.op, Running { chain, device, load });
         }
-        queue.is_backlogged = queue.in_flight_cost > 0 || !queue.waiting.is_empty();
+        None
     }
 }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use corelog_base::config::ScrubConfig;
 use corelog_base::io::{FileId, IoError, IoResult, LogLevel, OpId, StorageTask, is_data_error};
 use corelog_base::metrics::ScrubStats;
+use corelog_base::token_bucket::TokenBucket;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
@@ -30,7 +31,6 @@ use crate::log::segment::Segment;
 use crate::log_table::LogTable;
 use crate::read::{check_batch, file_len, flushed_len};
 use crate::submit::{Io, opened_files};
-use crate::throttle::Throttle;
 
 /// Size of one read, unless a batch is larger.
 const READ_BYTES: u64 = 256 << 10;
@@ -65,7 +65,7 @@ pub enum Integrity {
 pub(crate) struct Scrubber {
     config: ScrubConfig,
     seed: u64,
-    throttle: Throttle,
+    throttle: TokenBucket,
     /// `None` before the first poll, and while a read is in flight.
     wake_at: Option<Instant>,
     /// The start of the next pass. `None` before the first poll.
@@ -261,7 +261,7 @@ impl Scrubber {
         Self {
             config,
             seed,
-            throttle: Throttle::default(),
+            throttle: TokenBucket::default(),
             wake_at: None,
             pass_at: None,
             pass: None,
@@ -383,7 +383,7 @@ impl Scrubber {
             let (in_flight, bytes) = cursor.start_read(p, aborted, &mut cx.io);
             self.stats.bytes += bytes;
             if !is_check {
-                self.throttle.charge(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
+                self.throttle.pace(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
             }
             self.in_flight = Some(in_flight);
             self.wake_at = None;

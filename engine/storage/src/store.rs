@@ -25,7 +25,6 @@ use crate::handover::ReleasedLog;
 use crate::index_repair::RepairContext;
 use crate::job_slots::JobSlots;
 use crate::journal::Journal;
-use crate::journal::spacing::{CommitSpacing, Totals};
 use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{ProducerBatch, ProducerState};
@@ -40,7 +39,7 @@ use crate::refusals::{Refusals, RefusedTopic};
 use crate::removal::Removals;
 use crate::repairs::Repairs;
 use crate::retention::{Retention, RetentionContext, log_start_entry};
-use crate::scheduler::{Device, Input, Scheduler};
+use crate::scheduler::Scheduler;
 use crate::scrub::Integrity;
 use crate::submit::Io;
 use crate::tail_cache::{TailAccounts, TailCache};
@@ -73,7 +72,6 @@ pub struct LogStore {
     metadata_offset: u64,
     partitions: LogTable,
     appender: Appender,
-    spacing: CommitSpacing,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
@@ -155,7 +153,7 @@ impl LogStore {
         journal: Journal,
         limits: LogLimits,
         write_back: WriteBack,
-        device: Arc<Device>,
+        scheduler: Scheduler,
     ) -> Self {
         let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
         let producer_limit = ProducerLimit::new(&limits);
@@ -166,11 +164,10 @@ impl LogStore {
             metadata_offset: 0,
             partitions: LogTable::default(),
             appender: Appender::new(reached),
-            spacing: CommitSpacing::new(device.shards()),
             tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
-            scheduler: Scheduler::new(device, reached.written),
+            scheduler,
             refusals: Refusals::new(producer_limit.limit.max(limits::PRODUCER_STATE_LIMIT_MIN)),
             retention: Retention::new(
                 limits.retention_check_ms,
@@ -419,8 +416,8 @@ impl LogStore {
             tail_bytes_max: self.tails.limit() as u64,
             dirty_bytes: self.tails.dirty_bytes(),
             write_back_jobs: jobs as u64,
-            spare_io_rate: self.scheduler.spare_rate(),
-            commit_stall_us: self.scheduler.stalled().0,
+            device: self.scheduler.stats(),
+            commit_stall_us: self.scheduler.commits.stalled.0,
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
             reads: self.reads.counts,
@@ -435,7 +432,6 @@ impl LogStore {
             backlog_files: journal.backlog_files() as u64,
             backlog_written_bytes: self.write_back.copier.written_bytes(),
             backlog_read_bytes: self.reads.backlog_bytes(),
-            commit_interval_us: journal.commit_interval().0,
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
             is_disk_full: self.disk.is_full(),
             volume_free_bytes: volume.map_or(0, |volume| volume.free_bytes),
@@ -1132,22 +1128,12 @@ impl LogStore {
         }
     }
 
-    /// Starts the background I/O and the fetches that the scheduler allows.
+    /// Starts the queued I/O that is due.
     #[inline(never)]
     fn poll_scheduler(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let input = Input { appended: self.tails.appended_bytes(), journaled: self.journal.submitted_bytes() };
-        let is_awaited = self.slots.is_stopping || !self.truncations.is_idle();
-        let pressure = self.write_back.pressure(&self.journal, &self.tails, is_awaited);
-        self.scheduler.refill(now, input, &pressure);
-
-        while self.scheduler.admits_fetch()
-            && let Some(id) = self.reads.next_paced()
-        {
-            let before = self.events.reads.len();
-            self.reads.start_paced(&self.partitions[id], context!(Read, self, actions));
-            self.count_reads(id, false, before);
-        }
-        self.scheduler.poll(now, &pressure, actions);
+        let mut demand = self.write_back.demand(&self.journal, &self.tails);
+        demand.is_urgent |= self.slots.is_stopping || !self.truncations.is_idle();
+        self.scheduler.poll(now, demand, actions);
     }
 
     #[inline]
@@ -1197,20 +1183,15 @@ impl LogStore {
             self.journal.request_sync(&mut self.ids, actions);
         }
 
-        if self.spacing.is_due(now) && !self.scheduler.commits.is_clock_coarse() {
-            let totals = Totals {
-                at: now,
-                commits: self.journal.submitted_sequence(),
-                bytes: self.tails.appended_bytes(),
-                stalled: self.scheduler.stalled(),
-            };
-            self.journal.set_commit_interval(self.spacing.update(totals));
-        }
-
         self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
         self.commits.submitted(self.journal.submitted_sequence(), now);
         self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
-        self.scheduler.commits.handle_submitted(now, self.journal.submitted_sequence(), self.journal.in_flight_bytes());
+
+        let journal = &mut self.journal;
+        if journal.submitted_sequence() > self.scheduler.commits.submitted_sequence {
+            let times = self.scheduler.handle_commits(now, journal.submitted_sequence(), journal.submitted_bytes());
+            journal.set_commit_times(times);
+        }
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.
@@ -1221,7 +1202,7 @@ impl LogStore {
             return;
         }
 
-        self.scheduler.commits.handle_progress(now.monotonic, reached);
+        self.scheduler.handle_progress(now.monotonic, reached);
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
 

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::config::LogDirSet;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, FileId, LogLevel, OpId, OpenMode, Step, StorageTask};
 
@@ -57,4 +58,9 @@ impl Io<'_> {
 /// Returns the files that `steps` may leave open on failure.
 pub(crate) fn opened_files(steps: &[Step]) -> Vec<FileId> {
     steps.iter().filter_map(|step| if let Step::Open { file, .. } = step { Some(*file) } else { None }).collect()
+}
+
+/// Returns the steps that make everything in `log_dirs` durable.
+pub(crate) fn sync_all(log_dirs: LogDirSet) -> Vec<Step> {
+    log_dirs.iter().map(|log_dir| Step::SyncAll { log_dir }).collect()
 }

@@ -31,7 +31,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::mem::discriminant;
 
-use corelog_base::config::WriteBackPolicy;
+use corelog_base::config::{LogDirSet, WriteBackPolicy};
 use corelog_base::io::{Action, EEXIST, FileId, IoError, IoResult, LogLevel, Mark, OpId, Step, StorageTask, is_full};
 use corelog_base::types::{Instant, Micros, Now, Offset};
 use deferral::{DeferError, Deferrals};
@@ -39,7 +39,7 @@ use foreign_dir::ForeignDir;
 
 use crate::ab_file::Slot;
 use crate::backlog::copy::{Copier, CopyConditions, CopyContext};
-use crate::backlog::{BacklogLimits, BacklogStatus, COPY_PERCENT_MAX, take_unused_files};
+use crate::backlog::{BacklogLimits, BacklogStatus, take_unused_files};
 use crate::checkpoint::Checkpoint;
 use crate::disk_space::DiskSpace;
 use crate::job_slots::{JobSlots, unlock};
@@ -52,8 +52,8 @@ use crate::log::tail::Batch;
 use crate::log_table::LogTable;
 use crate::read::Reads;
 use crate::removal::Removals;
-use crate::scheduler::{Pressure, WriteBackDemand};
-use crate::submit::{Io, opened_files};
+use crate::scheduler::{COPY_PERCENT_MAX, Demand};
+use crate::submit::{Io, opened_files, sync_all};
 use crate::tail_cache::TailCache;
 use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
 use crate::writeback::steps::{
@@ -218,8 +218,8 @@ pub(crate) struct WriteBack {
     syncfs_partitions_min: usize,
     pass: Pass,
     syncfs: SyncfsBatch,
-    /// Each attempt at the current checkpoint must first make removals durable.
-    has_unsynced_removals: bool,
+    /// Each attempt at the current checkpoint must first make the removals in these log directories durable.
+    unsynced_removals: LogDirSet,
     /// The partitions that the current pass has yet to handle.
     queue: VecDeque<PartitionId>,
     to_finalize: VecDeque<PartitionId>,
@@ -272,7 +272,7 @@ impl WriteBack {
             syncfs_partitions_min: limits.syncfs_partitions_min,
             pass: Pass::Idle,
             syncfs: SyncfsBatch::default(),
-            has_unsynced_removals: false,
+            unsynced_removals: LogDirSet::default(),
             queue: VecDeque::new(),
             to_finalize: VecDeque::new(),
             dirty_trigger: pass_bytes,
@@ -354,19 +354,23 @@ impl WriteBack {
         is_in_backlog
     }
 
-    /// Returns the state from which the scheduler paces background work. With `is_awaited`, another task waits for that.
-    pub(crate) fn pressure(&self, journal: &Journal, tails: &TailCache, is_awaited: bool) -> Pressure {
+    /// Returns the work that cannot wait for spare bandwidth.
+    pub(crate) fn demand(&self, journal: &Journal, tails: &TailCache) -> Demand {
         // Appends wait or fail until the running pass ends.
         let blocks_appends =
             self.pass != Pass::Idle && (self.blocked_bytes > 0 || self.writes_all || self.out_of_space);
 
-        let demand = WriteBackDemand {
-            ends_at: self.backlog_status.may_grow.then_some(2 * self.dirty_trigger),
-            started_bytes: self.started_bytes(),
+        // The margins admit a large batch, and leave time for the checkpoint.
+        let lacks_memory = tails.dirty_bytes() >= tails.dirty_bytes_max() as u64 / 8 * 7
+            || (self.backlog_status.may_grow && tails.dirty_bytes() >= 2 * self.dirty_trigger);
+        let lacks_files = journal.prepared_bytes() + journal.growth_bytes() <= journal.geometry().file_len / 4
+            || journal.awaits_files()
+            || journal.is_low_on_files();
+
+        Demand {
             copy_percent: if self.copier.is_awaited() { COPY_PERCENT_MAX } else { self.backlog_status.copy_percent },
-            is_awaited: is_awaited || blocks_appends,
-        };
-        Pressure::new(journal, tails, demand)
+            is_urgent: blocks_appends || lacks_memory || lacks_files,
+        }
     }
 
     /// Returns the size of the writes to segments that are queued or in flight.
@@ -688,7 +692,8 @@ impl WriteBack {
         self.queue.append(&mut skipped);
 
         if let Some(written) = self.syncfs.take_due() {
-            self.submit(WriteBackJob::Syncfs { written }, vec![Step::SyncAll], cx);
+            let steps = sync_all(written.iter().map(|write| write.log_dir).collect());
+            self.submit(WriteBackJob::Syncfs { written }, steps, cx);
         }
 
         if self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle() && self.deferrals.is_idle() {
@@ -705,14 +710,13 @@ impl WriteBack {
 
     /// Returns whether the spare bandwidth is too little for the running pass.
     fn is_behind(&self, cx: &WriteBackContext<'_>) -> bool {
-        // Once there is a backlog, even the lowest spare rate would be taken from producers.
+        // Once there is a backlog, even the guaranteed share would be taken from producers.
         if !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare() {
             return true;
         }
 
         // This leaves time for the writes that have started.
-        cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3
-            || self.pressure(cx.journal, cx.tails, false).is_pass_overdue()
+        cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || self.demand(cx.journal, cx.tails).is_urgent
     }
 
     /// Decides the next step for a partition, in a pass that is to release `freed_files` journal files.
@@ -844,7 +848,7 @@ impl WriteBack {
         let mut steps = write_back_steps(p, &plan, indexed, destination, cx.io.ids);
 
         let lock = cx.slots.acquire(p, Holder::WriteBack);
-        let write = SegmentWrite { lock, plan, indexed: indexed.unwrap_or_default(), deferred };
+        let write = SegmentWrite { lock, log_dir: p.log_dir(), plan, indexed: indexed.unwrap_or_default(), deferred };
         if steps.is_empty() {
             cx.slots.release_slot();
             self.files_written(write, cx);
@@ -1029,7 +1033,7 @@ impl WriteBack {
 
     /// Advances a partition's flush point after its write-back became durable.
     fn written_back(&mut self, write: SegmentWrite, cx: &mut WriteBackContext<'_>) {
-        let SegmentWrite { lock, plan, indexed, deferred } = write;
+        let SegmentWrite { lock, plan, indexed, deferred, .. } = write;
         self.out_of_space = false;
         let id = lock.partition();
         unlock(lock, cx.partitions, cx.removals);
@@ -1088,10 +1092,8 @@ impl WriteBack {
         let mut steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
 
         // The checkpoint forgets the deleted segments, so their files must not reappear after it.
-        self.has_unsynced_removals |= cx.removals.take_unsynced();
-        if self.has_unsynced_removals {
-            steps.insert(0, Step::SyncAll);
-        }
+        self.unsynced_removals = self.unsynced_removals.iter().chain(cx.removals.take_unsynced().iter()).collect();
+        steps.splice(..0, sync_all(self.unsynced_removals));
 
         self.pass = Pass::Checkpointing;
         self.submit(WriteBackJob::Checkpoint { first_ordinal, backlog_ordinal, unused }, steps, cx);
@@ -1113,7 +1115,7 @@ impl WriteBack {
     ) {
         assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
-        self.has_unsynced_removals = false;
+        self.unsynced_removals = LogDirSet::default();
         for log in cx.partitions.iter_mut() {
             log.compaction.checkpoint_written();
         }

@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_base::store::StoreRequestId;
+use corelog_base::token_bucket::Ticket;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_metadata::remote::{RemoteChange, RemoteLog, RemoteSegment, RemoteState};
 use corelog_storage::checkpoint::ProducerCheckpoint;
@@ -20,7 +21,7 @@ use crate::context::Context;
 use crate::format::{Aborted, Chunk, SegmentIndex};
 use crate::keys;
 use crate::policy;
-use crate::quota::{Quota, Ticket};
+use crate::quota::Quota;
 use crate::requests::{Owner, Requests};
 
 /// Objects that a shard's uploads write at once. Each is in memory twice while it is verified.

@@ -259,7 +259,7 @@ impl FaultDisk {
                 let inode = self.opened(*file).inode;
                 self.files[inode].fail_sync(began, &mut self.faults.random);
             }
-            Step::SyncAll => self.files.fail_sync(began, &mut self.faults.random),
+            Step::SyncAll { .. } => self.files.fail_sync(began, &mut self.faults.random),
             _ => {}
         }
         Err(errno)

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use corelog_base::io::Step;
 
 use super::FaultDisk;
+use crate::namespace::log_dir_of;
 use crate::random::Random;
 use crate::rate_limit::{RateLimit, RateLimiter};
 
@@ -25,14 +26,21 @@ pub(super) struct LatencyModel {
     stalls: Vec<Stall>,
     /// Path fragment and latency multiplier.
     slowdown: (&'static str, u64),
-    limiter: Option<RateLimiter>,
+    /// One per device. The last one serves all further log directories.
+    limiters: Vec<RateLimiter>,
     /// The extra latency of a flush, and the time at which it ends.
     flush_delay: (u64, u64),
 }
 
 impl LatencyModel {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1), limiter: None, flush_delay: (0, 0) }
+        Self {
+            random: Random::new(!seed),
+            stalls: Vec::new(),
+            slowdown: ("", 1),
+            limiters: Vec::new(),
+            flush_delay: (0, 0),
+        }
     }
 
     fn duration_us(&mut self, step: &Step, slowdown: u64) -> u64 {
@@ -47,7 +55,7 @@ impl LatencyModel {
             }
             Step::Sync { .. } => 120,
             Step::SyncDir { .. } => 200,
-            Step::SyncAll => 500,
+            Step::SyncAll { .. } => 500,
         };
         let drawn = self.random.next_u64();
         let spread = usual_us / 2 + (drawn >> 32) % (usual_us + 1);
@@ -65,9 +73,14 @@ impl FaultDisk {
         self.latency.slowdown = (path, slowdown);
     }
 
-    /// Sets or removes the limits on the device's byte and operation rates.
-    pub fn set_rate_limit(&mut self, limit: Option<RateLimit>) {
-        self.latency.limiter = limit.map(RateLimiter::new);
+    /// Puts each log directory on a device with these limits, and further ones on the last. An empty list removes all limits.
+    pub fn set_rate_limits(&mut self, limits: &[RateLimit]) {
+        self.latency.limiters = limits.iter().copied().map(RateLimiter::new).collect();
+    }
+
+    /// Returns the index of a log directory's device.
+    pub(super) fn device_of(&self, log_dir: u8) -> usize {
+        usize::from(log_dir).min(self.latency.limiters.len().saturating_sub(1))
     }
 
     /// Adds `delay_us` to every sync and durable write that starts before `until_us`.
@@ -94,10 +107,15 @@ impl FaultDisk {
         }
         let (slow_path, slowdown) = self.latency.slowdown;
         let is_slow = slow_path.is_empty() || super::path(step, &self.open).contains(slow_path);
-        let queued_us = self.latency.limiter.as_mut().map_or(0, |limiter| limiter.delay_us(self.now_us, step));
+        let device = match step {
+            _ if self.latency.limiters.len() < 2 => 0,
+            Step::SyncAll { log_dir } => self.device_of(*log_dir),
+            _ => self.device_of(log_dir_of(&super::path(step, &self.open))),
+        };
+        let queued_us = self.latency.limiters.get_mut(device).map_or(0, |limiter| limiter.delay_us(self.now_us, step));
         let is_flush = matches!(
             step,
-            Step::Write { durable: true, .. } | Step::Sync { .. } | Step::SyncDir { .. } | Step::SyncAll
+            Step::Write { durable: true, .. } | Step::Sync { .. } | Step::SyncDir { .. } | Step::SyncAll { .. }
         );
         let (delay_us, until_us) = self.latency.flush_delay;
         let delay_us = if is_flush && self.now_us < until_us { delay_us } else { 0 };

@@ -45,7 +45,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_base::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
+use corelog_base::io::{DirEntry, Disk, ENOENT, FileId, FileSystem, IoError, OpId, OpenMode, Step};
 
 use self::content::{File, Files, PowerCutStats};
 use self::faults::FaultInjector;
@@ -56,7 +56,7 @@ use self::namespace::{Names, Namespace, Node, parent};
 use self::page_cache::PageCache;
 pub use self::page_cache::SEND_OVERWRITTEN;
 use self::random::Random;
-pub use self::rate_limit::RateLimit;
+pub use self::rate_limit::{RateLimit, RateLimiter};
 use self::space::Space;
 
 /// `ESHUTDOWN`, returned by every step after a power cut.
@@ -323,7 +323,7 @@ impl FaultDisk {
             // Apply steps in progress as unsynced changes.
             match step {
                 Step::Write { file, offset, data, .. } => drop(disk.write(*file, *offset, data, false)),
-                Step::Sync { .. } | Step::SyncAll | Step::SyncDir { .. } => {}
+                Step::Sync { .. } | Step::SyncAll { .. } | Step::SyncDir { .. } => {}
                 step => drop(disk.perform(step, self.clock)),
             }
         }
@@ -469,7 +469,7 @@ fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, OpenFile>) -> Cow<'a, str
         | Step::RemoveFile { path }
         | Step::RemoveDir { path }
         | Step::Rename { from: path, .. } => Cow::Borrowed(path),
-        Step::SyncAll => Cow::Borrowed("everything"),
+        Step::SyncAll { .. } => Cow::Borrowed("everything"),
         Step::Close { file }
         | Step::Share { file }
         | Step::Write { file, .. }
@@ -489,7 +489,7 @@ fn kind(step: &Step) -> StepKind {
         Step::Close { .. } | Step::Share { .. } => StepKind::Close,
         Step::Write { .. } => StepKind::Write,
         Step::Read { .. } => StepKind::Read,
-        Step::Sync { .. } | Step::SyncAll => StepKind::Sync,
+        Step::Sync { .. } | Step::SyncAll { .. } => StepKind::Sync,
         Step::SyncDir { .. } => StepKind::SyncDir,
         Step::Allocate { .. } => StepKind::Allocate,
         Step::SetLen { .. } => StepKind::SetLen,
@@ -513,6 +513,10 @@ impl Disk for FaultDisk {
         let outcome = self.complete(&step, began);
         self.now_us = end_us;
         outcome
+    }
+
+    fn file_system(&self, log_dir: u8) -> FileSystem {
+        FileSystem { device: self.device_of(log_dir) as u64, has_reliable_syncfs: true }
     }
 
     fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, IoError> {

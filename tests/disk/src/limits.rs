@@ -47,7 +47,7 @@ impl FaultDisk {
             | Step::Share { .. }
             | Step::Read { .. }
             | Step::Sync { .. }
-            | Step::SyncAll
+            | Step::SyncAll { .. }
             | Step::SyncDir { .. } => {}
         }
         if file_end > limits.file_bytes { Err(EFBIG) } else { Ok(()) }

@@ -4,8 +4,8 @@
 //! each directory's other changes. Renames across directories are atomic. Old changes eventually become durable without
 //! a sync, as with a file system's periodic journal commit.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -51,6 +51,11 @@ pub(super) struct Namespace {
 /// Returns the parent directory of `path`.
 pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+/// Returns the number of the log directory that has `path`.
+pub(super) fn log_dir_of(path: &str) -> u8 {
+    path.strip_prefix("log-dir-").and_then(|rest| rest.split('/').next()?.parse().ok()).unwrap_or(0)
 }
 
 impl Namespace {
@@ -115,8 +120,14 @@ impl Namespace {
     }
 
     /// Applies a `syncfs` that started at `began`.
-    pub(super) fn sync_all(&mut self, began: u64) {
-        self.apply_sync(began, |_| true);
+    pub(super) fn sync_all(&mut self, began: u64, log_dir: u8) {
+        self.apply_sync(began, |touched| log_dir_of(touched) == log_dir);
+    }
+
+    /// Returns the inodes that are linked in other log directories.
+    pub(super) fn files_outside(&self, log_dir: u8) -> BTreeSet<usize> {
+        let others = self.visible.iter().filter(|(path, _)| log_dir_of(path) != log_dir);
+        others.filter_map(|(_, node)| if let Node::File(inode) = node { Some(*inode) } else { None }).collect()
     }
 
     fn apply_sync(&mut self, began: u64, is_synced: impl Fn(&str) -> bool) {

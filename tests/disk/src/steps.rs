@@ -47,9 +47,10 @@ impl FaultDisk {
                 let inode = self.opened(*file).inode;
                 self.files[inode].sync(began);
             }
-            Step::SyncAll => {
-                self.files.sync(began);
-                self.names.sync_all(began);
+            Step::SyncAll { log_dir } => {
+                // Each log directory may be a file system of its own.
+                self.files.sync(began, &self.names.files_outside(*log_dir));
+                self.names.sync_all(began, *log_dir);
                 self.collect_unused();
             }
             Step::SyncDir { path } => {

@@ -272,6 +272,6 @@ fn limits_detect_escaping_paths() {
 fn limits_detect_endless_loops() {
     let mut disk = limited(100);
     for _ in 0..100 {
-        disk.run(Step::SyncAll).unwrap();
+        disk.run(Step::SyncAll { log_dir: 0 }).unwrap();
     }
 }

@@ -351,15 +351,15 @@ pub struct NodePlan {
     /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
     /// journal fill up, and slow segments make I/O race with topic deletion.
     pub disk_slowdown: (&'static str, u64),
-    /// The disk's byte and operation rates, if they are limited.
-    pub disk_rate: Option<RateLimit>,
+    /// The limits of each log directory's disk. Empty for one disk without limits.
+    pub disk_rates: Vec<RateLimit>,
     /// False if the node starts only with a [`Fault::Join`].
     pub is_initial: bool,
 }
 
 impl NodePlan {
     fn single(config: BrokerConfig, shards: u32, disk_slowdown: (&'static str, u64)) -> Self {
-        Self { config, shards, clock: Clock::default(), disk_slowdown, disk_rate: None, is_initial: true }
+        Self { config, shards, clock: Clock::default(), disk_slowdown, disk_rates: Vec::new(), is_initial: true }
     }
 }
 

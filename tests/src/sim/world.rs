@@ -317,6 +317,9 @@ impl World {
         if self.plan.scenario == Some(Scenario::SickNode) {
             self.run_beside_sick_node();
         }
+        if self.plan.scenario == Some(Scenario::LimitedDisk) {
+            self.warm_up_io_scheduling();
+        }
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
         if self.plan.scenario == Some(Scenario::AllSlow) {
             self.check_no_demotion();
@@ -496,7 +499,7 @@ impl World {
 fn new_disk(node: &NodePlan, seed: u64) -> FaultDisk {
     let mut disk = FaultDisk::new(BLOCK, seed);
     disk.set_slowdown(node.disk_slowdown.0, node.disk_slowdown.1);
-    disk.set_rate_limit(node.disk_rate);
+    disk.set_rate_limits(&node.disk_rates);
     disk
 }
 

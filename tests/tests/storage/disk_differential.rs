@@ -140,7 +140,7 @@ impl ScriptGenerator<'_> {
             // A removal that fails on a subdirectory has partial effects that depend on the file system.
             10 if self.random.chance(50) && !self.holds_directories(&path) => Step::RemoveDir { path },
             10 if self.random.chance(5) => Step::SyncDir { path },
-            10 if self.random.chance(2) => Step::SyncAll,
+            10 if self.random.chance(2) => Step::SyncAll { log_dir: 0 },
             _ => Step::RemoveFile { path: self.pick(&FILES).into() },
         }
     }

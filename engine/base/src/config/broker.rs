@@ -247,6 +247,15 @@ pub struct CleanerConfig {
     pub bytes_per_second: u64,
 }
 
+/// The stated limits of each device. A value of 0 is estimated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskLimits {
+    /// `corelog.disk.bytes.per.second`.
+    pub bytes_per_second: u64,
+    /// `corelog.disk.operations.per.second`.
+    pub operations_per_second: u64,
+}
+
 /// Scrubber settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubConfig {
@@ -346,6 +355,8 @@ pub struct BrokerConfig {
     pub write_back: WriteBackPolicy,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
+    /// The stated limits of each device.
+    pub disk_limits: DiskLimits,
     /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
     pub connection_move_requests: u64,
     /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
@@ -440,6 +451,7 @@ impl Default for BrokerConfig {
             segment_reads: SegmentReads::Splice,
             write_back: WriteBackPolicy::Spare,
             scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
+            disk_limits: DiskLimits::default(),
             connection_move_requests: 0,
             syncfs_partitions_min: 0,
             fetch_sessions_max: 0,

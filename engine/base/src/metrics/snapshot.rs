@@ -288,6 +288,19 @@ pub struct ScrubStats {
     pub corrupt_files: u64,
 }
 
+/// The I/O scheduler's model of a device. All shards on the device report the same values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeviceStats {
+    /// The stated or estimated write throughput.
+    pub bytes_per_second: u64,
+    /// The stated or estimated rate of write operations.
+    pub operations_per_second: u64,
+    /// The write throughput that is left for background work.
+    pub spare_bytes_per_second: u64,
+    /// The least time between small commits of any shards, or 0.
+    pub commit_interval_us: u64,
+}
+
 /// Storage gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
@@ -301,8 +314,8 @@ pub struct LogStats {
     pub dirty_bytes: u64,
     /// Write-back, checkpoint and deletion jobs in flight.
     pub write_back_jobs: u64,
-    /// The I/O scheduler's spare rate, in bytes per second.
-    pub spare_io_rate: u64,
+    /// The device of the shard's journal.
+    pub device: DeviceStats,
     /// Total time for which the device stalled commits, in microseconds.
     pub commit_stall_us: u64,
     /// Memory held by segment reads in flight.
@@ -333,8 +346,6 @@ pub struct LogStats {
     pub backlog_written_bytes: u64,
     /// Bytes read from the journal for readers.
     pub backlog_read_bytes: u64,
-    /// Least time between two commits, in microseconds; 0 unless the device is congested.
-    pub commit_interval_us: u64,
     /// Journal bytes buffered or being written.
     pub journal_unwritten_bytes: u64,
     /// Whether produce requests are rejected for lack of disk space.

@@ -11,7 +11,7 @@ use corelog_base::io::{DirEntry, Disk, EIO, FileId, IoError, Step};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 pub(super) struct HostDisk {
-    /// The directories whose file systems [`Step::SyncAll`] syncs.
+    /// The directories whose file systems [`Step::SyncAll`] syncs. Paths are the host's, so all count as log directory 0.
     roots: Vec<String>,
     open: BTreeMap<FileId, (File, String)>,
 }
@@ -45,7 +45,7 @@ impl HostDisk {
             Step::SetLen { file, len } => self.open[file].0.set_len(*len),
             Step::Sync { file } => self.open[file].0.sync_all(),
             Step::SyncDir { path } => File::open(path)?.sync_all(),
-            Step::SyncAll => self.roots.iter().try_for_each(|root| Ok(nix::unistd::syncfs(File::open(root)?)?)),
+            Step::SyncAll { .. } => self.roots.iter().try_for_each(|root| Ok(nix::unistd::syncfs(File::open(root)?)?)),
             Step::CreateDir { path, is_new: false } => tolerate(ErrorKind::AlreadyExists, fs::create_dir(path)),
             Step::Rename { from, to } => fs::rename(from, to),
             Step::RemoveFile { path } => tolerate(ErrorKind::NotFound, fs::remove_file(path)),

@@ -154,8 +154,18 @@ const GAUGES: &[ShardFamily] = &[
     }),
     (
         "corelog_shard_io_spare_bytes_per_second",
-        "Estimated rate of background I/O that does not delay commits.",
-        |reactor| reactor.shard.logs.spare_io_rate,
+        "Write throughput of the journal's disk that is left for the background work of all shards.",
+        |reactor| reactor.shard.logs.device.spare_bytes_per_second,
+    ),
+    (
+        "corelog_shard_io_capacity_bytes_per_second",
+        "Stated or recently reached write throughput of the journal's disk.",
+        |reactor| reactor.shard.logs.device.bytes_per_second,
+    ),
+    (
+        "corelog_shard_io_capacity_operations_per_second",
+        "Stated or recently reached write operations of the journal's disk.",
+        |reactor| reactor.shard.logs.device.operations_per_second,
     ),
     ("corelog_shard_tail_capacity_bytes", "Memory limit of the tail cache.", |reactor| {
         reactor.shard.logs.tail_bytes_max
@@ -205,10 +215,11 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     }
     let mut family = out.gauge(
         "corelog_shard_commit_interval_seconds",
-        "Least time between commits; 0 unless the disk is congested.",
+        "Least time between small commits to the journal's disk; 0 unless its limit is known.",
     )?;
     for (shard, reactor) in page.snapshots() {
-        family.sample_f64(&[("shard", &shard.to_string())], reactor.shard.logs.commit_interval_us as f64 / 1e6)?;
+        family
+            .sample_f64(&[("shard", &shard.to_string())], reactor.shard.logs.device.commit_interval_us as f64 / 1e6)?;
     }
     for (name, help, value) in COUNTERS {
         let mut family = out.counter(name, help)?;

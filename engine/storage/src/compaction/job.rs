@@ -329,7 +329,7 @@ impl CompactionJob {
 
         self.bytes_read += len;
         pacer.stats.bytes_read += len;
-        pacer.throttle.charge(len, pacer.config.bytes_per_second, now.monotonic);
+        pacer.throttle.pace(len, pacer.config.bytes_per_second, now.monotonic);
         StepResult::Wait
     }
 
@@ -427,7 +427,7 @@ impl CompactionJob {
 
         self.bytes_written += bytes;
         pacer.stats.bytes_written += bytes;
-        pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
+        pacer.throttle.pace(bytes, pacer.config.bytes_per_second, now.monotonic);
         self.lock = Some(cx.slots.acquire(&mut cx.partitions[self.id], Holder::Compaction));
         self.writing = Some(submit_write(steps, cx));
         self.stage = CompactionStage::Writing { output, at, last };

@@ -23,6 +23,18 @@ use super::format::{
 use super::ring::{BacklogSpace, Ring};
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 
+/// From this size on, a commit takes more of a device's bytes than of its operations.
+const LARGE_COMMIT_BYTES: usize = 256 << 10;
+
+/// The earliest times at which the device's budget allows the next commit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommitTimes {
+    /// For a commit below [`LARGE_COMMIT_BYTES`] that can still grow.
+    pub(crate) small: Instant,
+    /// For every commit.
+    pub(crate) any: Instant,
+}
+
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
 pub struct NewEntry {
@@ -157,16 +169,12 @@ pub struct Journal {
     /// Commits that take no more entries and await submission.
     sealed: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
-    /// Minimum time between commits that are not full, and the time of the last commit.
-    commit_interval: Micros,
-    last_commit: Instant,
+    commit_times: CommitTimes,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
     /// The writes in flight, with the sequences of their commits.
     writes: Vec<(OpId, u64)>,
     unwritten_bytes: usize,
-    /// The part of them that is submitted.
-    in_flight_bytes: usize,
     /// Total since startup.
     submitted_bytes: u64,
     /// The number of `commits` for which durability was requested.
@@ -207,11 +215,9 @@ impl Journal {
             position: None,
             sealed: VecDeque::new(),
             open: None,
-            commit_interval: Micros::ZERO,
-            last_commit: Instant::ZERO,
+            commit_times: CommitTimes::default(),
             commits: VecDeque::new(),
             unwritten_bytes: 0,
-            in_flight_bytes: 0,
             submitted_bytes: 0,
             awaiting_sync: 0,
             syncing: None,
@@ -261,25 +267,15 @@ impl Journal {
         self.submitted_bytes
     }
 
-    /// Returns the minimum time between commits that are not full.
-    pub(crate) fn commit_interval(&self) -> Micros {
-        self.commit_interval
-    }
-
-    /// Sets [`Self::commit_interval`].
-    pub(crate) fn set_commit_interval(&mut self, interval: Micros) {
-        self.commit_interval = interval;
+    /// Delays the next commit.
+    #[inline]
+    pub(crate) fn set_commit_times(&mut self, times: CommitTimes) {
+        self.commit_times = times;
     }
 
     /// Returns the bytes buffered or in flight.
     pub fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
-    }
-
-    /// Returns the bytes of the writes in flight.
-    #[inline]
-    pub(crate) fn in_flight_bytes(&self) -> usize {
-        self.in_flight_bytes
     }
 
     /// Returns the ordinal of the oldest file in use, apart from those of the backlog.
@@ -384,7 +380,10 @@ impl Journal {
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
         let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
-        if self.commit_interval > Micros::ZERO || !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
+        if self.commit_times != CommitTimes::default()
+            || !self.sealed.is_empty()
+            || !self.open.as_ref().is_none_or(is_small)
+        {
             return CommitPhase::Other;
         }
         match (self.commits.front(), self.writes.len()) {
@@ -669,6 +668,11 @@ impl Journal {
             self.ring.prepare_ahead(now, self.checkpoint_generation, ids, actions);
         }
 
+        if now < self.commit_times.any {
+            return;
+        }
+        self.commit_times.any = Instant::ZERO;
+
         while self.writes.len() < self.geometry.depth {
             if self.sealed.is_empty() {
                 if self.open.is_none() || self.should_gather(now) {
@@ -677,7 +681,6 @@ impl Journal {
                 self.seal_open_commit();
             }
             let Some(pending) = self.sealed.pop_front() else { break };
-            self.last_commit = now;
             self.submit(pending, metadata_offset, ids, actions);
         }
     }
@@ -687,8 +690,8 @@ impl Journal {
     fn should_gather(&mut self, now: Instant) -> bool {
         let open = self.open.as_mut().expect("a commit is open");
 
-        // On a device that is short of operations, only a full commit goes early.
-        let is_early = self.commit_interval > Micros::ZERO && now < self.last_commit + self.commit_interval;
+        // On a device that is short of operations, only a large commit goes early.
+        let is_early = now < self.commit_times.small && open.write_len() < LARGE_COMMIT_BYTES;
         if !is_early && open.write_len() >= self.geometry.batch_bytes {
             return false;
         }
@@ -698,7 +701,7 @@ impl Journal {
             return true;
         }
         if is_early && !open.is_empty() {
-            open.linger_deadline = Some(self.last_commit + self.commit_interval);
+            open.linger_deadline = Some(self.commit_times.small);
             return true;
         }
 
@@ -742,7 +745,6 @@ impl Journal {
         actions.push(Action::Io { op, steps: smallvec![step] });
 
         self.writes.push((op, sequence));
-        self.in_flight_bytes += write_len;
         self.submitted_bytes += write_len as u64;
         self.awaiting_sync += usize::from(durable);
         self.commits.push_back(Commit {
@@ -822,7 +824,6 @@ impl Journal {
         }
 
         self.unwritten_bytes -= commit.write_len;
-        self.in_flight_bytes -= commit.write_len;
         if let Some(memory) = commit.memory.take() {
             self.pool.recycle(memory);
         }
@@ -953,6 +954,7 @@ impl Journal {
         let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
         // An in-flight write triggers the next submission when it completes.
         let linger = match &self.open {
+            _ if self.commit_times.any > Instant::ZERO && !self.failed => Some(self.commit_times.any),
             Some(open) if self.writes.is_empty() => open.linger_deadline,
             _ => None,
         };

@@ -513,13 +513,26 @@ fn inspect_lists_regions() {
 #[test]
 fn spaced_commits_overlap_on_a_slow_device() {
     let mut fixture = Fixture::with_batching(2 * BLOCK, 3, 3, 64);
-    fixture.journal.set_commit_interval(Micros::from_millis(2));
     fixture.append(Durability::Fsync, 2 * BLOCK);
     fixture.submit_at(Instant(2_000));
+    fixture.journal.set_commit_times(super::CommitTimes { small: Instant(4_000), any: Instant::ZERO });
     fixture.append(Durability::Fsync, 2 * BLOCK);
 
     fixture.submit_at(Instant(3_999));
     assert_eq!(fixture.in_flight.len(), 1);
     fixture.submit_at(Instant(4_000));
     assert_eq!(fixture.in_flight.len(), 2);
+}
+
+#[test]
+fn sealed_commits_wait_for_the_byte_budget() {
+    let mut fixture = Fixture::with_batching(2 * BLOCK, 3, 3, 64);
+    fixture.journal.set_commit_times(super::CommitTimes { small: Instant::ZERO, any: Instant(4_000) });
+    fixture.append(Durability::Fsync, 2 * BLOCK);
+    fixture.journal.roll_file();
+
+    fixture.submit_at(Instant(3_999));
+    assert_eq!((fixture.in_flight.len(), fixture.journal.next_deadline()), (0, Some(Instant(4_000))));
+    fixture.submit_at(Instant(4_000));
+    assert_eq!((fixture.in_flight.len(), fixture.journal.next_deadline()), (1, None));
 }

@@ -210,7 +210,6 @@ impl Reads {
         }
 
         self.backlog.read_bytes += data.len() as u64;
-        self.charge(&job, data.len(), cx);
         cx.io.actions.push(Action::Mark(Mark::BacklogRead));
         self.handle_data(p, job, &data, cx);
     }

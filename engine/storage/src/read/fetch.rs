@@ -138,7 +138,6 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) {
         self.counts.unread_bytes += extent.len as u64;
-        self.charge(&job, extent.len, cx);
         job.file = Some(file.clone());
         let records = if extent.len > 0 { file_range(file, extent) } else { Fetched::empty() };
         self.gather(p, job, records, extent, cx);
@@ -236,7 +235,6 @@ impl Reads {
         let (step, bytes) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
         if self.ahead.accepts(target, bytes) {
             self.started_bytes += bytes;
-            self.charge(job, bytes, cx);
             let op = cx.io.submit(StorageTask::Read, vec![step]);
             let target = Some(target);
             self.ahead.insert(Prefetch { op, target, file, position, len, bytes, started_at: self.now, result: None });

@@ -2,7 +2,6 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::config::{BrokerConfig, LogDirSet};
@@ -24,8 +23,9 @@ use super::upgrade::refuse_references;
 use super::{Recovery, RecoveryEvent, StartError, StartErrorKind, start_error};
 use crate::journal::{Files, Geometry, JournalKind};
 use crate::paths::TOPICS;
+use crate::scheduler::Devices;
 use crate::superblock::{NewDirectory, Superblock};
-use crate::{Device, LogStore, MoveThrottle};
+use crate::{LogStore, MoveThrottle};
 
 /// A data directory during recovery. Call [`Self::open`], [`Self::lock`], [`Self::begin_incarnation`],
 /// [`Self::restore_logs`] and [`Self::finish`], in this order.
@@ -184,12 +184,15 @@ impl DataDirectory {
             self.superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
         }
 
+        let file_systems: Vec<_> = (0..config.log_dir_count()).map(|dir| recovery.disk.file_system(dir)).collect();
+        let device_ids: Vec<_> = file_systems.iter().map(|system| system.device).collect();
         let builder = StoreBuilder {
             config,
             image,
             block: self.superblock.contents().block as usize,
             seed,
-            device: Arc::new(Device::new(self.layout.shards)),
+            devices: Devices::new(self.layout.shards, &device_ids, config.disk_limits),
+            has_reliable_syncfs: file_systems.iter().all(|system| system.has_reliable_syncfs),
             move_throttle: MoveThrottle::default(),
         };
         let mut unclaimed = UnclaimedDirs::list(recovery, self.dirs.online())?;

@@ -201,7 +201,7 @@ pub(super) fn write_marker(recovery: &mut Recovery<'_>, number: u8, marker: LogD
     let sync_dir = || Step::SyncDir { path: paths::log_dir(number) };
     let mut steps = vec![Step::CreateDir { path: paths::topics(number), is_new: false }, sync_dir()];
     write_small_file(paths::in_log_dir(number, MARKER), marker.encode().into(), &mut recovery.ids, &mut steps);
-    steps.extend([Step::SyncAll, sync_dir()]);
+    steps.extend([Step::SyncAll { log_dir: number }, sync_dir()]);
     run_chain(recovery.disk, steps).map(drop).map_err(start_error)
 }
 

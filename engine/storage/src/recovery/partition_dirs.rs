@@ -25,6 +25,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::tail::ChunkPool;
 use crate::paths;
 use crate::paths::{DELETED_SUFFIX, TOPICS};
+use crate::submit::sync_all;
 
 /// Partition directories not yet matched to a partition.
 pub(super) struct UnclaimedDirs {
@@ -200,7 +201,7 @@ impl UnclaimedDirs {
         }
 
         if self.needs_sync {
-            recovery.disk.run(Step::SyncAll).map_err(start_error)?;
+            run_chain(recovery.disk, sync_all(self.log_dirs)).map_err(start_error)?;
         }
         Ok(())
     }

@@ -1,10 +1,9 @@
 //! Builds each shard's [`LogStore`] from its validated checkpoint and journal.
 
 use alloc::format;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, SegmentReads};
 use corelog_base::ids::Ids;
 use corelog_base::io::Step;
 use corelog_base::types::ShardTopology;
@@ -19,8 +18,9 @@ use crate::journal::Journal;
 use crate::log::backlog::Span;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
+use crate::scheduler::{Devices, Scheduler};
 use crate::writeback::WriteBack;
-use crate::{Device, LogLimits, LogStore, MoveThrottle};
+use crate::{LogLimits, LogStore, MoveThrottle, paths};
 
 /// Constant used to derive per-shard seeds.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -32,8 +32,8 @@ pub(super) struct StoreBuilder<'a> {
     /// The block size of the disk in bytes.
     pub(super) block: usize,
     pub(super) seed: u64,
-    /// One for all shards, since each has partitions in every log directory.
-    pub(super) device: Arc<Device>,
+    pub(super) devices: Devices,
+    pub(super) has_reliable_syncfs: bool,
     pub(super) move_throttle: MoveThrottle,
 }
 
@@ -53,9 +53,12 @@ impl StoreBuilder<'_> {
         journal.set_checkpoint_generation(shard.generation);
 
         let seed = self.seed ^ u64::from(shard.topology.shard_id.0).wrapping_mul(SEED_STEP);
-        let limits = log_limits(config, seed);
+        let limits = log_limits(config, seed, self.has_reliable_syncfs);
+        let has_direct_reads = limits.segment_reads == SegmentReads::Direct;
+        let scheduler =
+            Scheduler::new(&self.devices, paths::log_dir_of(&shard.dir), journal.written_sequence(), has_direct_reads);
         let write_back = WriteBack::new(shard.dir, recovery.incarnation, shard.generation, &limits);
-        let mut logs = LogStore::new(self.block, ids, journal, limits, write_back, Arc::clone(&self.device));
+        let mut logs = LogStore::new(self.block, ids, journal, limits, write_back, scheduler);
         logs.set_metadata_offset(image.offset().0);
         logs.was_journal_torn = was_journal_torn;
         logs.log_dirs.usable = config.usable_log_dirs();
@@ -153,7 +156,7 @@ pub(super) fn remove_orphaned_files(
     Ok(())
 }
 
-fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
+fn log_limits(config: &BrokerConfig, seed: u64, has_reliable_syncfs: bool) -> LogLimits {
     LogLimits {
         tail_bytes: (config.memory.tail - if config.remote.is_enabled { config.memory.remote } else { 0 }) as usize,
         read_bytes: config.memory.reads as usize,
@@ -168,7 +171,7 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         producers_max: config.producer_states_max,
         cleaner: config.cleaner,
         cleaner_bytes: config.memory.cleaner,
-        syncfs_partitions_min: config.syncfs_partitions_min,
+        syncfs_partitions_min: if has_reliable_syncfs { config.syncfs_partitions_min } else { usize::MAX },
         seed,
         reserve_bytes: 2 * config.journal.file_bytes,
     }

@@ -186,7 +186,7 @@ pub(super) fn read_shards(
         recovery.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
 
         // Without the sync, files of the old shard could reappear beside the new checkpoint.
-        for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
+        for step in [Step::RemoveDir { path: dir }, Step::SyncAll { log_dir: layout.log_dir(topology.shard_id) }] {
             recovery.disk.run(step).map_err(start_error)?;
         }
 

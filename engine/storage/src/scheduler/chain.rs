@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::io::{Buffers, IoResult, OpId, Step, Steps};
 
-use super::{OPERATION_COST, PIECE_BYTES};
+use super::OPERATION_COST;
+use super::load::{Load, OPERATION_BYTES_MAX};
 
 /// An operation that is submitted one piece at a time, with the same result as if it were submitted whole.
 #[derive(Debug)]
@@ -24,22 +25,28 @@ impl Chain {
         Self { op, step_count: steps.len(), remaining: steps.into(), piece_start: 0, reads: Vec::new() }
     }
 
-    /// Takes steps until their cost reaches `budget`. Returns them and their cost.
-    pub(super) fn next_piece(&mut self, budget: u64) -> (Steps, u64) {
+    /// Returns the load of the next step that needs the device.
+    pub(super) fn next_load(&self) -> Load {
+        self.remaining.iter().map(Load::of).find(|load| load.operations() > 0).unwrap_or_default()
+    }
+
+    /// Takes steps until they amount to `bytes`, counting each operation as at least [`OPERATION_COST`].
+    pub(super) fn next_piece(&mut self, bytes: u64) -> (Steps, Load) {
         self.piece_start = self.step_count - self.remaining.len();
 
         let mut steps = Steps::new();
-        let mut total = 0;
-        while let Some(mut step) = self.remaining.pop_front_if(|step| total < budget || cost(step) == 0) {
-            // A multiple of the piece size keeps direct I/O aligned.
-            let len = budget.saturating_sub(total).next_multiple_of(PIECE_BYTES);
-            if let Some(rest) = split_write(&mut step, len) {
+        let mut load = Load::default();
+        let mut left = bytes;
+        while let Some(mut step) = self.remaining.pop_front_if(|step| left > 0 || Load::of(step).operations() == 0) {
+            // Whole operations keep direct I/O aligned.
+            if let Some(rest) = split_write(&mut step, left.next_multiple_of(OPERATION_BYTES_MAX)) {
                 self.remaining.push_front(rest);
             }
-            total += cost(&step);
+            load += Load::of(&step);
+            left = bytes.saturating_sub(load.bytes().max(load.operations() * OPERATION_COST));
             steps.push(step);
         }
-        (steps, total)
+        (steps, load)
     }
 
     /// Takes the result of the last piece. Returns that of the operation if it has ended.
@@ -57,36 +64,10 @@ impl Chain {
     }
 }
 
-fn total_len(data: &[Bytes]) -> u64 {
-    data.iter().map(|buffer| buffer.len() as u64).sum()
-}
-
-/// Returns the bytes that a step writes.
-pub(super) fn written_bytes(step: &Step) -> u64 {
-    if let Step::Write { data, .. } = step { total_len(data) } else { 0 }
-}
-
-fn cost(step: &Step) -> u64 {
-    match step {
-        Step::Write { data, durable, .. } => total_len(data) + OPERATION_COST * (1 + u64::from(*durable)),
-        Step::Read { len, .. } => *len as u64 + OPERATION_COST,
-        Step::Sync { .. } | Step::SyncAll | Step::SyncDir { .. } | Step::CreateDir { .. } => OPERATION_COST,
-        // These change only cached metadata, which a later sync writes.
-        Step::Open { .. }
-        | Step::Close { .. }
-        | Step::Share { .. }
-        | Step::Allocate { .. }
-        | Step::SetLen { .. }
-        | Step::Rename { .. }
-        | Step::RemoveFile { .. }
-        | Step::RemoveDir { .. } => 0,
-    }
-}
-
 /// Shortens a longer write to `len` bytes and returns the rest. A durable write stays whole, as each part would sync.
 fn split_write(step: &mut Step, len: u64) -> Option<Step> {
     let Step::Write { file, offset, data, durable: false } = step else { return None };
-    if total_len(data) <= len {
+    if data.iter().map(Bytes::len).sum::<usize>() as u64 <= len {
         return None;
     }
 

@@ -1,10 +1,14 @@
 //! Scheduler tests on a virtual clock.
 
+mod model;
+
 use alloc::string::String;
 use alloc::vec;
 
 use bytes::Bytes;
-use corelog_base::io::{EIO, FileId, IoError};
+use corelog_base::io::{EIO, FileId, IoError, OpenMode};
+use corelog_test_disk::RateLimit;
+use model::Workload;
 use smallvec::smallvec;
 
 use super::*;
@@ -12,151 +16,146 @@ use crate::JournalWatermarks;
 
 const MIB: u64 = 1 << 20;
 const FILE: FileId = FileId(1);
-const RELAXED: Pressure = Pressure {
-    write_back_cost: 100 * MIB,
-    memory_headroom: 100 * MIB,
-    journal_headroom: 100 * MIB,
-    copy_percent: 0,
-    is_awaited: false,
-};
+const CLOUD_LIMITS: DiskLimits = DiskLimits { bytes_per_second: 125_000_000, operations_per_second: 3_000 };
+/// More MB/s than any of the volumes takes.
+const OVERLOAD: u64 = 200;
 
-fn scheduler() -> Scheduler {
-    Scheduler::new(Arc::new(Device::new(1)), 0)
+#[track_caller]
+fn assert_keeps_up(workload: Workload, p99_ms_max: u64) {
+    let outcome = workload.run();
+    assert!(outcome.backlog_seconds < 10 && outcome.p99_ms <= p99_ms_max, "{workload:?}: {outcome:?}");
+}
+
+#[test]
+fn write_back_keeps_up_without_delaying_commits() {
+    let cases = [
+        (RateLimit::CLOUD_VOLUME, 10, 2),
+        (RateLimit::CLOUD_VOLUME, 30, 2),
+        (RateLimit::CLOUD_VOLUME, 50, 2),
+        (RateLimit::SMALL_VOLUME, 14, 10),
+        (RateLimit::SMALL_VOLUME, 24, 10),
+        (RateLimit::SHARED_VOLUME, 50, 2),
+        (RateLimit::NVME, 300, 2),
+        (RateLimit::HARD_DISK, 20, 15),
+        // Until the estimate has come down, commits wait for the pieces in flight.
+        (RateLimit::BURST_VOLUME, 50, 20),
+    ];
+    for (device, input, p99_ms_max) in cases {
+        assert_keeps_up(Workload::new(device, input), p99_ms_max);
+    }
+}
+
+#[test]
+fn stated_limits_apply_from_the_start() {
+    assert_keeps_up(Workload { stated: CLOUD_LIMITS, seconds: 6, ..Workload::new(RateLimit::CLOUD_VOLUME, 50) }, 2);
+}
+
+#[test]
+fn cpu_steal_does_not_stop_write_back() {
+    for (device, input, steal_percent) in [(RateLimit::CLOUD_VOLUME, 50, 40), (RateLimit::NVME, 300, 10)] {
+        assert_keeps_up(Workload { steal_percent, ..Workload::new(device, input) }, 60);
+    }
+}
+
+#[test]
+fn reads_count_only_where_they_share_the_limit() {
+    assert_keeps_up(Workload { reads: 100, ..Workload::new(RateLimit::CLOUD_VOLUME, 30) }, 2);
+    assert_keeps_up(Workload { reads: 40, ..Workload::new(RateLimit::SHARED_VOLUME, 30) }, 2);
+}
+
+#[test]
+fn commits_get_a_saturated_device() {
+    let cloud = RateLimit::CLOUD_VOLUME;
+    for (device, shards) in [(cloud, 1), (cloud, 32), (RateLimit::SMALL_VOLUME, 1), (RateLimit::SHARED_VOLUME, 1)] {
+        let outcome = Workload { shards, seconds: 45, ..Workload::new(device, OVERLOAD) }.run();
+        assert!(outcome.committed * 1_000_000 > device.bytes_per_second / 10 * 9, "{device:?}, {shards}: {outcome:?}");
+    }
+}
+
+#[test]
+fn required_copying_leaves_commits_half_in_every_second() {
+    let outcome = Workload { copy_percent: 50, ..Workload::new(RateLimit::CLOUD_VOLUME, OVERLOAD) }.run();
+    assert!(outcome.slowest_second >= 62 && outcome.copied >= 45, "{outcome:?}");
 }
 
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {
-    scheduler.commits.handle_submitted(Instant(from_us), sequence, 0);
-    scheduler.commits.handle_progress(Instant(to_us), JournalWatermarks { written: sequence, durable: sequence });
+    scheduler.handle_commits(Instant(from_us), sequence, sequence * 125_000);
+    scheduler.handle_progress(Instant(to_us), JournalWatermarks { written: sequence, durable: sequence });
 }
 
-/// Returns how many of 1,000 MiB `task` transfers in 100 ms, with a commit of `bytes` in every millisecond.
-fn mebibytes_done(task: StorageTask, pressure: Pressure, bytes: u64, latency_us: u64) -> u64 {
-    let mut scheduler = scheduler();
+/// Returns how many of 100 MB `task` reads from `path` in a second, while another shard saturates the first of two devices.
+fn megabytes_done(task: StorageTask, path: &str, demand: Demand, latency_us: u64) -> usize {
+    let devices = Devices::new(2, &[7, 3, 7], CLOUD_LIMITS);
+    let mut writer = Scheduler::new(&devices, 0, 0, true);
+    let mut scheduler = Scheduler::new(&devices, 1, 0, true);
     let mut actions = Vec::new();
-    let read = Step::Read { file: FILE, offset: 0, len: (MIB - OPERATION_COST) as usize };
-    scheduler.submit(task, OpId(1), vec![read; 1_000], &mut actions);
-
     let mut done = 0;
-    for ms in 1..=100 {
+    for ms in 1..4_000 {
         let now = Instant(ms * 1_000);
-        commit(&mut scheduler, ms, now.0 - latency_us, now.0);
-        loop {
-            scheduler.refill(now, Input { appended: ms * bytes, journaled: ms * bytes }, &pressure);
-            scheduler.poll(now, &pressure, &mut actions);
-            let Some(Action::Io { op, .. }) = actions.pop() else { break };
-            scheduler.handle_completion(task, op, Ok(Vec::new()));
-            done += 1;
+        commit(&mut writer, ms, now.0 - latency_us, now.0);
+        writer.poll(now, Demand::default(), &mut actions);
+        if ms == 3_000 {
+            let mut steps = vec![Step::Open { file: FILE, path: path.into(), mode: OpenMode::READ }];
+            steps.resize(101, Step::Read { file: FILE, offset: 0, len: 1_000_000 });
+            scheduler.submit(task, OpId(1), steps, &mut actions);
         }
-        assert_eq!(scheduler.next_deadline().is_some_and(|at| at > now), done < 1_000);
+
+        scheduler.poll(now, demand, &mut actions);
+        if let Some(Action::Io { op, steps }) = actions.pop() {
+            scheduler.handle_completion(task, op, Ok(Vec::new()));
+            done += steps.iter().filter(|step| matches!(step, Step::Read { .. })).count();
+        }
     }
     done
 }
 
 #[test]
-fn write_back_follows_input_and_pressure() {
-    let done = |pressure, bytes| mebibytes_done(StorageTask::WriteBack, pressure, bytes, 100);
-    assert_eq!(done(RELAXED, 0), 1);
-    assert!((95..105).contains(&done(RELAXED, MIB)));
-    assert!((370..400).contains(&done(Pressure { journal_headroom: 25 * MIB, ..RELAXED }, MIB)));
-    assert_eq!(done(Pressure { memory_headroom: 0, ..RELAXED }, 0), 1_000);
-    assert_eq!(done(Pressure { is_awaited: true, ..RELAXED }, 0), 1_000);
+fn each_class_gets_its_share_of_a_saturated_device() {
+    let done = |task, copy_percent| megabytes_done(task, "a", Demand { copy_percent, is_urgent: false }, 100);
+    let tasks = [StorageTask::Read, StorageTask::WriteBack, StorageTask::Backlog, StorageTask::Scrub];
+    assert_eq!(tasks.map(|task| done(task, 0)), [63, 7, 2, 3]);
+    assert_eq!(done(StorageTask::Backlog, 30), 38);
 }
 
 #[test]
-fn required_copying_outpaces_the_journal() {
-    let idle = Pressure { write_back_cost: 0, ..RELAXED };
-    assert_eq!(mebibytes_done(StorageTask::Backlog, idle, MIB, 100), 1);
-
-    let done = |copy_percent| mebibytes_done(StorageTask::Backlog, Pressure { copy_percent, ..idle }, MIB, 100);
-    assert!((290..310).contains(&done(crate::backlog::COPY_PERCENT_MAX)));
-    assert!((22..30).contains(&done(25)));
+fn only_work_that_competes_with_commits_is_paced() {
+    let done = |path, is_urgent, latency_us| {
+        megabytes_done(StorageTask::Scrub, path, Demand { copy_percent: 0, is_urgent }, latency_us)
+    };
+    assert_eq!(done("log-dir-2/a", false, 100), 3, "the same device");
+    assert_eq!(done("log-dir-1/a", false, 100), 100, "another device");
+    assert_eq!(done("a", true, 100), 100, "an append waits");
+    assert_eq!(done("a", false, 0), 100, "commits take no time");
 }
 
 #[test]
-fn instant_commits_cause_no_pacing() {
-    assert_eq!(mebibytes_done(StorageTask::Scrub, RELAXED, MIB, 100), 1);
-    assert_eq!(mebibytes_done(StorageTask::Scrub, RELAXED, MIB, 0), 1_000);
-}
+fn background_reads_yield_to_readers() {
+    let mut scheduler = Scheduler::new(&Devices::new(1, &[0], CLOUD_LIMITS), 0, 0, false);
+    let mut actions = Vec::new();
+    commit(&mut scheduler, 1, 0, 100);
+    for (op, task) in (0..).zip([StorageTask::Read, StorageTask::Backlog, StorageTask::Backlog]) {
+        scheduler.submit(task, OpId(op), vec![Step::Read { file: FILE, offset: 0, len: 1 << 18 }], &mut actions);
+    }
+    for now in [1_000, 50_000] {
+        scheduler.poll(Instant(now), Demand::default(), &mut actions);
+        assert_eq!(actions.len(), 2, "the reader and the guaranteed share");
+    }
 
-#[test]
-fn fetches_wait_only_while_some_shard_commits() {
-    let device = Arc::new(Device::new(2));
-    let mut writer = Scheduler::new(Arc::clone(&device), 0);
-    let mut reader = Scheduler::new(device, 0);
-    reader.charge_read(Instant(0), 1 << 30);
-    assert!(reader.admits_fetch());
-
-    commit(&mut writer, 1, 0, 100);
-    reader.charge_read(Instant(200), 1 << 30);
-    assert!(!reader.admits_fetch());
-
-    // The writer may only be waiting for a stalled replica.
-    reader.refill(Instant(120_000), Input::default(), &RELAXED);
-    assert!(!reader.admits_fetch());
-
-    reader.refill(Instant(400_000), Input::default(), &RELAXED);
-    assert!(reader.admits_fetch());
+    scheduler.handle_completion(StorageTask::Read, OpId(0), Ok(Vec::new()));
+    scheduler.poll(Instant(50_000), Demand::default(), &mut actions);
+    assert_eq!(actions.len(), 3);
 }
 
 #[test]
 fn overlapping_stalls_count_once() {
-    let mut scheduler = scheduler();
+    let mut scheduler = Scheduler::new(&Devices::new(1, &[0], DiskLimits::default()), 0, 0, false);
     commit(&mut scheduler, 1, 0, 1_000);
-    commit(&mut scheduler, 2, 10_000, 18_000);
-    assert_eq!(scheduler.stalled(), Micros::ZERO);
+    commit(&mut scheduler, 2, 10_000, 16_000);
+    assert_eq!(scheduler.commits.stalled, Micros::ZERO);
 
-    scheduler.commits.handle_submitted(Instant(100_000), 3, 0);
+    scheduler.handle_commits(Instant(100_000), 3, 300_000);
     commit(&mut scheduler, 4, 110_000, 150_000);
-    assert_eq!(scheduler.stalled(), Micros(42_000));
-    assert_eq!(scheduler.commits.device_delay(), Micros(5_500 + 47_500));
-}
-
-#[test]
-fn lasting_saturation_does_not_come_to_count_as_normal() {
-    const LATENCY_US: u64 = 32_000;
-    let mut scheduler = scheduler();
-    commit(&mut scheduler, 1, 0, 1_000);
-
-    // A minute with four mebibytes in flight at 125 MB/s.
-    for sequence in 2..2_000 {
-        let before = scheduler.commits.device_delay();
-        let reached = JournalWatermarks { written: sequence, durable: sequence };
-        scheduler.commits.handle_submitted(Instant(sequence * LATENCY_US), sequence, 4 << 20);
-        scheduler.commits.handle_progress(Instant((sequence + 1) * LATENCY_US), reached);
-        assert!(scheduler.commits.device_delay().0 - before.0 > LATENCY_US / 2, "commit {sequence}");
-    }
-}
-
-/// Returns the spare rates of a minute with unlimited demand, given the delay per period at each rate.
-fn spare_rates(delay_us: impl Fn(u64) -> u64) -> Vec<u64> {
-    let mut spare = SpareRate::new(1);
-    let mut total = Micros::ZERO;
-    let mut rates = Vec::new();
-    for period in 0..600 {
-        total.0 += delay_us(spare.get());
-        spare.record_demand();
-        spare.update(Instant(period * 100_000), total);
-        rates.push(spare.get());
-    }
-    rates
-}
-
-#[test]
-fn spare_rate_stays_near_the_device_limit() {
-    let rates = spare_rates(|rate| rate.saturating_sub(100 * MIB) * 100_000 / rate);
-    assert!(rates[50..].iter().all(|rate| (60 * MIB..112 * MIB).contains(rate)), "{rates:?}");
-}
-
-#[test]
-fn spare_rate_ignores_delay_that_it_does_not_cause() {
-    let rates = spare_rates(|_| 30_000);
-    assert!(rates.iter().filter(|rate| **rate > 500 * MIB).count() > 450, "{rates:?}");
-}
-
-#[test]
-fn saturated_device_has_no_spare_rate() {
-    let rates = spare_rates(|_| 80_000);
-    assert!(rates.iter().all(|rate| *rate < 18 * MIB), "{rates:?}");
+    assert_eq!(scheduler.commits.stalled, Micros(44_000));
 }
 
 #[test]
@@ -169,7 +168,7 @@ fn pieces_preserve_data_and_error_index() {
 
     let mut written = Vec::new();
     for _ in 0..3 {
-        for step in chain.next_piece(PIECE_BYTES).0 {
+        for step in chain.next_piece(OPERATION_BYTES_MAX).0 {
             if let Step::Write { offset, data, .. } = step {
                 assert_eq!(offset, 8_192 + written.len() as u64);
                 written.extend(data.concat());
@@ -185,8 +184,8 @@ fn pieces_preserve_data_and_error_index() {
 #[test]
 fn reads_accumulate_across_pieces() {
     let mut chain = Chain::new(OpId(1), vec![Step::Read { file: FILE, offset: 0, len: 1 << 20 }; 2]);
-    chain.next_piece(PIECE_BYTES);
+    chain.next_piece(OPERATION_BYTES_MAX);
     assert_eq!(chain.handle_completion(Ok(vec!["a".into()])), None);
-    chain.next_piece(PIECE_BYTES);
+    chain.next_piece(OPERATION_BYTES_MAX);
     assert_eq!(chain.handle_completion(Ok(vec!["b".into()])), Some(Ok(vec!["a".into(), "b".into()])));
 }

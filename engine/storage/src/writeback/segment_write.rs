@@ -8,6 +8,7 @@ use crate::log::partition_log::WriteBackPlan;
 #[derive(Debug)]
 pub(super) struct SegmentWrite {
     pub(super) lock: LockToken,
+    pub(super) log_dir: u8,
     pub(super) plan: WriteBackPlan,
     pub(super) indexed: (usize, usize),
     /// Set if the job writes only the segment's other files.

@@ -94,7 +94,7 @@ mod tests {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
         let lock = DirectoryLock::new(PartitionId(id)).acquire(Holder::WriteBack);
-        SegmentWrite { lock, plan, indexed: (0, 0), deferred: None }
+        SegmentWrite { lock, log_dir: 0, plan, indexed: (0, 0), deferred: None }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Copy-on-write inode table.
 
+use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
@@ -19,9 +20,13 @@ impl Files {
         self.0.push(Arc::new(file));
     }
 
-    /// Applies a `syncfs` that started at `began`.
-    pub(crate) fn sync(&mut self, began: u64) {
-        self.changed().for_each(|file| file.sync(began));
+    /// Applies a `syncfs` that started at `began`, to all inodes but `others`.
+    pub(crate) fn sync(&mut self, began: u64, others: &BTreeSet<usize>) {
+        for (inode, file) in self.0.iter_mut().enumerate() {
+            if !file.is_clean() && !others.contains(&inode) {
+                Arc::make_mut(file).sync(began);
+            }
+        }
     }
 
     /// Applies a failed `syncfs` that started at `began`.

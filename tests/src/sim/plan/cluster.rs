@@ -151,7 +151,7 @@ impl Plan {
                 skew_ms: random.below(2_000) as i64 - 1_000,
             };
             let disk_slowdown = if random.chance(40) { *random.one_of(&SLOWDOWNS) } else { ("", 1) };
-            NodePlan { config, shards: shards(random), clock, disk_slowdown, disk_rate: None, is_initial: true }
+            NodePlan { config, shards: shards(random), clock, disk_slowdown, disk_rates: Vec::new(), is_initial: true }
         };
         Self {
             seed,

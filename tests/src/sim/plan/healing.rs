@@ -155,7 +155,7 @@ impl Plan {
             }
         } else {
             // The producer offers far more.
-            let limit = RateLimit { bytes_per_second: 60_000, operations_per_second: 15, burst_us: 500_000 };
+            let limit = RateLimit::shared(60_000, 15, 500_000);
             plan.faults.push((2, Duration::ZERO, super::cluster::ALL, Fault::LimitDisk(limit)));
         }
         plan

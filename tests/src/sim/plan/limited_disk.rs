@@ -13,12 +13,23 @@ use super::{ClientPlan, Fault, NodePlan, Plan, Target, small_config};
 const JOURNAL_FILE_BYTES: u64 = 8 << 20;
 /// Less than the log, so that a reader from the beginning needs the disk.
 const MEMORY_BYTES: u64 = 32 << 20;
-const RATE_LIMIT: RateLimit =
-    RateLimit { bytes_per_second: 40_000_000, operations_per_second: 1_000, burst_us: 40_000 };
 
-/// The scrubber takes all the throughput that it can get.
+/// The disks of a node. Consecutive seeds take turns.
+const DEVICES: [&[RateLimit]; 7] = [
+    &[RateLimit::SHARED_VOLUME],
+    &[RateLimit::CLOUD_VOLUME],
+    &[RateLimit::SMALL_VOLUME],
+    &[RateLimit { credit_bytes: 100_000_000, ..RateLimit::BURST_VOLUME }],
+    &[RateLimit::NVME],
+    &[RateLimit::HARD_DISK],
+    &[RateLimit::SHARED_VOLUME, RateLimit::SMALL_VOLUME],
+];
+/// Their throughput is divided by this, since every byte costs CPU time.
+const THROUGHPUT_DIVISOR: u64 = 3;
+
+/// The scrubber wants more throughput than any disk but NVMe has.
 const SETTINGS: [(&str, &str); 3] = [
-    ("corelog.scrub.bytes.per.second", "1000000000"),
+    ("corelog.scrub.bytes.per.second", "70000000"),
     ("corelog.scrub.interval.ms", "1"),
     ("corelog.segment.reads", "direct"),
 ];
@@ -29,17 +40,25 @@ impl Plan {
         let mut config = small_config(JOURNAL_FILE_BYTES, &SETTINGS);
         config.memory = MemoryBudget::from_total(MEMORY_BYTES);
         let shards = 1 + (seed % 2) as u32;
-        let node = NodePlan { disk_rate: Some(RATE_LIMIT), ..NodePlan::single(config, shards, ("", 1)) };
+
+        let mut disk_rates = DEVICES[seed as usize % DEVICES.len()].to_vec();
+        for limit in &mut disk_rates {
+            limit.bytes_per_second /= THROUGHPUT_DIVISOR;
+        }
+        if disk_rates.len() > 1 {
+            config.set("log.dirs", "/a,/b").expect("the list is valid");
+        }
+        let node = NodePlan { disk_rates, ..NodePlan::single(config, shards, ("", 1)) };
 
         let mut plan = Self::steady(seed).fault_free();
         plan.nodes = vec![node];
         plan.topics = vec![topic("plain", ("cleanup.policy", "delete")), topic("keyed", ("cleanup.policy", "compact"))];
-        plan.length = Duration::from_secs(20);
+        plan.length = Duration::from_secs(30);
 
         // The reader starts again from the beginning after its crash.
         let reader = ClientPlan::SequentialReader("plain".to_owned());
         plan.clients = vec![(0, reader), (1, producer("plain", 10, 0)), (2, producer("keyed", 50, 1_000))];
-        plan.faults = vec![(3, Duration::from_secs(15), Target::Node(0), Fault::ClientCrash(0))];
+        plan.faults = vec![(3, Duration::from_secs(25), Target::Node(0), Fault::ClientCrash(0))];
         plan
     }
 }

@@ -17,8 +17,7 @@ use super::{ClientPlan, Fault, LONG_TIMEOUT, NodePlan, Plan, SEGMENT_PATH, Targe
 const JOURNAL_FILE_BYTES: u64 = 512 << 10;
 const MEMORY_BYTES: u64 = 8 << 20;
 /// Enough to write the heavy load once, but not twice.
-const RATE_LIMIT: RateLimit =
-    RateLimit { bytes_per_second: 2_000_000, operations_per_second: 3_000, burst_us: 100_000 };
+const RATE_LIMIT: RateLimit = RateLimit::shared(2_000_000, 3_000, 100_000);
 
 /// Under heavy load, the disk stalls for this long once per period, like a volume that has used up its allowance.
 const STALL: Duration = Duration::from_millis(40);
@@ -47,7 +46,8 @@ impl Plan {
         weak.rules.level = Durability::Write;
 
         let mut plan = Self::steady(seed);
-        plan.nodes = vec![NodePlan { disk_rate: Some(RATE_LIMIT), ..NodePlan::single(config, 1, (SEGMENT_PATH, 200)) }];
+        plan.nodes =
+            vec![NodePlan { disk_rates: vec![RATE_LIMIT], ..NodePlan::single(config, 1, (SEGMENT_PATH, 200)) }];
         plan.topics = vec![topic("plain", ("cleanup.policy", "delete")), weak];
         plan.is_probed = true;
         plan.request_timeout = LONG_TIMEOUT;

@@ -86,7 +86,7 @@ impl World {
                     .delay_flushes(delay.as_micros() as u64, until);
             }
             Fault::LimitDisk(limit) => {
-                self.nodes[node].disk.as_mut().expect("a process has a disk").set_rate_limit(Some(limit))
+                self.nodes[node].disk.as_mut().expect("a process has a disk").set_rate_limits(&[limit])
             }
             Fault::MoveShards => self.move_shards(node),
             Fault::DiskFull(duration) => self.fill_disk(node, until(duration)),
@@ -304,8 +304,8 @@ impl World {
             machine.crash_trigger = None;
             if let Some(disk) = &mut machine.disk {
                 disk.heal();
-                if self.plan.nodes[node].disk_rate.is_none() {
-                    disk.set_rate_limit(None);
+                if self.plan.nodes[node].disk_rates.is_empty() {
+                    disk.set_rate_limits(&[]);
                 }
                 for (label, times) in disk.counts() {
                     self.report.count(&format!("disk: {label}"), *times);

@@ -36,6 +36,10 @@ impl LatencyChecker {
         Self { latency_max, links: BTreeMap::new(), produce_latencies: Vec::new() }
     }
 
+    pub(super) fn reset_percentiles(&mut self) {
+        self.produce_latencies.clear();
+    }
+
     /// Returns a percentile of the Produce latencies so far.
     pub(super) fn produce_percentile(&mut self, percent: usize) -> Duration {
         self.produce_latencies.sort_unstable();

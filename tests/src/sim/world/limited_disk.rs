@@ -6,17 +6,21 @@ use super::super::process::Process;
 use super::super::trace;
 use super::World;
 
-/// The scheduler finds the limit by exceeding it, so some commits wait for a few pieces of 7 ms each. Over 200 seeds, the
-/// p99 is usually near 12 ms, and at most 38 ms.
-const PRODUCE_P99_MAX: Duration = Duration::from_millis(40);
-/// Only few commits wait like that. A scheduler that stays at the limit delays many more, but none for longer.
-const PRODUCE_P90_MAX: Duration = Duration::from_millis(10);
-/// More than the scrubber can read at the scheduler's lowest rate.
+/// The scheduler finds a limit by exceeding it in two probes. The next comes minutes later, so a short run would overweight them.
+const WARM_UP: Duration = Duration::from_secs(18);
+const PRODUCE_P99_MAX: Duration = Duration::from_millis(10);
+/// More than the scrubber can read with its guaranteed share.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
-/// The producers write about twice as much, at a twentieth of the disk's rate.
+/// The producers write about three times as much.
 const BACKLOG_BYTES_MAX: u64 = 16 << 20;
 
 impl World {
+    /// Runs until the scheduler has measured the disk.
+    pub(super) fn warm_up_io_scheduling(&mut self) {
+        self.run_until(self.now_us + WARM_UP.as_micros() as u64, |_| false);
+        self.latencies.as_mut().expect("the plan bounds latency").reset_percentiles();
+    }
+
     /// Runs before the producers stop, because an idle disk is not scheduled. Starved write-back shows as latency or as a backlog.
     pub(super) fn check_io_scheduling(&mut self) {
         let mut scrubbed = 0;
@@ -41,8 +45,6 @@ impl World {
 
         if p99 > PRODUCE_P99_MAX {
             self.history.fail(format!("the p99 of Produce is {p99:?}; the bound is {PRODUCE_P99_MAX:?}"));
-        } else if p90 > PRODUCE_P90_MAX {
-            self.history.fail(format!("the p90 of Produce is {p90:?}; the bound is {PRODUCE_P90_MAX:?}"));
         } else if scrubbed < SCRUBBED_BYTES_MIN || fetched == 0 || compactions == 0 || backlog > BACKLOG_BYTES_MAX {
             self.history.fail(format!("background work starved: {progress}"));
         }

@@ -170,7 +170,7 @@ fn killed_disk(is_replicated: bool) -> (FaultDisk, Now) {
 }
 
 fn remove_dir(disk: &mut FaultDisk, path: &str) {
-    run_chain(disk, [Step::RemoveDir { path: path.to_owned() }, Step::SyncAll]).unwrap();
+    run_chain(disk, [Step::RemoveDir { path: path.to_owned() }, Step::SyncAll { log_dir: 0 }]).unwrap();
 }
 
 fn corrupt_files(disk: &mut FaultDisk, prefix: &str, change: fn(&mut [u8])) {

@@ -828,6 +828,27 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "corelog.disk.bytes.per.second",
+        Kind::Long(1_000_000, 1 << 40),
+        None,
+        "Write throughput of each disk, within which background I/O is paced. By default it is measured.",
+        |config, value| {
+            config.disk_limits.bytes_per_second = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.disk.operations.per.second",
+        Kind::Int(100, I32_MAX),
+        None,
+        "Write operations per second (IOPS) of each disk, within which commits and background I/O are paced. By \
+         default they are measured.",
+        |config, value| {
+            config.disk_limits.operations_per_second = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
         "corelog.scrub.bytes.per.second",
         Kind::Long(0, i64::MAX),
         Some("4194304"),

@@ -39,8 +39,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "syncfs-skipped",
         breaks: "batched write-back skips syncfs",
         file: "engine/storage/src/writeback.rs",
-        original: "{ written }, vec![Step::SyncAll]",
-        mutated: "{ written }, vec![if MUTANT { Step::Close { file: cx.io.ids.file() } } else { Step::SyncAll }]",
+        original: "Syncfs { written }, steps",
+        mutated: "Syncfs { written }, if MUTANT { [Step::Close { file: cx.io.ids.file() }].into() } else { steps }",
     },
     Mutant {
         name: "sealed-not-truncated",

@@ -2,8 +2,6 @@
 
 use super::Mutant;
 
-const SPARE_RATE: &str = "engine/storage/src/scheduler/spare_rate.rs";
-
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "background-not-paced",
@@ -14,16 +12,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "commit-delay-ignored",
-        breaks: "the spare rate grows although commits are delayed",
-        file: SPARE_RATE,
-        original: "if is_congested {",
-        mutated: "if is_congested && !MUTANT {",
+        breaks: "a probe goes on although commits stall",
+        file: "engine/storage/src/scheduler/latency.rs",
+        original: "usage.has_stalls = true;",
+        mutated: "usage.has_stalls = !MUTANT;",
     },
     Mutant {
-        name: "spare-rate-never-grows",
-        breaks: "background work stays at the lowest rate",
-        file: SPARE_RATE,
-        original: "self.has_demand = true;",
-        mutated: "self.has_demand = !MUTANT;",
+        name: "spare-rate-unused",
+        breaks: "background work gets only its guaranteed share",
+        file: "engine/storage/src/scheduler/device.rs",
+        original: "has_spare.then_some(spare)",
+        mutated: "(has_spare && !MUTANT).then_some(spare)",
     },
 ];

@@ -1,0 +1,220 @@
+//! The budget of one device, which all shards share.
+//!
+//! Each rate has a [`Clock`]: the time until which it is used up. A shard that starts I/O advances the clock by the time
+//! that this I/O takes at the rate, and starts no more until then. So busy shards take turns, and idle ones reserve nothing.
+
+use corelog_base::config::DiskLimits;
+use corelog_base::types::{Instant, Micros};
+
+use super::estimator::{Estimator, Sample};
+use super::load::{Clock, Load, OPERATION_BYTES_MAX};
+use super::{CATCH_UP, Class};
+use crate::journal::CommitTimes;
+
+/// The interval between updates of the rates. Linux enforces I/O limits in slices of up to 100 ms, so a device at its limit
+/// stalls commits in every period.
+pub(super) const PERIOD: Micros = Micros::from_millis(125);
+const PERIODS_PER_SAMPLE: u64 = 8;
+/// The time constant of the average rates.
+const SMOOTHING: Micros = Micros::from_millis(500);
+/// A device counts as busy for this long after a commit, since producers may only be waiting for a stalled replica.
+const BUSY_TIME: Micros = Micros::from_millis(300);
+/// The spare rate counts only from this percentage of the capacity, so that no piece reserves it for long.
+const SPARE_PERCENT_MIN: u64 = 3;
+/// The percentage of a known limit that commits leave beyond the background's present use, so that this can grow.
+const HEADROOM_PERCENT: u64 = 15;
+/// A measured capacity can be too low by this percentage, which must not come out of the commits' share.
+const ERROR_PERCENT: u64 = 5;
+/// The most that a shard reserves in order to get a turn.
+const TURN: Load = Load::writes(OPERATION_BYTES_MAX, 1);
+
+/// The use of a device over some time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// Commits, and other I/O that is not queued.
+    pub(super) foreground: Load,
+    pub(super) background: Load,
+    /// The time for which background work was pending.
+    pub(super) pending: Micros,
+    pub(super) has_commits: bool,
+    pub(super) has_stalls: bool,
+    /// The share of the device that required copying has claimed.
+    pub(super) copy_percent: u64,
+}
+
+impl Usage {
+    fn add(&mut self, other: Self) {
+        self.foreground += other.foreground;
+        self.background += other.background;
+        self.pending.0 += other.pending.0;
+        self.has_commits |= other.has_commits;
+        self.has_stalls |= other.has_stalls;
+        self.copy_percent = self.copy_percent.max(other.copy_percent);
+    }
+}
+
+/// The rates of the current period. Each shard has a copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Rates {
+    pub(super) capacity: Load,
+    /// The part of the budget that the foreground leaves, if any.
+    pub(super) spare: Option<Load>,
+    /// The limit on all commits together, with 0 for none.
+    pub(super) commits: Load,
+    pub(super) busy_until: Instant,
+}
+
+/// The rate from which a piece of background work is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Spare,
+    /// The guaranteed percentage of a class.
+    Share(Class, u64),
+}
+
+#[derive(Debug)]
+pub(super) struct Device {
+    estimator: Estimator,
+    rates: Rates,
+    /// Average rates.
+    foreground: Load,
+    background: Load,
+    period: Usage,
+    period_start: Instant,
+    /// The time up to which pending work is counted.
+    pending_until: Instant,
+    sample: PartialSample,
+    spare_clock: Clock,
+    /// Indexed by [`Class`].
+    share_clocks: [Clock; Class::ALL.len()],
+    commit_clock: Clock,
+}
+
+/// The periods since the last [`Sample`].
+#[derive(Debug, Default)]
+struct PartialSample {
+    foreground: Load,
+    total: Load,
+    length: Micros,
+    pending: Micros,
+    stalled: Micros,
+}
+
+impl Device {
+    pub(super) fn new(limits: DiskLimits) -> Self {
+        let mut device = Self {
+            estimator: Estimator::new(limits),
+            rates: Rates::default(),
+            foreground: Load::default(),
+            background: Load::default(),
+            period: Usage::default(),
+            period_start: Instant::ZERO,
+            pending_until: Instant::ZERO,
+            sample: PartialSample::default(),
+            spare_clock: Clock::default(),
+            share_clocks: Default::default(),
+            commit_clock: Clock::default(),
+        };
+        device.divide_budget(Instant::ZERO, 0);
+        device
+    }
+
+    /// Takes a shard's usage since its last report, and returns the current rates.
+    pub(super) fn report(&mut self, now: Instant, mut usage: Usage) -> Rates {
+        // The times of several shards overlap.
+        if usage.pending > Micros::ZERO {
+            usage.pending = usage.pending.min(now.saturating_duration_since(self.pending_until));
+            self.pending_until = self.pending_until.max(now);
+        }
+        self.period.add(usage);
+        if usage.has_commits {
+            self.rates.busy_until = now + BUSY_TIME;
+        }
+
+        let length = now.saturating_duration_since(self.period_start);
+        if length >= PERIOD {
+            let period = core::mem::take(&mut self.period);
+            self.period_start = now;
+            self.measure(now, period, length);
+            self.divide_budget(now, period.copy_percent);
+        }
+        self.rates
+    }
+
+    fn measure(&mut self, now: Instant, period: Usage, length: Micros) {
+        let weight = length.min(SMOOTHING).0;
+        let average = |old: u64, new: u64| (old * (SMOOTHING.0 - weight) + new * weight) / SMOOTHING.0;
+        self.foreground = self.foreground.zip(period.foreground.per_second(length), average);
+        self.background = self.background.zip(period.background.per_second(length), average);
+
+        self.sample.foreground += period.foreground;
+        self.sample.total += period.foreground;
+        self.sample.total += period.background;
+        self.sample.length.0 += length.0;
+        self.sample.pending.0 += period.pending.min(length).0;
+        if period.has_stalls {
+            self.sample.stalled.0 += length.0;
+        }
+
+        if self.sample.length.0 >= PERIODS_PER_SAMPLE * PERIOD.0 {
+            let PartialSample { foreground, total, length, pending, stalled } = core::mem::take(&mut self.sample);
+            let nearly_all = Micros(length.0 / 6 * 5);
+            let throughput = total.per_second(length);
+            let foreground = foreground.per_second(length);
+            let sample =
+                Sample { throughput, foreground, is_stalled: stalled >= nearly_all, is_starved: pending >= nearly_all };
+            self.estimator.handle_sample(now, sample);
+        }
+    }
+
+    fn divide_budget(&mut self, now: Instant, copy_percent: u64) {
+        let capacity = self.estimator.capacity();
+        self.rates.capacity = capacity;
+
+        // Fewer commits carry the same records, so commits yield operations to any work, but bytes only to required copying.
+        let limit = self.estimator.known_limit(now);
+        let unused = limit.percent(100 - HEADROOM_PERCENT).zip(self.background, u64::saturating_sub);
+        let operations = unused.write_operations().max(limit.write_operations() / 2);
+        let bytes = unused.written_bytes().max(limit.percent(100 + ERROR_PERCENT - copy_percent).written_bytes());
+        self.rates.commits = Load::writes(if copy_percent > 0 { bytes } else { 0 }, operations);
+
+        let yielded =
+            (limit.write_operations() - operations).max(capacity.percent(HEADROOM_PERCENT).write_operations());
+        let spare = self.estimator.spare(now, self.foreground).zip(Load::writes(0, yielded), u64::max);
+        let has_spare = capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
+        self.rates.spare = has_spare.then_some(spare);
+    }
+
+    /// Returns the clock of `source`, and its rate.
+    fn clock(&mut self, source: Source) -> (&mut Clock, Load) {
+        match source {
+            Source::Spare => (&mut self.spare_clock, self.rates.spare.unwrap_or_default()),
+            Source::Share(class, percent) => {
+                (&mut self.share_clocks[class as usize], self.rates.capacity.percent(percent))
+            }
+        }
+    }
+
+    /// Returns when a shard that was idle may start `load`. If the rate is in use, it takes a turn after the other shards.
+    pub(super) fn join(&mut self, now: Instant, load: Load, source: Source) -> Clock {
+        let (clock, rate) = self.clock(source);
+        let turn = if clock.due(load) > now { load.zip(TURN, u64::min) } else { Load::default() };
+        clock.advance(now, turn, rate)
+    }
+
+    /// Charges a piece that was due at `from`. Returns when the shard's next one is due.
+    pub(super) fn charge(&mut self, from: Instant, load: Load, source: Source) -> Clock {
+        // A share comes out of the spare rate as far as that goes, and only then at the expense of commits.
+        if source != Source::Spare && self.spare_clock.due(load) < from + SMOOTHING {
+            self.charge(from, load, Source::Spare);
+        }
+        let (clock, rate) = self.clock(source);
+        clock.advance(from, load, rate)
+    }
+
+    /// Charges commits, and returns when the shard's next one is due.
+    pub(super) fn charge_commits(&mut self, now: Instant, load: Load) -> CommitTimes {
+        let clock = self.commit_clock.advance(Instant(now.0.saturating_sub(CATCH_UP.0)), load, self.rates.commits);
+        CommitTimes { small: clock.due(Load::writes(0, 1)), any: clock.due(Load::writes(1, 0)) }
+    }
+}
