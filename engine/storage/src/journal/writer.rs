@@ -26,7 +26,7 @@ use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYN
 /// From this size on, a commit takes more of a device's bytes than of its operations.
 const LARGE_COMMIT_BYTES: usize = 256 << 10;
 
-/// The earliest times at which the device's budget allows the next commit.
+/// The earliest times at which the device's budget allows the next commit, or zero for at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommitTimes {
     /// For a commit below [`LARGE_COMMIT_BYTES`] that can still grow.

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, EIO, ENOSPC, FileId, IoError, OpId, Step, Steps};
-use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
+use corelog_base::types::{Instant, LeaderEpoch, Offset};
 
 use super::format::{CommitHeader, Durability, EntryKind, FLAG_CLOSING, FileHeader, JournalKind};
 use super::inspect::{Part, inspect};

@@ -215,6 +215,7 @@ impl Device {
     /// Charges commits, and returns when the shard's next one is due.
     pub(super) fn charge_commits(&mut self, now: Instant, load: Load) -> CommitTimes {
         let clock = self.commit_clock.advance(Instant(now.0.saturating_sub(CATCH_UP.0)), load, self.rates.commits);
-        CommitTimes { small: clock.due(Load::writes(0, 1)), any: clock.due(Load::writes(1, 0)) }
+        let due = |load| if clock.due(load) > now { clock.due(load) } else { Instant::ZERO };
+        CommitTimes { small: due(Load::writes(0, 1)), any: due(Load::writes(1, 0)) }
     }
 }
