@@ -75,7 +75,9 @@ fn commits_get_a_saturated_device() {
 #[test]
 fn required_copying_leaves_commits_half_in_every_second() {
     let outcome = Workload { copy_percent: 50, ..Workload::new(RateLimit::CLOUD_VOLUME, OVERLOAD) }.run();
-    assert!(outcome.slowest_second >= 62 && outcome.copied >= 45, "{outcome:?}");
+
+    // A second ends in the middle of a time slice, so it may lack a commit or two.
+    assert!(outcome.committed >= 63 && outcome.slowest_second >= 60 && outcome.copied >= 45, "{outcome:?}");
 }
 
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {

@@ -26,6 +26,8 @@ const DEVICES: [&[RateLimit]; 7] = [
 ];
 /// Their throughput is divided by this, since every byte costs CPU time.
 const THROUGHPUT_DIVISOR: u64 = 3;
+/// Like the real disks, they stay faster than the capacity that the scheduler assumes at startup.
+const THROUGHPUT_MIN: u64 = RateLimit::CLOUD_VOLUME.bytes_per_second / THROUGHPUT_DIVISOR;
 
 /// The scrubber wants more throughput than any disk but NVMe has.
 const SETTINGS: [(&str, &str); 3] = [
@@ -43,7 +45,7 @@ impl Plan {
 
         let mut disk_rates = DEVICES[seed as usize % DEVICES.len()].to_vec();
         for limit in &mut disk_rates {
-            limit.bytes_per_second /= THROUGHPUT_DIVISOR;
+            limit.bytes_per_second = (limit.bytes_per_second / THROUGHPUT_DIVISOR).max(THROUGHPUT_MIN);
         }
         if disk_rates.len() > 1 {
             config.set("log.dirs", "/a,/b").expect("the list is valid");
